@@ -96,6 +96,8 @@ security:
   # 2,000 above the other one, as this user. Give DataServers the same networks with --legacy-networks.
   legacy_networks: []
   legacy_user: "legacy"
+  # The ids of old DataServers in these networks. They serve their blocks to everybody, without encryption.
+  legacy_data_servers: []
 
 logging:
   level: "info"                    # or for example info,minfs::raft=debug; RUST_LOG overrides it
@@ -104,6 +106,7 @@ logging:
   file: ""                         # for example "/var/log/minfs/metaServer.log"
   # Every change, refusal and operator's command, one JSON document a line: who, from where, what, and with which outcome
   record: ""                       # for example "/var/log/minfs/record.log"; SIGHUP opens it again, too
+  record_keep: 1GiB                # in ten files; the oldest one is deleted. 0: one file without a limit
 
 monitoring:
   # The HTTP port for /metrics (Prometheus), /live and /ready. auto: 3,000 above the port for clients, so 12090 for 9090.

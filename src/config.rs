@@ -119,7 +119,7 @@ section! {
     /// `etcd`: discovery.
     Etcd in "etcd" {
         /// `endpoints`, each `host:port` (or `http://host:port`); an empty list turns discovery off.
-        endpoints: Vec<String> = vec!["localhost:2379".into()], read::endpoints;
+        endpoints: Vec<String> = vec!["localhost:2379".into()], read::list(endpoint);
         /// `timeout`: the timeout of one request to etcd.
         timeout: Duration = seconds(5), duration;
         /// `dataServer_key_prefix`: the prefix of the DataServers' keys.
@@ -201,9 +201,11 @@ section! {
         dir: PathBuf = "./security".into(), path;
         /// `legacy_networks`: old clients in these networks have a port of their own, 2,000 above the other one. Empty:
         /// there is none.
-        legacy_networks: Vec<IpNet> = vec![], read::networks;
+        legacy_networks: Vec<IpNet> = vec![], read::list(read::network);
         /// `legacy_user`: the user that their requests count as.
         legacy_user: String = "legacy".into(), text;
+        /// `legacy_data_servers`: the ids of old DataServers in these networks. They know neither encryption nor tickets.
+        legacy_data_servers: Vec<String> = vec![], read::list(text);
     }
 }
 
@@ -217,6 +219,8 @@ section! {
         /// `record`: the file with every change, refusal and operator's command, one JSON document a line. Empty, null or
         /// missing: none.
         record: Option<PathBuf> = None, path_or_none;
+        /// `record_keep`: the size of the record's ten files together. 0: there is one file without a limit.
+        record_keep: u64 = minfs_daemon::record::KEEP, bytes(0..=1 << 50);
     }
 }
 
@@ -533,6 +537,7 @@ impl NodeSettings {
         (!security.legacy_networks.is_empty()).then(|| OldClients {
             networks: security.legacy_networks.clone(),
             user: security.legacy_user.clone(),
+            data_servers: security.legacy_data_servers.clone(),
         })
     }
 

@@ -241,6 +241,7 @@ impl Deliveries {
                     locations: located.locations,
                     size: content.len() as u64,
                     ticket: located.ticket,
+                    old_locations: located.old_locations,
                     ..Block::default()
                 },
                 content: Bytes::copy_from_slice(content),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::{self, ListenError};
+use minfs_daemon::record::Recorder;
 use minfs_security::{SecretsError, TlsError};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -116,6 +117,7 @@ pub struct Node {
     /// They use Raft, and are ended before it stops.
     tasks: Vec<JoinHandle<()>>,
     space_monitor: SpaceMonitor,
+    record: Recorder,
     fatal: mpsc::Receiver<String>,
     removed: watch::Receiver<bool>,
     /// Keeps the data directory locked.
@@ -184,6 +186,7 @@ impl Node {
             monitoring,
             tasks,
             space_monitor: core.space_monitor,
+            record: core.security.record,
             fatal,
             removed: was_removed,
             _identity: core.identity,
@@ -236,6 +239,7 @@ impl Node {
         if let Err(error) = self.gateway.send(gateway::messages::Stop).await {
             log::warn!("requests under way were cut off: {error}");
         }
+        self.record.flush();
         if let Err(error) = self.registrar.send(Unregister).await {
             log::warn!("not taken out of discovery: {error}");
         }
@@ -315,7 +319,7 @@ fn serve_peers(
     );
     let calls = max_waiting(&core.settings.config);
     let tls = core.channels.tls().clone();
-    let admission = PeerAdmission::new(identity.clone(), tls.mode(), calls);
+    let admission = PeerAdmission::new(identity.clone(), tls.mode(), core.security.record.clone(), calls);
     Ok(tokio::spawn(connections::serve(
         listener,
         tls,

@@ -90,9 +90,10 @@ fn check_what_clients_exchange_with_metaservers(goldens: &mut Goldens) {
     goldens.check(
         BlockLocations {
             ticket: (&b"\x00\xff"[..]).into(),
+            old_locations: vec![text("a:1")],
             ..blocks()
         },
-        &[BLOCKS, b"\x1a\x02\x00\xff"], // 3 ticket
+        &[BLOCKS, b"\x1a\x02\x00\xff", b"\x22\x03a:1"], // 3 ticket, 4 old_locations
     );
     goldens.check(
         replica(),
@@ -435,6 +436,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             cluster_id: text("c"),
             rewrite_path: text("p"),
             ticket_keys: vec![key],
+            old_locations: vec![text("a:1")],
         },
         &[
             b"\x0a\x02\x10\x05", // 1 commands; DELETE_BLOCK is 0 and so is not sent
@@ -443,6 +445,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x1a\x01p", // 3 rewrite_path
             b"\x22\x06",  // 4 ticket_keys
             &key_fields.concat(),
+            b"\x2a\x03a:1", // 5 old_locations
         ],
     );
 }
@@ -874,7 +877,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         ),
         (
             "BlockLocations",
-            "1: uint64 block_id, 2: repeated string locations, 3: bytes ticket",
+            "1: uint64 block_id, 2: repeated string locations, 3: bytes ticket, 4: repeated string old_locations",
         ),
         ("SimpleResponse", "1: bool success, 2: string message"),
         ("CreateNodeRequest", "1: string path, 2: FileType type"),
@@ -911,7 +914,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         (
             "HeartbeatResponse",
             "1: repeated Command commands, 2: string cluster_id, 3: string rewrite_path, \
-             4: repeated TicketKey ticket_keys",
+             4: repeated TicketKey ticket_keys, 5: repeated string old_locations",
         ),
         ("GetReplicationInfoRequest", "1: string path"),
         (

@@ -158,7 +158,7 @@ fn two_blocks(file: &File) -> Vec<u8> {
     let block = |block_id| BlockLocations {
         block_id,
         locations: addresses(3),
-        ticket: Vec::new().into(),
+        ..Default::default()
     };
     let answer = GetBlockLocationsResponse {
         inode: file.inode,

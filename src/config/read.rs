@@ -13,7 +13,7 @@ use config::{File, FileFormat, Value, ValueKind};
 use ipnet::IpNet;
 use minfs_security::old_clients::parse_network;
 
-use super::values::{display, endpoint, node_id, peer_addr, read_mode, text};
+use super::values::{display, node_id, peer_addr, read_mode, text};
 use super::{
     Backup, Cluster, Config, Database, Etcd, History, Loaded, Logging, Monitoring, Peer, Problem, Raft,
     ReadMode, Scheduler, Security, Server,
@@ -312,29 +312,24 @@ fn items(value: &Value) -> Result<&[Value], InvalidValue> {
     }
 }
 
-/// `etcd.endpoints`.
-pub(super) fn endpoints(value: &Value) -> Result<Vec<String>, InvalidValue> {
-    let mut diagnostics = Diagnostics::default();
-    let read = |(i, item)| diagnostics.ok(format!("[{i}]"), endpoint(item));
-    let endpoints = items(value)?.iter().enumerate().filter_map(read).collect();
-    match diagnostics.problems.is_empty() {
-        true => Ok(endpoints),
-        false => Err(InvalidValue(diagnostics.problems)),
+/// A list whose items `item` reads.
+pub(super) fn list<T>(
+    item: impl Fn(&Value) -> Result<T, String>,
+) -> impl Fn(&Value) -> Result<Vec<T>, InvalidValue> {
+    move |value| {
+        let mut diagnostics = Diagnostics::default();
+        let read = |(i, value)| diagnostics.ok(format!("[{i}]"), item(value));
+        let all = items(value)?.iter().enumerate().filter_map(read).collect();
+        match diagnostics.problems.is_empty() {
+            true => Ok(all),
+            false => Err(InvalidValue(diagnostics.problems)),
+        }
     }
 }
 
-/// `security.legacy_networks`.
-pub(super) fn networks(value: &Value) -> Result<Vec<IpNet>, InvalidValue> {
-    let mut diagnostics = Diagnostics::default();
-    let read = |(i, item)| {
-        let network = text(item).and_then(|text| parse_network(&text));
-        diagnostics.ok(format!("[{i}]"), network)
-    };
-    let networks = items(value)?.iter().enumerate().filter_map(read).collect();
-    match diagnostics.problems.is_empty() {
-        true => Ok(networks),
-        false => Err(InvalidValue(diagnostics.problems)),
-    }
+/// An item of `security.legacy_networks`.
+pub(super) fn network(value: &Value) -> Result<IpNet, String> {
+    parse_network(&text(value)?)
 }
 
 /// `raft.peers`. Names and addresses must be unique.

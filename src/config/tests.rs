@@ -144,7 +144,8 @@ fn defaults_match_the_contract() {
         Logging {
             level: "info".into(),
             file: None,
-            record: None
+            record: None,
+            record_keep: 1 << 30
         }
     );
     assert_eq!(c.reads, ReadMode::Linearizable);
@@ -251,11 +252,15 @@ fn every_key_changes_its_setting() {
     check("security.legacy_user", "old", &|c| {
         c.security.legacy_user = "old".into()
     });
+    check("security.legacy_data_servers", "[ds-1]", &|c| {
+        c.security.legacy_data_servers = vec!["ds-1".into()]
+    });
     check("logging.level", "\"warn,minfs=debug\"", &|c| {
         c.logging.level = "warn,minfs=debug".into()
     });
     check("logging.file", "/l", &|c| c.logging.file = Some("/l".into()));
     check("logging.record", "/r", &|c| c.logging.record = Some("/r".into()));
+    check("logging.record_keep", "0", &|c| c.logging.record_keep = 0);
     check("monitoring.port", "0", &|c| c.monitoring.port = Some(0));
     check("monitoring.slow_request", "0", &|c| {
         c.monitoring.slow_request = Duration::ZERO

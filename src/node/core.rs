@@ -69,9 +69,13 @@ impl Core {
         let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name))?;
         let tickets = match tls.mode() {
             Mode::Off => TicketOffice::closed(),
-            Mode::Optional | Mode::Required => TicketOffice::open(&settings.security().dir)?,
+            Mode::Optional | Mode::Required => TicketOffice::open(
+                &settings.security().dir,
+                &settings.config.security.legacy_data_servers,
+            )?,
         };
         let security = security(&settings, &tls)?;
+        let tls = tls.on_refusal(security.record.of_connections());
         let config = &settings.config;
         let options = StorageOptions {
             dir: settings.data_dir.clone(),
@@ -127,18 +131,16 @@ impl Core {
 
 /// Opens the record and the key that encrypts those of users.
 fn security(settings: &NodeSettings, tls: &Tls) -> Result<Security, NodeError> {
-    let record = settings.config.logging.record.as_deref();
+    let logging = &settings.config.logging;
     let required = tls.mode() == Mode::Required;
     let listen: Result<SocketAddr, _> = settings.grpc_listen.parse();
     let is_local = listen.is_ok_and(|address| address.ip().is_loopback());
     Ok(Security {
-        record: record
-            .map(Recorder::open)
-            .transpose()
-            .map_err(NodeError::Record)?,
+        record: Recorder::open(logging.record.as_deref(), logging.record_keep).map_err(NodeError::Record)?,
         required,
         open: !required && !is_local,
-        secrets: Secrets::open(&settings.config.security.dir)?.map(Arc::new),
+        old_clients: settings.old_clients(),
+        secrets: Secrets::open(&settings.security().dir)?.map(Arc::new),
     })
 }
 

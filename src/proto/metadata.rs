@@ -30,3 +30,6 @@ pub const FROM: &str = "minfs-from";
 
 /// Between MetaServers: the Raft node id that a call is for.
 pub const TARGET: &str = "minfs-target";
+
+/// The value of [`USER`] for what a gateway does for all buckets, such as lifecycle rules. No user can have this name.
+pub const GATEWAY_ITSELF: &str = "(gateway)";

@@ -10,12 +10,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use minfs_daemon::record::{Author, Recorder};
 use minfs_proto::grpc_timeout;
 use minfs_security::{Identity as Caller, Mode, Role};
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
+use tonic::transport::server::TcpConnectInfo;
 
 use super::call_metadata;
 use super::channels::{CONNECTION_WINDOW, KEEP_ALIVE, MAX_MESSAGE_BYTES, STREAM_WINDOW};
@@ -89,6 +91,7 @@ pub fn connection_limits(calls: usize) -> ConnectionLimits {
 pub struct PeerAdmission {
     identity: Identity,
     tls: Mode,
+    record: Recorder,
     unverified: Arc<Semaphore>,
     calls: Arc<Semaphore>,
     streams: Arc<Semaphore>,
@@ -97,10 +100,11 @@ pub struct PeerAdmission {
 
 impl PeerAdmission {
     /// For the node of this identity. Up to `calls` unary calls of peers run at once.
-    pub fn new(identity: Identity, tls: Mode, calls: usize) -> Self {
+    pub fn new(identity: Identity, tls: Mode, record: Recorder, calls: usize) -> Self {
         PeerAdmission {
             identity,
             tls,
+            record,
             unverified: Arc::new(Semaphore::new(UNVERIFIED_CALLS)),
             calls: Arc::new(Semaphore::new(calls)),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
@@ -127,8 +131,16 @@ impl PeerAdmission {
 
 impl AdmissionPolicy for PeerAdmission {
     fn admit(&self, request: &mut Request<Body>) -> Result<CallLimits, Status> {
-        self.check_role(request.extensions().get())?;
-        let path = request.uri().path();
+        let (caller, path) = (request.extensions().get::<Caller>(), request.uri().path());
+        self.check_role(caller).inspect_err(|refused| {
+            let from = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
+            let author = Author::of(
+                caller.map(|caller| caller.name.as_str()),
+                from.map(|from| from.ip()),
+            );
+            let call = path.rsplit('/').next().unwrap_or_default();
+            self.record.turned_away(&author, call, "", refused.message());
+        })?;
         let (running, max_bytes, time) = if WITHOUT_METADATA.contains(&path) {
             let (bytes, time) = (UNVERIFIED_MESSAGE_BYTES, UNVERIFIED_CALL_TIME);
             (&self.unverified, Some(bytes), Some(time))

@@ -1,6 +1,5 @@
 //! A secured cluster of real processes: how an open one becomes one, and what it refuses.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,7 +16,7 @@ use minfs_proto::metadata;
 use minfs_proto::raft::IdentifyRequest;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
 use minfs_security::old_clients::address_for_old_clients;
-use minfs_security::{Authority, Identity, Mode, Role, Settings, Tls};
+use minfs_security::{Authority, Identity, Mode, Role, Tls};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
@@ -213,69 +212,14 @@ async fn whoever_has_the_wrong_certificate_or_ticket_changes_and_sees_nothing() 
     assert_eq!(names, ["by an old client", "other", "secret"]);
 }
 
-/// Every port of a MetaServer, with certificates that are not for it.
+/// Every port of a MetaServer, with valid certificates that are not for it. `intruders` has the invalid ones.
 async fn metaservers_refuse(cluster: &Cluster) {
-    let authority = Authority::open(&cluster.dir().join("security")).unwrap();
-    let old = Identity {
-        role: Role::User,
-        name: "old".to_owned(),
-    };
-    authority.issue(&old, &[], Duration::ZERO).unwrap();
-    let foreign = tempfile::tempdir().unwrap();
-    let ann = Identity {
-        role: Role::User,
-        name: "ann".to_owned(),
-    };
-    let year = Duration::from_secs(365 * 24 * 3600);
-    let foreign = Authority::create(foreign.path())
-        .unwrap()
-        .issue(&ann, &[], year)
-        .unwrap();
-    let nobody = tempfile::tempdir().unwrap();
-    for dir in [foreign.as_path(), nobody.path()] {
-        std::fs::copy(cluster.security_dir("ann").join("ca.pem"), dir.join("ca.pem")).unwrap();
-    }
-    let of = |dir: &Path| {
-        Tls::open(&Settings {
-            tls: Mode::Required,
-            dir: dir.to_owned(),
-        })
-        .unwrap()
-    };
     let named = |name| cluster.tls_of(name, Mode::Required);
     let (node, denied) = (cluster.node(0), Code::PermissionDenied);
     for (who, tls, list, beat, identify) in [
         ("a user", named("ann"), Code::Ok, denied, denied),
         ("a DataServer", named("ds-1"), denied, denied, denied),
         ("a MetaServer", named(&node.name), Code::Ok, Code::Ok, Code::Ok),
-        (
-            "nobody",
-            of(nobody.path()),
-            Code::Unauthenticated,
-            Code::Unauthenticated,
-            Code::Unauthenticated,
-        ),
-        (
-            "not encrypted",
-            Tls::off(),
-            Code::Unauthenticated,
-            Code::Unauthenticated,
-            Code::Unauthenticated,
-        ),
-        (
-            "expired",
-            named("old"),
-            Code::Unavailable,
-            Code::Unavailable,
-            Code::Unavailable,
-        ),
-        (
-            "of a foreign CA",
-            of(&foreign),
-            Code::Unavailable,
-            Code::Unavailable,
-            Code::Unavailable,
-        ),
     ] {
         let clients = || connect_with(&tls, &node.grpc_addr);
         let directory = GetNodeInfoRequest { path: "/".to_owned() };

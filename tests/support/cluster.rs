@@ -241,6 +241,11 @@ impl Cluster {
         let newer = [("backup", backup), ("security", security)];
         let newer = newer.into_iter().filter(|(_, values)| *values != "{}");
         let newer: String = newer.map(|(key, values)| format!("{key}: {values}\n")).collect();
+        let record = if security == "{}" {
+            ""
+        } else {
+            ", record: record.log"
+        };
         let text = format!(
             "etcd: {{ endpoints: {etcd:?}, timeout: 1s }}\n\
              raft:\n  peers:\n{peers}  \
@@ -253,7 +258,7 @@ impl Cluster {
              scheduler: {scheduler}\n\
              history: {history}\n\
              {newer}\
-             logging: {{ level: info, file: \"\" }}\n\
+             logging: {{ level: info, file: \"\"{record} }}\n\
              reads: {reads}\n"
         );
         fs::write(self.dir.path().join(file), text).unwrap();
@@ -315,9 +320,11 @@ impl Cluster {
         self.secure_with_old_clients(tls, "[]");
     }
 
-    /// The same, with `security.legacy_networks`.
+    /// The same, with `security.legacy_networks`. The old DataServer `ds-old` may come from there.
     pub fn secure_with_old_clients(&mut self, tls: Mode, networks: &str) {
-        self.setup.security = format!("{{ tls: \"{tls}\", dir: security, legacy_networks: {networks} }}");
+        self.setup.security = format!(
+            "{{ tls: \"{tls}\", dir: security, legacy_networks: {networks}, legacy_data_servers: [ds-old] }}"
+        );
         self.write_config("config.yaml", &self.all());
     }
 

@@ -96,6 +96,7 @@ pub(super) async fn cluster(client: &Client, out: &mut Output) -> Result<Exit, F
     };
     let mut notices = upkeep.as_ref().map(notices::notices).unwrap_or_default();
     notices.extend(notices::open_nodes(answers.values().flatten()));
+    notices.extend(notices::legacy(answers.values().flatten()));
     let exit = match &info {
         Err(error) => exit_of(error),
         Ok(_) if nodes.iter().all(Node::is_healthy) => Exit::Ok,

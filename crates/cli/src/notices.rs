@@ -1,5 +1,7 @@
 //! Notices about servers that need an operator, and the commands to type. `cluster` and `fsck` show them.
 
+use std::collections::BTreeSet;
+
 use minfs_client::Client;
 use minfs_proto::admin::{GetNodeStatusResponse, GetUpkeepResponse};
 
@@ -57,4 +59,24 @@ pub(super) fn open_nodes<'a>(nodes: impl Iterator<Item = &'a GetNodeStatusRespon
         ))
     };
     (!names.is_empty()).then(notice)
+}
+
+/// What old clients and old DataServers weaken in a secured cluster. Nodes with the same settings share a notice.
+pub(super) fn legacy<'a>(nodes: impl Iterator<Item = &'a GetNodeStatusResponse>) -> BTreeSet<String> {
+    let mut notices = BTreeSet::new();
+    for node in nodes.filter(|node| !node.legacy_networks.is_empty()) {
+        notices.insert(printable(&format!(
+            "OLD CLIENTS: everybody in {} has the rights of the user {}, and can read and overwrite all blocks. Their \
+             connections are not encrypted.",
+            node.legacy_networks.join(", "), node.legacy_user
+        )));
+        if !node.legacy_data_servers.is_empty() {
+            notices.insert(printable(&format!(
+                "OLD DATASERVERS: {}. Everybody who reaches them can read, change and delete their blocks. Their \
+                 connections are not encrypted, and they do not prove their names.",
+                node.legacy_data_servers.join(", ")
+            )));
+        }
+    }
+    notices
 }

@@ -1,139 +1,334 @@
 //! The record: who did what, one JSON document a line, in a file of its own.
 //!
 //! A thread writes it, so no request waits for the disk. Its queue is bounded: if the disk cannot keep up, lines are dropped,
-//! and the record says how many. SIGHUP opens the file again, as it does with the log.
+//! and the record says how many. A full file becomes `FILE.1`, that one `FILE.2`, and so on. SIGHUP opens the file again, as
+//! it does with the log.
 
-use std::io::Write;
-use std::path::Path;
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread;
+use std::time::{Duration, SystemTime};
+use std::{fs, thread};
 
+use serde::Serialize;
 use signal_hook::consts::SIGHUP;
 
-use crate::logging::{LogFile, LoggingError};
+use crate::logging::{LogFile, LogThrottle, LoggingError};
 
-/// Lines that wait for the disk: some MiB.
+/// The default size of all files of a record together, in bytes.
+pub const KEEP: u64 = 1 << 30;
+
+/// The number of these files.
+const FILES: u64 = 10;
+
+/// Lines that wait for the disk: usually some MiB.
 const QUEUE: usize = 16_384;
 
-/// Writes lines to the record. Clones share it.
+/// Longer texts are cut, because clients choose them. The longest path fits.
+const MAX_TEXT_BYTES: usize = 4096;
+
+/// The pause after a write. The lines of this time share the next write, and do not wake the thread.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// How long [`Recorder::flush`] waits for the disk.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Who asks.
 #[derive(Clone, Debug)]
+pub struct Author {
+    /// The user or server. Empty: it is not known.
+    pub name: String,
+    /// Whether it has proven this name.
+    pub proven: bool,
+    /// Where the request comes from.
+    pub address: Option<IpAddr>,
+}
+
+impl Author {
+    /// The owner of a certificate, or somebody who showed none.
+    pub fn of(owner: Option<&str>, address: Option<IpAddr>) -> Author {
+        Author {
+            name: owner.unwrap_or_default().to_owned(),
+            proven: owner.is_some(),
+            address: address.map(|address| address.to_canonical()),
+        }
+    }
+}
+
+/// What was asked for.
+#[derive(Clone, Debug)]
+pub struct Deed {
+    /// The name of the operation or call.
+    pub operation: String,
+    /// The path, block, server or user that it is about.
+    pub path: String,
+    /// The second path of a rename or copy, or the change of a user.
+    pub to: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    /// RFC 3339, UTC.
+    time: String,
+    user: &'a str,
+    proven: bool,
+    address: Option<IpAddr>,
+    operation: &'a str,
+    path: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to: Option<&'a str>,
+    outcome: &'a str,
+}
+
+enum Message {
+    Line(Vec<u8>),
+    /// It is dropped when all earlier lines are written.
+    Flush(SyncSender<()>),
+}
+
+/// Writes lines to the record. Clones share it. The default one writes nothing.
+#[derive(Clone, Debug, Default)]
 pub struct Recorder {
-    lines: SyncSender<String>,
+    queue: Option<SyncSender<Message>>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Recorder {
-    /// Opens the file at `path`, and starts the thread that writes it.
+    /// Opens the file at `path`, if there is one, and starts the thread that writes it. `keep`: the size of all files together,
+    /// in bytes; 0: there is one file without a limit.
     ///
     /// # Errors
     /// The file cannot be opened, or the system refuses a signal handler or a thread.
-    pub fn open(path: &Path) -> Result<Recorder, LoggingError> {
-        let file = LogFile::open(path)?;
-        let reopen = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(SIGHUP, reopen.clone()).map_err(LoggingError::Signal)?;
-        let (lines, queue) = sync_channel(QUEUE);
-        let dropped = Arc::new(AtomicU64::new(0));
-        let missing = dropped.clone();
+    pub fn open(path: Option<&Path>, keep: u64) -> Result<Recorder, LoggingError> {
+        let Some(path) = path else {
+            return Ok(Recorder::default());
+        };
+        let writer = Writer::open(path, keep)?;
+        signal_hook::flag::register(SIGHUP, writer.reopen.clone()).map_err(LoggingError::Signal)?;
+        let (queue, messages) = sync_channel(QUEUE);
+        let dropped = writer.dropped.clone();
         thread::Builder::new()
             .name("record".into())
-            .spawn(move || write_lines(file, &queue, &reopen, &missing))
+            .spawn(move || writer.run(&messages))
             .map_err(LoggingError::Signal)?;
-        Ok(Recorder { lines, dropped })
+        Ok(Recorder {
+            queue: Some(queue),
+            dropped,
+        })
     }
 
-    /// Writes a JSON document without line breaks. Never waits.
-    pub fn write(&self, line: String) {
-        if self.lines.try_send(line).is_err() {
+    /// Whether there is a record.
+    pub fn is_on(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// Writes a line. `outcome`: `done`, or why not. Never waits.
+    pub fn write(&self, author: &Author, deed: &Deed, outcome: &str) {
+        let Some(queue) = &self.queue else { return };
+        let line = serde_json::to_vec(&Line {
+            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            user: cut(&author.name),
+            proven: author.proven,
+            address: author.address,
+            operation: cut(&deed.operation),
+            path: cut(&deed.path),
+            to: deed.to.as_deref().map(cut),
+            outcome: cut(outcome),
+        });
+        if !line.is_ok_and(|line| queue.try_send(Message::Line(line)).is_ok()) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Writes the line for a request with a wrong certificate, token, ticket or signature.
+    pub fn turned_away(&self, author: &Author, operation: &str, path: &str, why: impl Display) {
+        let deed = Deed {
+            operation: operation.to_owned(),
+            path: path.to_owned(),
+            to: None,
+        };
+        self.write(author, &deed, &format!("turned away: {why}"));
+    }
+
+    /// A function that writes the line for a refused connection. It gets the client's address and the reason.
+    pub fn of_connections(&self) -> impl Fn(IpAddr, &str) + Send + Sync + use<> {
+        let recorder = self.clone();
+        move |address, why| recorder.turned_away(&Author::of(None, Some(address)), "connect", "", why)
+    }
+
+    /// Blocks until the file has all earlier lines, for two seconds at most. A server calls it before it ends.
+    pub fn flush(&self) {
+        let (flush, written) = sync_channel(0);
+        if let Some(queue) = &self.queue
+            && queue.try_send(Message::Flush(flush)).is_ok()
+        {
+            let _ = written.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
 
-fn write_lines(mut file: LogFile, queue: &Receiver<String>, reopen: &AtomicBool, dropped: &AtomicU64) {
-    let mut failed = false;
-    while let Ok(mut line) = queue.recv() {
-        if reopen.swap(false, Ordering::Relaxed)
-            && let Err(error) = file.reopen()
-        {
-            log::error!("SIGHUP: cannot reopen the record, the old one stays in use: {error}");
-        }
-        line.push('\n');
-        let missing = dropped.swap(0, Ordering::Relaxed);
-        if missing > 0 {
-            log::warn!("{missing} lines are missing in the record: its disk is too slow or full");
-            line.push_str(&format!("{{\"missing_lines\":{missing}}}\n"));
-        }
-        match file.write_all(line.as_bytes()) {
-            Ok(()) => failed = false,
-            Err(error) => {
-                dropped.fetch_add(missing + 1, Ordering::Relaxed);
-                if !std::mem::replace(&mut failed, true) {
-                    log::error!("the record cannot be written: {error}");
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
+}
+
+/// The state of the thread.
+struct Writer {
+    path: PathBuf,
+    file: LogFile,
+    keep: u64,
+    reopen: Arc<AtomicBool>,
+    dropped: Arc<AtomicU64>,
+    failures: LogThrottle,
+}
+
+impl Writer {
+    fn open(path: &Path, keep: u64) -> Result<Writer, LoggingError> {
+        Ok(Writer {
+            path: path.to_owned(),
+            file: LogFile::open(path)?,
+            keep,
+            reopen: Arc::default(),
+            dropped: Arc::default(),
+            failures: LogThrottle::default(),
+        })
+    }
+
+    fn run(mut self, messages: &Receiver<Message>) {
+        while let Ok(first) = messages.recv() {
+            let (mut text, mut lines, mut flushes) = (Vec::new(), 0, Vec::new());
+            for message in std::iter::once(first).chain(messages.try_iter().take(QUEUE)) {
+                match message {
+                    Message::Line(line) => {
+                        text.extend(line);
+                        text.push(b'\n');
+                        lines += 1;
+                    }
+                    Message::Flush(flush) => flushes.push(flush),
                 }
             }
+            self.write(text, lines);
+            drop(flushes);
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn write(&mut self, mut text: Vec<u8>, lines: u64) {
+        if let Err(error) = self.rotate() {
+            self.report(format_args!(
+                "cannot begin a new file, the old one stays in use: {error}"
+            ));
+        }
+        let missing = self.dropped.swap(0, Ordering::Relaxed);
+        if missing > 0 {
+            self.report(format_args!(
+                "lacks {missing} lines: its disk is too slow or full"
+            ));
+            text.extend(format!("{{\"missing_lines\":{missing}}}\n").bytes());
+        }
+        if let Err(error) = self.file.write_all(&text) {
+            self.dropped.fetch_add(missing + lines, Ordering::Relaxed);
+            self.report(format_args!("cannot be written: {error}"));
+        }
+    }
+
+    /// Begins a new file if this one is full, and after SIGHUP.
+    fn rotate(&self) -> io::Result<()> {
+        let is_full = |file: fs::Metadata| file.is_file() && file.len() >= self.keep / FILES;
+        if self.keep > 0 && fs::symlink_metadata(&self.path).is_ok_and(is_full) {
+            let numbered = |number: u64| match number {
+                0 => self.path.clone(),
+                _ => self.path.with_added_extension(number.to_string()),
+            };
+            for number in (0..FILES - 1).rev().filter(|number| numbered(*number).exists()) {
+                fs::rename(numbered(number), numbered(number + 1))?;
+            }
+            self.reopen.store(true, Ordering::Relaxed);
+        }
+        if self.reopen.swap(false, Ordering::Relaxed)
+            && let Err(error) = self.file.reopen()
+        {
+            self.reopen.store(true, Ordering::Relaxed);
+            return Err(io::Error::other(error));
+        }
+        Ok(())
+    }
+
+    fn report(&self, what: impl Display) {
+        if self.failures.is_due() {
+            log::error!("the record {} {what}", self.path.display());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::time::{Duration, Instant};
+    use serde_json::Value;
 
     use super::*;
 
-    /// Waits until the file has so many lines.
-    fn lines(path: &Path, count: usize) -> Vec<String> {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        loop {
-            let text = fs::read_to_string(path).unwrap_or_default();
-            let lines: Vec<_> = text.lines().map(str::to_owned).collect();
-            if lines.len() >= count {
-                return lines;
-            }
-            assert!(Instant::now() < deadline, "{lines:?}");
-            thread::yield_now();
-        }
+    fn refuse(recorder: &Recorder, path: &str) {
+        recorder.turned_away(&Author::of(Some("anna"), None), "Stat", path, "no");
+    }
+
+    /// One field of each line.
+    fn fields(path: &Path, name: &str) -> Vec<Value> {
+        let text = fs::read_to_string(path).unwrap();
+        let field = |line| serde_json::from_str::<Value>(line).unwrap()[name].take();
+        text.lines().map(field).collect()
     }
 
     #[test]
     fn lines_are_appended_and_a_renamed_file_is_replaced_after_sighup() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a/record.log");
-        Recorder::open(&path).unwrap().write("{\"n\":1}".into());
-        lines(&path, 1);
-        let recorder = Recorder::open(&path).unwrap();
-        recorder.write("{\"n\":2}".into());
-        assert_eq!(lines(&path, 2), ["{\"n\":1}", "{\"n\":2}"]);
-
-        fs::rename(&path, dir.path().join("old")).unwrap();
+        let (path, old) = (dir.path().join("a/record.log"), dir.path().join("old"));
+        let [_, recorder] = ["/1", "/2"].map(|asked| {
+            let recorder = Recorder::open(Some(&path), 0).unwrap();
+            refuse(&recorder, asked);
+            recorder.flush();
+            recorder
+        });
+        fs::rename(&path, &old).unwrap();
         signal_hook::low_level::raise(SIGHUP).unwrap();
-        recorder.write("{\"n\":3}".into());
-        assert_eq!(lines(&path, 1), ["{\"n\":3}"]);
-        assert_eq!(lines(&dir.path().join("old"), 2).len(), 2);
+        refuse(&recorder, &"\n€".repeat(5000));
+        recorder.flush();
+        assert_eq!(fields(&old, "path"), ["/1", "/2"]);
+        assert_eq!(fields(&path, "path"), ["\n€".repeat(1024)]);
+    }
+
+    #[test]
+    fn full_files_are_rotated_and_the_oldest_are_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(&dir.path().join("record.log"), 4 * FILES).unwrap();
+        for letter in b'a'..=b'y' {
+            writer.write(vec![letter, b'\n'], 1);
+        }
+        for (name, text) in [
+            ("record.log", "y\n"),
+            ("record.log.1", "w\nx\n"),
+            ("record.log.9", "g\nh\n"),
+        ] {
+            assert_eq!(fs::read_to_string(dir.path().join(name)).unwrap(), text);
+        }
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 10);
     }
 
     #[test]
     fn missing_lines_are_counted_and_said() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("record.log");
-        let (lines, queue) = sync_channel(1);
-        let dropped = Arc::new(AtomicU64::new(0));
-        let recorder = Recorder { lines, dropped };
-        for n in 1..=4 {
-            recorder.write(format!("{{\"n\":{n}}}"));
-        }
-        let Recorder { lines, dropped } = recorder;
-        drop(lines);
-        write_lines(
-            LogFile::open(&path).unwrap(),
-            &queue,
-            &AtomicBool::new(false),
-            &dropped,
-        );
-        let written = fs::read_to_string(&path).unwrap();
-        assert_eq!(written, "{\"n\":1}\n{\"missing_lines\":3}\n");
+        let writer = Writer::open(&path, 0).unwrap();
+        let (queue, messages) = sync_channel(1);
+        let recorder = Recorder {
+            queue: Some(queue),
+            dropped: writer.dropped.clone(),
+        };
+        (0..4).for_each(|_| refuse(&recorder, "/"));
+        drop(recorder);
+        writer.run(&messages);
+        assert_eq!(fields(&path, "missing_lines"), [Value::Null, 3.into()]);
     }
 }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use minfs_daemon::calls::Calls;
 use minfs_proto::blocks::CHUNK;
 use minfs_proto::direct_reads::{HEAD, MAX_TICKET, REFUSED, head};
-use minfs_security::Stream;
 use minfs_security::tickets::Operation;
+use minfs_security::{Caller, Stream};
 use rustix::fs::sendfile;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
@@ -21,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::service::{CLIENT_TIMEOUT_FACTOR, Service, block_id, blocking, permit};
+use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking, permit};
 
 /// How long a connection stays open without a request. Clients close theirs earlier.
 const IDLE: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ impl DirectReads {
     }
 
     /// Answers the requests of one connection. Ends when the client closes it, sends nothing for [`IDLE`], or takes no data.
-    pub async fn serve(&self, mut stream: Stream) -> io::Result<()> {
+    pub async fn serve(&self, mut stream: Stream, caller: &Caller) -> io::Result<()> {
         let limit = self.service.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         loop {
             let mut request = [0; HEAD];
@@ -66,7 +66,7 @@ impl DirectReads {
             let mut ticket = vec![0; length];
             timeout(limit, stream.read_exact(&mut ticket)).await??;
             let began = Instant::now();
-            let Some(block) = self.open(id, &ticket).await else {
+            let Some(block) = self.open(caller, id, &ticket).await else {
                 timeout(limit, stream.write_all(&REFUSED.to_be_bytes())).await??;
                 timeout(limit, stream.flush()).await??;
                 continue;
@@ -86,10 +86,13 @@ impl DirectReads {
     }
 
     /// Opens a block that may be read. `None`: gRPC says why not, or it is in a pack.
-    async fn open(&self, id: u64, ticket: &[u8]) -> Option<Block> {
+    async fn open(&self, caller: &Caller, id: u64, ticket: &[u8]) -> Option<Block> {
         let _permit = permit(&self.service.reads, "blocks are being read").ok()?;
-        let block = block_id(id).ok()?;
-        self.service.tickets.check(ticket, Operation::Read, id).ok()?;
+        let block = self
+            .service
+            .guard
+            .check(Some(caller), ticket, Operation::Read, id)
+            .ok()?;
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
         let length = reader.length();

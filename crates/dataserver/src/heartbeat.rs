@@ -191,6 +191,7 @@ impl HeartbeatSender {
             Ok(ClusterCheck::Same) => {
                 let keys = answer.ticket_keys.into_iter();
                 self.tickets.replace(keys.map(|key| (key.period, key.key)));
+                self.tls.allow_old_data_servers(&answer.old_locations);
                 self.rewriter.write_anew(client, answer.rewrite_path);
                 self.orders.enqueue(answer.commands);
             }

@@ -95,7 +95,7 @@ async fn hand_over(
     } else if begun == PREFACE && !caller.must_encrypt {
         let served = tokio::select! {
             () = ready.closed() => return,
-            served = direct_reads.serve(stream) => served,
+            served = direct_reads.serve(stream, &caller) => served,
         };
         if let Err(error) = served {
             log::debug!("direct reads ended: {error}");
@@ -117,7 +117,7 @@ async fn hand_over(
 
 /// Refuses requests of connections that should be encrypted. Puts the identity of the others into their extensions.
 pub(super) fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
-    if let Some(caller) = request.extensions_mut().remove::<Caller>() {
+    if let Some(caller) = request.extensions().get::<Caller>().cloned() {
         caller.introduce(request.extensions_mut())?;
     }
     Ok(request)

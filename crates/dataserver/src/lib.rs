@@ -5,7 +5,7 @@
 //! 1. [`settings`]: the command line
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
 //! 3. `peers`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
-//! 4. `incoming`, `service`, `small_blocks`: the connections, and the gRPC services
+//! 4. `incoming`, `guard`, `service`, `small_blocks`: the connections, the check of tickets, and the gRPC services
 //! 5. `identity`, `owning_cluster`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage
@@ -17,6 +17,7 @@
 pub mod block_store;
 mod direct_reads;
 mod fetch;
+mod guard;
 mod heartbeat;
 mod identity;
 mod incoming;
@@ -46,7 +47,9 @@ use std::time::Duration;
 use futures::Stream;
 use minfs_client::Source;
 use minfs_daemon::calls::{Calls, Measured};
+use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::ListenError;
+use minfs_daemon::record::{self, Recorder};
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::blocks::blocks_server::BlocksServer;
 use minfs_proto::channel::MAX_FRAME;
@@ -65,6 +68,7 @@ use tonic_reflection::server::Builder as Reflection;
 
 use self::block_store::BlockStore;
 use self::direct_reads::DirectReads;
+use self::guard::Guard;
 use self::heartbeat::{HeartbeatSchedule, HeartbeatSender};
 use self::incoming::Connection;
 use self::monitoring::Monitor;
@@ -112,6 +116,9 @@ pub enum StartError {
     /// The certificates cannot be used.
     #[error("{0} (--security-dir)")]
     Tls(#[from] TlsError),
+    /// The record cannot be opened.
+    #[error("{0} (--record)")]
+    Record(#[from] LoggingError),
     /// The gRPC server cannot be created.
     #[error("gRPC server: {0}")]
     Grpc(String),
@@ -125,6 +132,7 @@ pub struct DataServer {
     addr: String,
     local_addr: SocketAddr,
     store: BlockStore,
+    record: Recorder,
     stop_timeout: Duration,
     stop_serving: Option<oneshot::Sender<()>>,
     serving: JoinHandle<Result<(), tonic::transport::Error>>,
@@ -147,6 +155,8 @@ impl DataServer {
             (true, true) => return Err(StartError::NobodyToReportTo),
         };
         let tls = Tls::open_server(&settings.security, Role::DataServer, settings.id.as_deref())?;
+        let record = Recorder::open(settings.record.as_deref(), record::KEEP)?;
+        let tls = tls.on_refusal(record.of_connections());
         // The cluster knows this DataServer by the name in its certificate.
         let given = tls
             .identity()
@@ -201,7 +211,10 @@ impl DataServer {
             settings.max_writes,
             copies,
             settings.stall_timeout,
-            tickets.clone(),
+            Guard {
+                tickets: tickets.clone(),
+                record: record.clone(),
+            },
         );
         let (stop_serving, stopped) = oneshot::channel();
         let services = [
@@ -214,7 +227,16 @@ impl DataServer {
                 networks: settings.legacy_networks.clone(),
                 ..OldClients::default()
             };
-            tasks.spawn(serve_old_clients(&service, &calls, old_clients, &addr, local_addr).await?);
+            tasks.spawn(
+                serve_old_clients(
+                    &service,
+                    &calls,
+                    tls.for_old_clients(old_clients),
+                    &addr,
+                    local_addr,
+                )
+                .await?,
+            );
         }
         let direct_reads = DirectReads::new(service.clone(), calls.clone());
         let incoming = incoming::incoming(listener, tls.clone(), direct_reads);
@@ -269,6 +291,7 @@ impl DataServer {
             addr,
             local_addr,
             store,
+            record,
             stop_timeout: settings.stop_timeout,
             stop_serving: Some(stop_serving),
             serving,
@@ -330,6 +353,7 @@ impl DataServer {
         }
         let store = self.store.clone();
         let _ = tokio::task::spawn_blocking(move || store.close()).await;
+        self.record.flush();
         log::info!("stopped");
     }
 }
@@ -409,7 +433,7 @@ fn serve(
 async fn serve_old_clients(
     service: &Service,
     calls: &Calls,
-    old_clients: OldClients,
+    tls: Tls,
     advertised: &str,
     mut listening: SocketAddr,
 ) -> Result<impl Future<Output = ()> + Send + 'static, StartError> {
@@ -424,7 +448,7 @@ async fn serve_old_clients(
     };
     let service = service.for_old_clients(Peers::new(own_address, Tls::off()));
     let direct_reads = DirectReads::new(service.clone(), calls.clone());
-    let incoming = incoming::incoming(listener, Tls::for_old_clients(old_clients), direct_reads);
+    let incoming = incoming::incoming(listener, tls, direct_reads);
     let (never, stopped) = oneshot::channel();
     let served = serve(service, calls, incoming, stopped)?;
     Ok(async move {

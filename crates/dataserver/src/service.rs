@@ -17,6 +17,7 @@ use minfs_proto::dfs::{
     ReadBlockResponse, WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse,
 };
 use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_security::Caller;
 use minfs_security::tickets::{Operation, TicketKeys};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -24,6 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
+use super::guard::Guard;
 use super::peers::Peers;
 use super::pipeline::{BATCH, Failure, Outcome, Pipeline, disk_failure};
 
@@ -48,7 +50,7 @@ pub(super) struct Service {
     /// Shared with the leader's orders.
     copies: Arc<Semaphore>,
     pub(super) stall_timeout: Duration,
-    pub(super) tickets: TicketKeys,
+    pub(super) guard: Guard,
 }
 
 impl Service {
@@ -58,7 +60,7 @@ impl Service {
         max_writes: usize,
         copies: Arc<Semaphore>,
         stall_timeout: Duration,
-        tickets: TicketKeys,
+        guard: Guard,
     ) -> Service {
         Service {
             store,
@@ -68,7 +70,7 @@ impl Service {
             deletes: Arc::new(Semaphore::new(MAX_DELETES)),
             copies,
             stall_timeout,
-            tickets,
+            guard,
         }
     }
 
@@ -76,7 +78,10 @@ impl Service {
     pub fn for_old_clients(&self, peers: Peers) -> Service {
         Service {
             peers,
-            tickets: TicketKeys::for_old_clients(),
+            guard: Guard {
+                tickets: TicketKeys::for_old_clients(),
+                ..self.guard.clone()
+            },
             ..self.clone()
         }
     }
@@ -142,13 +147,16 @@ impl DataServerService for Service {
         request: Request<Streaming<WriteBlockRequest>>,
     ) -> Result<Response<WriteBlockResponse>, Status> {
         let _permit = permit(&self.writes, "blocks are being written")?;
-        let mut stream = request.into_inner();
+        let (caller, mut stream) = split(request);
         let first = self.next(&mut stream).await?.and_then(|first| first.content);
         let Some(Content::Metadata(metadata)) = first else {
             return Err(Status::invalid_argument("the first message must be the metadata"));
         };
-        let block = block_id(metadata.block_id)?;
-        self.tickets.check(&metadata.ticket, Operation::Write, block.0)?;
+        let mut once = self
+            .guard
+            .check_write(caller.as_ref(), &metadata.ticket, metadata.block_id, &self.store)
+            .await?;
+        let block = once.block;
         let mut check = DeclarationCheck::new(block, &metadata)?;
         let mut pipeline = self.pipeline(block, &metadata).await?;
         let mut accepted = true;
@@ -160,6 +168,7 @@ impl DataServerService for Service {
                 )));
             };
             check.add(&data)?;
+            once.add(&data).await?;
             if !data.is_empty() && !pipeline.feed(&data).await {
                 accepted = false;
                 break;
@@ -168,6 +177,7 @@ impl DataServerService for Service {
         let outcomes = match accepted {
             true => {
                 check.finish()?;
+                once.finish()?;
                 pipeline.finish().await
             }
             false => pipeline.cancel().await,
@@ -182,9 +192,8 @@ impl DataServerService for Service {
         request: Request<ReadBlockRequest>,
     ) -> Result<Response<Self::ReadBlockStream>, Status> {
         let permit = permit(&self.reads, "blocks are being read")?;
-        let ReadBlockRequest { block_id: id, ticket } = request.into_inner();
-        let block = block_id(id)?;
-        self.tickets.check(&ticket, Operation::Read, id)?;
+        let (caller, ReadBlockRequest { block_id: id, ticket }) = split(request);
+        let block = self.guard.check(caller.as_ref(), &ticket, Operation::Read, id)?;
         let store = self.store.clone();
         let reader = blocking(move || store.read(block)).await?;
         let reader = reader.map_err(|e| read_status(&e))?;
@@ -197,9 +206,10 @@ impl DataServerService for Service {
         request: Request<DeleteBlockRequest>,
     ) -> Result<Response<DeleteBlockResponse>, Status> {
         let _permit = permit(&self.deletes, "blocks are being deleted")?;
-        let DeleteBlockRequest { block_id: id, ticket } = request.into_inner();
-        let block = block_id(id)?;
-        self.tickets.check(&ticket, Operation::Delete, id)?;
+        let (caller, DeleteBlockRequest { block_id: id, ticket }) = split(request);
+        let block = self
+            .guard
+            .check(caller.as_ref(), &ticket, Operation::Delete, id)?;
         // Deleting a missing block succeeds.
         let deleted = self.store.delete(block).await;
         deleted.map_err(|e| Status::internal(format!("block {block} cannot be deleted: {e}")))?;
@@ -211,13 +221,15 @@ impl DataServerService for Service {
         request: Request<CopyBlockRequest>,
     ) -> Result<Response<CopyBlockResponse>, Status> {
         let _permit = permit(&self.copies, "blocks are being copied")?;
-        let CopyBlockRequest {
-            block_id: id,
-            source_address,
-            ticket,
-        } = request.into_inner();
-        let block = block_id(id)?;
-        self.tickets.check(&ticket, Operation::Write, id)?;
+        let (
+            caller,
+            CopyBlockRequest {
+                block_id: id,
+                source_address,
+                ticket,
+            },
+        ) = split(request);
+        let block = self.guard.check(caller.as_ref(), &ticket, Operation::Write, id)?;
         let copied = fetch::copy(
             &self.store,
             &self.peers,
@@ -395,6 +407,11 @@ async fn read_ahead(
             _ => return,
         }
     }
+}
+
+/// Who sends a request, and its message.
+pub(super) fn split<T>(mut request: Request<T>) -> (Option<Caller>, T) {
+    (request.extensions_mut().remove(), request.into_inner())
 }
 
 pub(super) fn block_id(id: u64) -> Result<BlockId, Status> {

@@ -95,6 +95,9 @@ pub struct Arguments {
     /// File that receives the log in addition to stderr; it is appended to
     #[arg(long, value_name = "FILE")]
     pub log_file: Option<PathBuf>,
+    /// File that gets a line for each refused connection and ticket; it is rotated
+    #[arg(long, value_name = "FILE")]
+    pub record: Option<PathBuf>,
 }
 
 /// The validated settings.
@@ -120,6 +123,8 @@ pub struct Settings {
     pub security: security::Settings,
     /// The networks of old clients. Empty: there is no port for them.
     pub legacy_networks: Vec<IpNet>,
+    /// The file for refused connections and tickets.
+    pub record: Option<PathBuf>,
     /// The time between two heartbeats.
     pub heartbeat_interval: Duration,
     /// The time between two checks for changed block files.
@@ -156,6 +161,7 @@ impl Settings {
             etcd_prefix: DATA_SERVERS.to_owned(),
             security: security::Settings::default(),
             legacy_networks: Vec::new(),
+            record: None,
             heartbeat_interval: Duration::from_secs(5),
             rescan_interval: Duration::from_secs(30),
             scrub_rate: 8 << 20,
@@ -230,6 +236,7 @@ impl Arguments {
             etcd_prefix: self.etcd_prefix,
             security: security.map_err(wrong("--tls"))?,
             legacy_networks: self.legacy_networks,
+            record: self.record,
             heartbeat_interval: self.heartbeat_interval,
             rescan_interval: self.rescan_interval,
             scrub_rate: self.scrub_rate,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use futures::stream;
+use futures::{StreamExt, stream};
 use minfs_proto::blocks::blocks_server::Blocks;
 use minfs_proto::blocks::{
     MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, ReadResponse, ReadResult, WriteRequest,
@@ -20,6 +20,7 @@ use minfs_proto::blocks::{
 };
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
+use minfs_security::Caller;
 use minfs_security::tickets::Operation;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -27,7 +28,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::block_store::{BlockStore, CHUNK};
 use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, describe, disk_failure};
 use super::service::{
-    CLIENT_TIMEOUT_FACTOR, Service, block_id, blocking, permit, read_status, write_response, wrong_checksum,
+    CLIENT_TIMEOUT_FACTOR, Service, blocking, permit, read_status, split, write_response, wrong_checksum,
 };
 
 /// The service. It shares the disk and the limits of the other one.
@@ -51,7 +52,7 @@ impl Blocks for SmallBlocks {
         request: Request<Streaming<WriteRequest>>,
     ) -> Result<Response<WriteResponse>, Status> {
         let _permit = permit(&self.0.writes, "blocks are being written")?;
-        let mut messages = request.into_inner();
+        let (caller, mut messages) = split(request);
         let limit = self.0.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         let message = timeout(limit, messages.message()).await;
         let message = message.map_err(|_| Status::cancelled(format!("nothing was sent for {limit:?}")))??;
@@ -62,7 +63,8 @@ impl Blocks for SmallBlocks {
             let why = format!("the blocks of a call have {bytes} bytes, at most {MAX_BYTES} are possible");
             return Err(Status::invalid_argument(why));
         }
-        let mut blocks: Vec<_> = blocks.into_iter().map(|block| self.accept(block)).collect();
+        let accepted = stream::iter(blocks).then(|block| self.accept(caller.as_ref(), block));
+        let mut blocks: Vec<_> = accepted.collect().await;
         self.store_and_forward(blocks.iter_mut().flatten().collect())
             .await;
         let results = blocks.into_iter().map(|block| {
@@ -81,12 +83,15 @@ impl Blocks for SmallBlocks {
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
         let _permit = permit(&self.0.reads, "blocks are being read")?;
-        let ReadRequest {
-            block_ids: ids,
-            tickets,
-        } = request.into_inner();
+        let (
+            caller,
+            ReadRequest {
+                block_ids: ids,
+                tickets,
+            },
+        ) = split(request);
         check_count(ids.len())?;
-        let (store, keys) = (self.0.store.clone(), self.0.tickets.clone());
+        let (store, guard) = (self.0.store.clone(), self.0.guard.clone());
         let read = move || {
             let mut room = MAX_BYTES;
             let tickets = tickets
@@ -94,8 +99,8 @@ impl Blocks for SmallBlocks {
                 .map(Bytes::as_ref)
                 .chain(std::iter::repeat(&[][..]));
             let results = ids.into_iter().zip(tickets).map(|(id, ticket)| {
-                let permitted = keys.check(ticket, Operation::Read, id);
-                match permitted.and_then(|()| read(&store, id, &mut room)) {
+                let permitted = guard.check(caller.as_ref(), ticket, Operation::Read, id);
+                match permitted.and_then(|id| read(&store, id, &mut room)) {
                     Ok(data) => ReadResult {
                         data,
                         ..ReadResult::default()
@@ -111,7 +116,7 @@ impl Blocks for SmallBlocks {
 }
 
 impl SmallBlocks {
-    fn accept(&self, block: NewBlock) -> Result<Accepted, Status> {
+    async fn accept(&self, caller: Option<&Caller>, block: NewBlock) -> Result<Accepted, Status> {
         let NewBlock {
             id,
             replicas,
@@ -119,8 +124,14 @@ impl SmallBlocks {
             data,
             ticket,
         } = block;
-        let id = block_id(id)?;
-        self.0.tickets.check(&ticket, Operation::Write, id.0)?;
+        let mut once = self
+            .0
+            .guard
+            .check_write(caller, &ticket, id, &self.0.store)
+            .await?;
+        let id = once.block;
+        once.add(&data).await?;
+        once.finish()?;
         if data.len() > MAX_BLOCK_BYTES {
             let length = data.len();
             let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
@@ -250,8 +261,8 @@ fn results_of(answer: WriteResponse, count: usize) -> Vec<Result<(), Failure>> {
 }
 
 /// Reads a whole block. `room`: the bytes that fit into the answer.
-fn read(store: &BlockStore, id: u64, room: &mut usize) -> Result<Bytes, Status> {
-    let mut reader = store.read(block_id(id)?).map_err(|e| read_status(&e))?;
+fn read(store: &BlockStore, id: BlockId, room: &mut usize) -> Result<Bytes, Status> {
+    let mut reader = store.read(id).map_err(|e| read_status(&e))?;
     let length = usize::try_from(reader.length()).unwrap_or(usize::MAX);
     if length > MAX_BLOCK_BYTES {
         let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");

@@ -51,7 +51,10 @@ impl Tls {
     /// The server cannot be reached, or is another one.
     pub async fn connect_to(&self, address: &str, role: Role) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        self.connect(&Expected::any(role), host, || dial(address)).await
+        self.connect_in(self.mode_for(address, role), &Expected::any(role), host, || {
+            dial(address)
+        })
+        .await
     }
 
     fn connector(

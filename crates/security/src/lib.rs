@@ -9,6 +9,7 @@
 mod authority;
 mod certificates;
 mod channel;
+mod guesses;
 mod hosts;
 mod identity;
 pub mod old_clients;
@@ -27,6 +28,7 @@ mod trust;
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal};
+pub use guesses::Guesses;
 pub use identity::{Identity, Role};
 pub use process::{is_this_process, this_process};
 pub use revocation::Revoked;

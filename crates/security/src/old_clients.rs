@@ -15,6 +15,8 @@ pub struct OldClients {
     pub networks: Vec<IpNet>,
     /// The user that their requests count as.
     pub user: String,
+    /// The ids of the old DataServers that may send heartbeats from these networks.
+    pub data_servers: Vec<String>,
 }
 
 impl OldClients {
@@ -71,6 +73,7 @@ mod tests {
         }
         let networks = ["10.1.0.0/16", "192.168.7.3", "fd00::/8"].map(|text| parse_network(text).unwrap());
         let old = OldClients {
+            data_servers: Vec::new(),
             networks: networks.into(),
             user: "old".to_owned(),
         };

@@ -70,6 +70,7 @@ fn period_at(time: SystemTime) -> u32 {
 #[derive(Clone)]
 pub struct TicketOffice {
     secret: Option<Arc<hmac::Key>>,
+    old_data_servers: Arc<[String]>,
 }
 
 impl std::fmt::Debug for TicketOffice {
@@ -85,14 +86,17 @@ pub struct TicketKey(hmac::Key);
 impl TicketOffice {
     /// Makes no tickets: the cluster is open.
     pub fn closed() -> TicketOffice {
-        TicketOffice { secret: None }
+        TicketOffice {
+            secret: None,
+            old_data_servers: Arc::default(),
+        }
     }
 
-    /// Reads the secret in `security.dir`.
+    /// Reads the secret in `security.dir`. `old_data_servers`: the ids of those that know no tickets.
     ///
     /// # Errors
     /// It is missing, or has the wrong length.
-    pub fn open(dir: &Path) -> Result<TicketOffice, TlsError> {
+    pub fn open(dir: &Path, old_data_servers: &[String]) -> Result<TicketOffice, TlsError> {
         let path = dir.join(SECRET);
         let invalid = |what: &str| TlsError::Invalid {
             path: path.clone(),
@@ -110,7 +114,13 @@ impl TicketOffice {
         }
         Ok(TicketOffice {
             secret: Some(Arc::new(hmac::Key::new(HMAC_SHA256, &secret))),
+            old_data_servers: old_data_servers.into(),
         })
+    }
+
+    /// The ids of the DataServers that know neither tickets nor encryption.
+    pub fn old_data_servers(&self) -> &[String] {
+        &self.old_data_servers
     }
 
     /// The present period; `None` if no tickets are made.
@@ -251,6 +261,11 @@ impl TicketKeys {
         }
     }
 
+    /// Whether requests need tickets.
+    pub fn are_needed(&self) -> bool {
+        self.keys.is_some()
+    }
+
     /// Takes the keys that a MetaServer has told. Tickets of other periods are not valid any more.
     pub fn replace(&self, told: impl IntoIterator<Item = (u32, Vec<u8>)>) {
         let Some(keys) = &self.keys else { return };
@@ -281,7 +296,9 @@ impl TicketKeys {
                 "block {block} needs a ticket of a MetaServer"
             )));
         };
-        let Some(key) = keys.get(&period) else {
+        // A DataServer that reaches no MetaServer still has its old keys.
+        let is_recent = period.saturating_add(1) >= period_at(SystemTime::now());
+        let Some(key) = keys.get(&period).filter(|_| is_recent) else {
             return Err(Status::unauthenticated(format!(
                 "the ticket for block {block} has expired"
             )));
@@ -309,7 +326,7 @@ mod tests {
     fn office(secret: u8) -> TicketOffice {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(SECRET), [secret; SECRET_BYTES]).unwrap();
-        TicketOffice::open(dir.path()).unwrap()
+        TicketOffice::open(dir.path(), &[]).unwrap()
     }
 
     /// A ticket of `office` for two DataServers.
@@ -397,6 +414,17 @@ mod tests {
         let none_yet = TicketKeys::needed().check(&foreign, Operation::Read, 7);
         assert_eq!(none_yet.unwrap_err().code(), Code::Unavailable);
         assert!(TicketKeys::not_needed().check(&[], Operation::Delete, 7).is_ok());
+    }
+
+    #[test]
+    fn a_ticket_also_expires_at_a_data_server_that_gets_no_new_keys() {
+        let office = office(1);
+        let then = office.period().unwrap() - 2;
+        let keys = TicketKeys::needed();
+        keys.replace([(then, office.key_bytes("ds-1", then).unwrap().as_ref().to_vec())]);
+        let ticket = ticket_of(&office, &[Operation::Read], 7, then);
+        let refused = keys.check(&ticket, Operation::Read, 7).unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated);
     }
 
     #[test]

@@ -1,15 +1,17 @@
 //! TLS for all connections of a program: it opens them, and accepts them.
 //!
-//! Invariants: with [`Mode::Required`] nothing is sent before the other end has proven its role. Files that change are read
-//! again before the next connection. Those that are open stay open, unless the other end would be refused now.
+//! Invariants: with [`Mode::Required`] nothing is sent before the other end has proven its role, except to the old
+//! DataServers that a MetaServer has named. Files that change are read again before the next connection. Connections that are
+//! open stay open, unless the other end would be refused now.
 
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use minfs_proto::old_servers::OldServers;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -31,6 +33,8 @@ const DAY: u64 = 24 * 3600;
 /// The first byte of a TLS connection: the type of a handshake record. HTTP/2 begins with a letter.
 const HANDSHAKE: u8 = 0x16;
 
+const MUST_ENCRYPT: &str = "only encrypted connections are served here";
+
 /// How a program secures its connections. Clones share the certificates.
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
@@ -39,6 +43,18 @@ pub struct Tls {
     shared: Option<Arc<Shared>>,
     /// Whom a port for old clients serves.
     old_clients: Option<Arc<OldClients>>,
+    on_refusal: Option<Arc<dyn OnRefusal>>,
+}
+
+/// Gets the client's address and the reason when a connection is refused.
+trait OnRefusal: Fn(IpAddr, &str) + Send + Sync {}
+
+impl<F: Fn(IpAddr, &str) + Send + Sync> OnRefusal for F {}
+
+impl std::fmt::Debug for dyn OnRefusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OnRefusal")
+    }
 }
 
 #[derive(Debug)]
@@ -46,6 +62,7 @@ pub(crate) struct Shared {
     mode: Mode,
     dir: Arc<Path>,
     current: Mutex<Current>,
+    old_data_servers: OldServers,
 }
 
 #[derive(Debug)]
@@ -78,6 +95,8 @@ impl Expected {
 pub struct Caller {
     /// Who it is. `None`: it showed no certificate.
     pub identity: Option<Identity>,
+    /// Where it comes from.
+    pub address: IpAddr,
     /// Whether it is an old client, on the port for these.
     pub is_old: bool,
     /// Whether it must be refused, because only encrypted connections are taken. A client learns that from the status of
@@ -113,11 +132,41 @@ impl Tls {
         Tls::default()
     }
 
-    /// For a port that serves only old clients.
-    pub fn for_old_clients(old_clients: OldClients) -> Tls {
+    /// For the port of the same server that serves only old clients.
+    pub fn for_old_clients(&self, old_clients: OldClients) -> Tls {
         Tls {
             old_clients: Some(Arc::new(old_clients)),
+            on_refusal: self.on_refusal.clone(),
             ..Tls::default()
+        }
+    }
+
+    /// Calls `report` with the client's address and the reason for each connection that this server refuses.
+    #[must_use]
+    pub fn on_refusal(self, report: impl Fn(IpAddr, &str) + Send + Sync + 'static) -> Tls {
+        Tls {
+            on_refusal: Some(Arc::new(report)),
+            ..self
+        }
+    }
+
+    /// For the next minute, new connections to the DataServers at these addresses are not encrypted if these cannot do it. Only a
+    /// MetaServer may name them.
+    pub fn allow_old_data_servers(&self, addresses: &[String]) {
+        if let Some(shared) = &self.shared {
+            for address in addresses {
+                shared.old_data_servers.add(address);
+            }
+        }
+    }
+
+    /// The mode for a connection to the server of this role at `address`.
+    pub(crate) fn mode_for(&self, address: &str, role: Role) -> Mode {
+        match &self.shared {
+            Some(shared) if role == Role::DataServer && shared.old_data_servers.contains(address) => {
+                Mode::Optional
+            }
+            _ => self.mode(),
         }
     }
 
@@ -144,11 +193,12 @@ impl Tls {
             mode: settings.tls,
             dir: dir.clone(),
             current: Mutex::new(current),
+            old_data_servers: OldServers::default(),
         };
         Ok(Tls {
             dir: Some(dir),
             shared: Some(Arc::new(shared)),
-            old_clients: None,
+            ..Tls::default()
         })
     }
 
@@ -218,6 +268,19 @@ impl Tls {
     where
         F: Future<Output = io::Result<TcpStream>>,
     {
+        self.connect_in(self.mode(), expected, host, dial).await
+    }
+
+    pub(crate) async fn connect_in<F>(
+        &self,
+        mode: Mode,
+        expected: &Expected,
+        host: &str,
+        dial: impl Fn() -> F,
+    ) -> io::Result<Stream>
+    where
+        F: Future<Output = io::Result<TcpStream>>,
+    {
         let Some(shared) = &self.shared else {
             return dial().await.map(Stream::Plain);
         };
@@ -233,9 +296,7 @@ impl Tls {
                 check_server(expected, &host, stream.peer())?;
                 Ok(Stream::Tls(Box::new(stream)))
             }
-            Err(error) if shared.mode == Mode::Optional && is_plaintext(&error) => {
-                dial().await.map(Stream::Plain)
-            }
+            Err(error) if mode == Mode::Optional && is_plaintext(&error) => dial().await.map(Stream::Plain),
             Err(error) => Err(error),
         }
     }
@@ -245,8 +306,29 @@ impl Tls {
     /// # Errors
     /// The client disconnected, does not speak TLS correctly, or showed a certificate that is not valid here.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, Caller)> {
+        let address = socket.peer_addr()?.ip().to_canonical();
+        let accepted = self.identify(socket, address).await;
+        match &accepted {
+            Ok((_, caller)) if caller.must_encrypt => self.report(address, &refused(MUST_ENCRYPT)),
+            Ok(_) => {}
+            Err(error) => self.report(address, error),
+        }
+        accepted
+    }
+
+    /// Reports why a connection failed, unless the client only went away.
+    fn report(&self, address: IpAddr, error: &io::Error) {
+        if let Some(report) = &self.on_refusal
+            && matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidData)
+        {
+            report(address, &error.to_string());
+        }
+    }
+
+    async fn identify(&self, socket: TcpStream, address: IpAddr) -> io::Result<(Stream, Caller)> {
         let plain = |socket, must_encrypt| {
             let caller = Caller {
+                address,
                 identity: None,
                 is_old: false,
                 must_encrypt,
@@ -254,11 +336,11 @@ impl Tls {
             (Stream::Plain(socket), caller)
         };
         if let Some(old_clients) = &self.old_clients {
-            let address = socket.peer_addr()?.ip();
             if !old_clients.allows(address) {
                 return Err(refused(format!("{address} is in no network of old clients")));
             }
             let caller = Caller {
+                address,
                 identity: Some(Identity {
                     role: Role::User,
                     name: old_clients.user.clone(),
@@ -285,6 +367,7 @@ impl Tls {
             }
         };
         let caller = Caller {
+            address,
             identity,
             is_old: false,
             must_encrypt: false,
@@ -298,6 +381,12 @@ impl Tls {
     /// # Errors
     /// The client disconnected, does not speak TLS correctly, or does not encrypt although it must.
     pub async fn accept_http(&self, socket: TcpStream) -> io::Result<Stream> {
+        let address = socket.peer_addr()?.ip();
+        let accepted = self.handshake_http(socket).await;
+        accepted.inspect_err(|error| self.report(address, error))
+    }
+
+    async fn handshake_http(&self, socket: TcpStream) -> io::Result<Stream> {
         let Some(shared) = &self.shared else {
             return Ok(Stream::Plain(socket));
         };
@@ -314,7 +403,7 @@ impl Tls {
                     certificates,
                 ))))
             }
-            _ if shared.mode == Mode::Required => Err(refused("only encrypted connections are served here")),
+            _ if shared.mode == Mode::Required => Err(refused(MUST_ENCRYPT)),
             _ => Ok(Stream::Plain(socket)),
         }
     }

@@ -4,14 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use minfs_security::Secrets;
+use minfs_security::{Guesses, Secrets};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tonic::{Request, Response, Status};
 
 use super::about::About;
 use super::call::Call;
-use super::guard::Guesses;
 use super::leadership::Leadership;
 use super::neighbours::GatewayNeighbours;
 use super::outage::LeaderOutage;
@@ -92,7 +91,7 @@ impl Backend {
     /// Splits a request into the call and its message.
     pub fn accept<T: About>(&self, request: Request<T>) -> (Call, T) {
         let (mut call, message) = Call::split(request, self.settings.request_timeout, self.slow.clone());
-        if self.settings.security.record.is_some() {
+        if self.settings.security.record.is_on() {
             call.about = message.about();
         }
         (call, message)
@@ -119,9 +118,10 @@ impl Backend {
     /// Proposes a command, waits until it is applied, and records what it changed.
     pub async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
         let op = op.into();
-        let Some(recorder) = &self.settings.security.record else {
+        let recorder = &self.settings.security.record;
+        if !recorder.is_on() {
             return self.neighbours.raft_node.propose(call, op).await;
-        };
+        }
         let deeds = record::deeds_of(&op);
         let result = self.neighbours.raft_node.propose(call, op).await;
         let answer = match &result {
@@ -136,27 +136,21 @@ impl Backend {
 
     /// Records operators' commands and refused reads. Changes are recorded where they are proposed.
     pub fn record(&self, call: &Call, failure: Option<&Failure>) {
-        let Some(recorder) = &self.settings.security.record else {
-            return;
-        };
         let is_denied = failure.is_some_and(Failure::is_denial) && !call.is_recorded.load(Ordering::Relaxed);
         if is_denied || call.asker.rule == Rule::Command {
             let Trace { author, deed } = call.trace();
             let outcome = failure.map_or(DONE.to_owned(), Failure::to_string);
-            record::write(recorder, &author, &deed, &outcome);
+            self.settings.security.record.write(&author, &deed, &outcome);
         }
     }
 
     /// Records a refusal that comes after the answer has begun, or that is only a part of it.
     pub fn record_denial(&self, trace: &Trace, failure: &Failure) {
-        if let Some(recorder) = self
-            .settings
-            .security
-            .record
-            .as_ref()
-            .filter(|_| failure.is_denial())
-        {
-            record::write(recorder, &trace.author, &trace.deed, &failure.to_string());
+        if failure.is_denial() {
+            self.settings
+                .security
+                .record
+                .write(&trace.author, &trace.deed, &failure.to_string());
         }
     }
 

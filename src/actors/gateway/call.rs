@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use minfs_daemon::record::{Author, Deed};
 use minfs_proto::metadata;
 use minfs_security::old_clients::FromOldClient;
 use tonic::Request;
@@ -13,7 +14,7 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::record::{Author, Deed, Trace};
+use super::record::Trace;
 use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
 use crate::connections::Connection;

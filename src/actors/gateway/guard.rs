@@ -7,15 +7,15 @@
 //!
 //! Invariant: only a server's certificate lets a request name the user for whom it acts.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use futures::future::Either;
+use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
+use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
 use tonic::Status;
 use tonic::body::Body;
@@ -25,20 +25,12 @@ use tonic::server::NamedService;
 
 use super::backend::Backend;
 use super::call::{Asker, Call, Deadline};
-use super::record::{self, Author, Deed};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::actors::unix_ms;
 use crate::domain::access::{Access, user};
 use crate::domain::command::{Credential, Limit, Refusal, Subject};
 use crate::domain::state::Right;
-
-/// Wrong tokens from one address in [`GUESSING_PERIOD`]. After that, no token from there is looked at until the period ends.
-const MAX_WRONG_TOKENS: u32 = 10;
-const GUESSING_PERIOD: Duration = Duration::from_secs(10);
-
-/// Addresses that are counted at once.
-const MAX_GUESSERS: usize = 65_536;
 
 /// A service behind the guard.
 #[derive(Clone)]
@@ -77,7 +69,7 @@ where
         let rpc = Rpc::at(request.uri().path());
         // Calls of other services, such as reflection, need no more than an identity.
         let rule = rpc.map_or(Rule::User, rule_of);
-        let claim = claim_of(&mut request);
+        let claim = claim_of(&mut request, self.backend.settings.security.required);
         let needs_state = matches!(claim, Claim::Token(..)) || needs_root(rule) && claim.may_lack_rights();
         if !needs_state {
             let asker = self.backend.admit(rule, claim);
@@ -129,6 +121,8 @@ enum Claim {
     User(String),
     /// The same, of a gateway.
     UserOfGateway(String),
+    /// It comes over the port for old clients, which count as this user. Old DataServers use that port, too.
+    Old(String),
     /// The certificate of a MetaServer that asks for itself, or for a client that showed nothing.
     MetaServer,
     /// The certificate of this DataServer.
@@ -142,7 +136,7 @@ enum Claim {
 impl Claim {
     fn may_lack_rights(&self) -> bool {
         match self {
-            Claim::User(_) | Claim::Token(..) => true,
+            Claim::Old(_) | Claim::User(_) | Claim::Token(..) => true,
             Claim::Nothing
             | Claim::UserOfGateway(_)
             | Claim::MetaServer
@@ -152,12 +146,13 @@ impl Claim {
     }
 }
 
-/// Reads who asks. Removes what only a MetaServer may say.
-fn claim_of(request: &mut Request<Body>) -> Claim {
+/// Reads who asks. Removes what only a MetaServer may say. Unless identities are `required`, a MetaServer may have none.
+fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
+    let is_old = request.extensions().get::<FromOldClient>().is_some();
     let identity = identity_of(request);
     let headers = request.headers_mut();
     let role = identity.as_ref().map(|identity| identity.role);
-    if role.is_some_and(|role| role != Role::MetaServer) {
+    if role.map_or(required, |role| role != Role::MetaServer) {
         headers.remove(metadata::FORWARDED);
         headers.remove(metadata::PEER);
     }
@@ -175,6 +170,7 @@ fn claim_of(request: &mut Request<Body>) -> Claim {
         return Claim::Nothing;
     };
     match role {
+        Role::User if is_old => Claim::Old(name),
         Role::User => Claim::User(name),
         Role::DataServer => Claim::DataServer(name),
         // A gateway without a user is a user itself, if there is one of its name.
@@ -247,6 +243,8 @@ impl Backend {
             },
             Claim::UserOfGateway(user) => match rule {
                 Rule::Gateway | Rule::Status => {}
+                // This gives a gateway no more rights: it can act for any user.
+                Rule::User | Rule::See | Rule::Read | Rule::Change if user == metadata::GATEWAY_ITSELF => {}
                 Rule::Anybody | Rule::User | Rule::See | Rule::Read | Rule::Change => {
                     asker.subject = by_certificate(user);
                 }
@@ -254,7 +252,9 @@ impl Backend {
                     return Err(denied("this call is not for gateways"));
                 }
             },
-            Claim::User(user) => match rule {
+            // The message has the id, so the handler checks whether this one is allowed.
+            Claim::Old(_) if rule == Rule::DataServer => {}
+            Claim::Old(user) | Claim::User(user) => match rule {
                 Rule::DataServer => return Err(denied("only DataServers send heartbeats")),
                 Rule::Gateway => return Err(denied("only a gateway gets keys")),
                 _ => asker.subject = by_certificate(user),
@@ -352,25 +352,13 @@ impl Backend {
 
     /// Records that a call was refused, and makes its status.
     fn turn_away(&self, request: &Request<Body>, failure: Failure) -> Status {
-        if let Some(recorder) = &self.settings.security.record {
-            let identity = identity_of(request);
-            let author = Author {
-                proven: identity.is_some(),
-                name: identity.map_or(String::new(), |identity| identity.name),
-                address: Call::address_of(request),
-            };
-            let deed = Deed {
-                operation: request
-                    .uri()
-                    .path()
-                    .rsplit('/')
-                    .next()
-                    .unwrap_or_default()
-                    .to_owned(),
-                ..Deed::default()
-            };
-            record::write(recorder, &author, &deed, &format!("turned away: {failure}"));
-        }
+        let name = identity_of(request).map(|identity| identity.name);
+        let author = Author::of(name.as_deref(), Call::address_of(request));
+        let call = request.uri().path().rsplit('/').next().unwrap_or_default();
+        self.settings
+            .security
+            .record
+            .turned_away(&author, call, "", &failure);
         self.status(failure)
     }
 }
@@ -378,43 +366,4 @@ impl Backend {
 /// For whom a secret is encrypted.
 pub(super) fn owner_of(user: &str, key: &str) -> String {
     format!("{user}/{key}")
-}
-
-/// Wrong tokens by address. So nobody can try many.
-#[derive(Debug)]
-pub(super) struct Guesses(Mutex<(Instant, HashMap<IpAddr, u32>)>);
-
-impl Default for Guesses {
-    fn default() -> Self {
-        Guesses(Mutex::new((Instant::now(), HashMap::new())))
-    }
-}
-
-impl Guesses {
-    fn with<T>(&self, look: impl FnOnce(&mut HashMap<IpAddr, u32>) -> T) -> T {
-        // A panic cannot leave an invalid value here, so a poisoned lock is usable.
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, wrong) = &mut *counts;
-        if since.elapsed() >= GUESSING_PERIOD {
-            *since = Instant::now();
-            wrong.clear();
-        }
-        look(wrong)
-    }
-
-    fn are_too_many(&self, address: IpAddr) -> bool {
-        self.with(|wrong| {
-            wrong
-                .get(&address)
-                .is_some_and(|count| *count >= MAX_WRONG_TOKENS)
-        })
-    }
-
-    fn add(&self, address: IpAddr) {
-        self.with(|wrong| {
-            if wrong.len() < MAX_GUESSERS || wrong.contains_key(&address) {
-                *wrong.entry(address).or_default() += 1;
-            }
-        });
-    }
 }

@@ -12,6 +12,7 @@ use minfs_security::tickets::{Operation, ticket};
 
 use super::backend::Backend;
 use super::call::Call;
+use super::old_clients::old_locations;
 use super::status::Failure;
 use crate::actors::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
 use crate::actors::raft_node::messages::Leader;
@@ -33,6 +34,19 @@ pub(super) async fn receive(
     {
         let why = format!(
             "the certificate of DataServer {name} does not speak for {}",
+            request.data_server_id
+        );
+        return Err(Refusal::permission_denied(why).into());
+    }
+    if call.is_from_old_client
+        && !backend
+            .settings
+            .security
+            .old_data_servers()
+            .contains(&request.data_server_id)
+    {
+        let why = format!(
+            "DataServer {} has no certificate, and is not in security.legacy_data_servers",
             request.data_server_id
         );
         return Err(Refusal::permission_denied(why).into());
@@ -153,6 +167,7 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
     let Some(period) = office.period() else {
         return Ok(());
     };
+    response.old_locations = old_locations(backend)?;
     let keys = office.keys_for(id).into_iter();
     response.ticket_keys = keys.map(|(period, key)| TicketKey { period, key }).collect();
     let sources: HashMap<_, _> = match response.commands.iter().any(|order| !order.targets.is_empty()) {

@@ -86,13 +86,23 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// One block of a run, with its replicas.
     pub fn block(&mut self, run: &BlockRun, block: BlockId) -> Result<BlockLocations, StorageError> {
         let replicas = self.replicas(run, block)?;
-        let mut locations = Vec::with_capacity(replicas.len());
+        let old = self
+            .tickets
+            .as_ref()
+            .map_or(&[][..], |tickets| tickets.office.old_data_servers());
+        let (mut locations, mut old_locations) = (Vec::with_capacity(replicas.len()), Vec::new());
         for replica in &replicas {
-            locations.extend(self.server(*replica)?.map(|server| server.addr.clone()));
+            if let Some(server) = self.server(*replica)? {
+                locations.push(server.addr.clone());
+                if old.contains(&server.id) {
+                    old_locations.push(server.addr.clone());
+                }
+            }
         }
         Ok(BlockLocations {
             block_id: block.0,
             locations,
+            old_locations,
             ticket: self.ticket(block, &replicas)?.into(),
         })
     }

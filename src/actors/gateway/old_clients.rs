@@ -1,35 +1,53 @@
-//! Answers for old clients of a secured cluster: each address in them becomes that of the port for old clients.
+//! Answers for old clients of a secured cluster: each address in them becomes that of the port for old clients. Old
+//! DataServers have only one port, so their addresses stay.
 
+use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetNodeInfoResponse,
-    GetReplicationInfoResponse, MetaServerMsg,
+    GetReplicationInfoResponse, HeartbeatResponse, MetaServerMsg,
 };
 use minfs_proto::metadata;
 use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
+use super::backend::Backend;
 use super::call::Call;
+use super::status::Failure;
+use crate::domain::tables::ReadTables;
 
 /// An answer with addresses.
 pub(super) trait Addresses {
-    /// Replaces each.
-    fn translate(&mut self);
+    /// Replaces each, except those of the `old` DataServers.
+    fn translate(&mut self, old: &[String]);
 }
 
 /// The answer to a call as its caller needs it.
 pub(super) fn answer<T: Addresses>(
+    backend: &Backend,
     call: &Call,
     answer: Result<Response<T>, Status>,
 ) -> Result<Response<T>, Status> {
     match answer {
         _ if !call.is_from_old_client => answer,
         Ok(mut answer) => {
-            answer.get_mut().translate();
+            let old = old_locations(backend).map_err(|failure| backend.status(failure))?;
+            answer.get_mut().translate(&old);
             Ok(answer)
         }
         Err(status) => Err(translated(status)),
     }
+}
+
+/// The addresses of the DataServers in `security.legacy_data_servers`.
+pub(super) fn old_locations(backend: &Backend) -> Result<Vec<String>, Failure> {
+    let ids = backend.settings.security.old_data_servers();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let servers = backend.scanner.state.read(|view| view.servers())?;
+    let old = servers.into_iter().filter(|server| ids.contains(&server.id));
+    Ok(old.map(|server| server.addr).collect())
 }
 
 /// A status names the leader.
@@ -51,8 +69,8 @@ fn translate_port(port: &mut i32) {
     }
 }
 
-fn translate_all(addresses: &mut [String]) {
-    for address in addresses {
+fn translate_all(addresses: &mut [String], old: &[String]) {
+    for address in addresses.iter_mut().filter(|address| !old.contains(address)) {
         *address = address_for_old_clients(address);
     }
 }
@@ -64,13 +82,13 @@ fn translate_meta_servers<'m>(servers: impl IntoIterator<Item = &'m mut MetaServ
 }
 
 impl Addresses for GetLeaderResponse {
-    fn translate(&mut self) {
+    fn translate(&mut self, _: &[String]) {
         translate_meta_servers(self.leader.iter_mut().chain(&mut self.followers));
     }
 }
 
 impl Addresses for GetClusterInfoResponse {
-    fn translate(&mut self) {
+    fn translate(&mut self, old: &[String]) {
         let Some(info) = &mut self.cluster_info else {
             return;
         };
@@ -80,33 +98,48 @@ impl Addresses for GetClusterInfoResponse {
                 .chain(&mut info.slave_meta_server),
         );
         for server in &mut info.data_server {
-            translate_port(&mut server.port);
+            let mut old = old.iter().filter_map(|address| HostPort::split(address));
+            if !old.any(|old| old.host == server.host && i32::from(old.port) == server.port) {
+                translate_port(&mut server.port);
+            }
         }
     }
 }
 
 impl Addresses for GetBlockLocationsResponse {
-    fn translate(&mut self) {
+    fn translate(&mut self, old: &[String]) {
         for block in &mut self.block_locations {
-            translate_all(&mut block.locations);
+            translate_all(&mut block.locations, old);
             block.ticket.clear();
         }
     }
 }
 
 impl Addresses for GetNodeInfoResponse {
-    fn translate(&mut self) {
+    fn translate(&mut self, old: &[String]) {
         for replica in self.stat_info.iter_mut().flat_map(|info| &mut info.replica_data) {
-            replica.ds_node = address_for_old_clients(&replica.ds_node);
+            translate_all(std::slice::from_mut(&mut replica.ds_node), old);
         }
     }
 }
 
 impl Addresses for GetReplicationInfoResponse {
-    fn translate(&mut self) {
+    fn translate(&mut self, old: &[String]) {
         for block in self.files.iter_mut().flat_map(|file| &mut file.blocks) {
-            translate_all(&mut block.locations);
-            translate_all(&mut block.expected_locations);
+            translate_all(&mut block.locations, old);
+            translate_all(&mut block.expected_locations, old);
+        }
+    }
+}
+
+impl Addresses for HeartbeatResponse {
+    fn translate(&mut self, old: &[String]) {
+        // The sender has not proven who it is.
+        self.ticket_keys.clear();
+        self.rewrite_path.clear();
+        for order in &mut self.commands {
+            translate_all(&mut order.targets, old);
+            order.ticket.clear();
         }
     }
 }

@@ -1,48 +1,8 @@
 //! The lines of the record: who did what, from where, and with which outcome.
 
-use std::net::IpAddr;
-use std::time::SystemTime;
-
-use minfs_daemon::record::Recorder;
-use serde::Serialize;
+use minfs_daemon::record::{Author, Deed, Recorder};
 
 use crate::domain::command::{Applied, ClientOp, Op, Outcome, Refusal, RefusalKind, UserOp};
-
-/// A line.
-#[derive(Debug, Serialize)]
-struct Line<'a> {
-    /// RFC 3339, UTC.
-    time: String,
-    /// A name that the client only claims, if `proven` is false.
-    user: &'a str,
-    proven: bool,
-    address: Option<IpAddr>,
-    operation: &'a str,
-    /// The path, server or user that it is about.
-    path: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    to: Option<String>,
-    /// `done`, or why not.
-    outcome: &'a str,
-}
-
-/// Who asks.
-#[derive(Clone, Debug)]
-pub(super) struct Author {
-    /// Empty: it did not say.
-    pub name: String,
-    /// Whether it has proven that it is this user or server.
-    pub proven: bool,
-    pub address: Option<IpAddr>,
-}
-
-/// What was done.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Deed {
-    pub operation: String,
-    pub path: String,
-    pub to: Option<String>,
-}
 
 /// Who did what.
 #[derive(Clone, Debug)]
@@ -53,24 +13,6 @@ pub(super) struct Trace {
 
 /// The outcome of what succeeded.
 pub(super) const DONE: &str = "done";
-
-/// Writes a line.
-pub(super) fn write(recorder: &Recorder, author: &Author, deed: &Deed, outcome: &str) {
-    let line = Line {
-        time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
-        user: &author.name,
-        proven: author.proven,
-        address: author.address,
-        operation: &deed.operation,
-        path: &deed.path,
-        to: deed.to.clone(),
-        outcome,
-    };
-    match serde_json::to_string(&line) {
-        Ok(line) => recorder.write(line),
-        Err(error) => log::error!("a line of the record cannot be written: {error}"),
-    }
-}
 
 /// The outcome of what was refused.
 pub(super) fn outcome_of(refusal: &Refusal) -> String {
@@ -102,7 +44,7 @@ pub(super) fn write_changes(
         };
         // New blocks change nothing until they are finalized.
         if deed.operation != "allocate" || outcome != DONE {
-            write(recorder, author, deed, &outcome);
+            recorder.write(author, deed, &outcome);
         }
     }
 }

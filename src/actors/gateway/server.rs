@@ -10,7 +10,6 @@ use minfs_proto::DESCRIPTORS;
 use minfs_proto::admin::admin_service_server::AdminServiceServer;
 use minfs_proto::dfs::meta_server_service_server::MetaServerServiceServer;
 use minfs_proto::v1::file_system_server::FileSystemServer;
-use minfs_security::Tls;
 use minfs_security::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tonic::server::NamedService;
@@ -112,7 +111,7 @@ pub(super) fn serve(
         .add_service(Limited::new(described, of_reflection.clone()))
         .add_service(Limited::new(described_for_old, of_reflection));
     let old = for_old_clients.map(|(listener, old_clients)| {
-        let tls = Tls::for_old_clients(old_clients);
+        let tls = tls.for_old_clients(old_clients);
         let (routes, limits) = (routes.clone(), limits.clone());
         connections::serve(listener, tls, routes, limits, Threads::none(), stop.clone())
     });

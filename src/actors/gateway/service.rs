@@ -43,7 +43,7 @@ impl MetaServerService for MetaService {
         let answer = self
             .0
             .respond(&call, namespace::stat(&self.0, &call, message).await);
-        old_clients::answer(&call, answer)
+        old_clients::answer(&self.0, &call, answer)
     }
 
     async fn list_directory(
@@ -63,7 +63,7 @@ impl MetaServerService for MetaService {
         let answer = self
             .0
             .respond(&call, blocks::locate_or_allocate(&self.0, &call, message).await);
-        old_clients::answer(&call, answer)
+        old_clients::answer(&self.0, &call, answer)
     }
 
     async fn finalize_write(
@@ -83,7 +83,7 @@ impl MetaServerService for MetaService {
         let answer = self
             .0
             .respond(&call, replication::info(&self.0, &call, message).await);
-        old_clients::answer(&call, answer)
+        old_clients::answer(&self.0, &call, answer)
     }
 
     async fn get_cluster_info(
@@ -94,7 +94,7 @@ impl MetaServerService for MetaService {
         let answer = self
             .0
             .respond(&call, cluster::info(&self.0, &call, message).await);
-        old_clients::answer(&call, answer)
+        old_clients::answer(&self.0, &call, answer)
     }
 
     async fn get_leader(
@@ -103,7 +103,7 @@ impl MetaServerService for MetaService {
     ) -> Result<Response<GetLeaderResponse>, Status> {
         let (call, _) = self.0.accept(request);
         let answer = Ok(Response::new(cluster::get_leader(&self.0, &call).await));
-        old_clients::answer(&call, answer)
+        old_clients::answer(&self.0, &call, answer)
     }
 
     async fn heartbeat(
@@ -111,8 +111,10 @@ impl MetaServerService for MetaService {
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, heartbeats::receive(&self.0, &call, message).await)
+        let answer = self
+            .0
+            .respond(&call, heartbeats::receive(&self.0, &call, message).await);
+        old_clients::answer(&self.0, &call, answer)
     }
 
     /// Fails without reading the stream: some old clients send entries of another type.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_daemon::record::Recorder;
+use minfs_security::old_clients::OldClients;
 use minfs_security::tickets::TicketOffice;
 use minfs_security::{Secrets, Tls};
 
@@ -51,8 +52,17 @@ pub struct Security {
     pub required: bool,
     /// Other machines reach this node, and nobody must prove anything.
     pub open: bool,
+    /// Who may come without encryption. `None`: nobody has a port for that.
+    pub old_clients: Option<OldClients>,
     /// Decrypts the keys of users. `None`: this node has no [`Secrets::FILE`].
     pub secrets: Option<Arc<Secrets>>,
     /// `logging.record`.
-    pub record: Option<Recorder>,
+    pub record: Recorder,
+}
+
+impl Security {
+    /// The ids of the DataServers that may use the port for old clients.
+    pub(super) fn old_data_servers(&self) -> &[String] {
+        self.old_clients.as_ref().map_or(&[], |old| &old.data_servers)
+    }
 }

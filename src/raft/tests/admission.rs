@@ -86,7 +86,12 @@ fn scene(calls: usize) -> Scene {
         seen: reading.0.clone(),
         service: Limited::new(
             reading,
-            PeerAdmission::new(identity.clone(), minfs_security::Mode::Off, calls),
+            PeerAdmission::new(
+                identity.clone(),
+                minfs_security::Mode::Off,
+                Default::default(),
+                calls,
+            ),
         ),
         identity,
     }

@@ -92,7 +92,12 @@ impl TestNode {
         let (stop, stopped) = oneshot::channel::<()>();
         let service = Limited::new(
             server.into_service(),
-            PeerAdmission::new(identity.clone(), minfs_security::Mode::Off, 100),
+            PeerAdmission::new(
+                identity.clone(),
+                minfs_security::Mode::Off,
+                Default::default(),
+                100,
+            ),
         );
         let stopped = async {
             stopped.await.ok();

@@ -150,6 +150,10 @@ impl DataServers {
         replicas: &[String],
         payload: &Payload,
     ) -> Result<WriteBlockResponse, String> {
+        self.client
+            .options()
+            .tls
+            .allow_old_data_servers(&block.old_locations);
         let mut written = self.write_once(addr, block, replicas, payload).await;
         if written.as_ref().is_err_and(|status| is_expired(status, block)) {
             let renewed = self.client.renew_ticket(block).await;
@@ -216,6 +220,10 @@ impl DataServers {
 
     /// Reads a block.
     pub(super) async fn read(&self, addr: &str, block: &Block) -> Result<BlockData, ReadFailure> {
+        self.client
+            .options()
+            .tls
+            .allow_old_data_servers(&block.old_locations);
         match self.read_once(addr, block).await {
             Err(ReadFailure::Expired(_)) if !block.ticket.is_empty() => {
                 let renewed = self.client.renew_ticket(block).await;

@@ -372,6 +372,8 @@ impl BlockWrite<'_> {
         self.errors.clear();
         let mut waiting = self.block.locations.clone();
         waiting.retain(|addr| !self.stored_on.contains(addr));
+        // An old DataServer cannot forward to those that need encryption.
+        waiting.sort_by_key(|addr| self.block.old_locations.contains(addr));
         self.files.data_servers.failed_last(&mut waiting);
         // The first DataServer gets the list of all that lack the block and forwards it. Each is tried as the
         // first one once.

@@ -131,7 +131,7 @@ async fn old_server(dir: &Path) -> (String, BlockStore) {
         256,
         copies,
         stall,
-        TicketKeys::not_needed(),
+        Default::default(),
     );
     let server = Server::builder().add_service(DataServerServiceServer::new(service));
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));

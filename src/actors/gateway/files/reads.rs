@@ -192,6 +192,7 @@ pub(super) fn block(located: BlockLocations, size: u64) -> v1::Block {
         locations: located.locations,
         size,
         ticket: located.ticket,
+        old_locations: located.old_locations,
         ..v1::Block::default()
     }
 }

@@ -198,6 +198,7 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
     let raft = status.raft;
     let state = &backend.scanner.state;
     let root = state.read(|view| view.directory(InodeId::ROOT))?;
+    let old = backend.settings.security.old_clients.clone().unwrap_or_default();
     Ok(GetNodeStatusResponse {
         name: status.name,
         incarnation: raft.incarnation,
@@ -221,6 +222,9 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
         raft_addr: backend.settings.raft_addr.clone(),
         backup_to: backend.settings.backup_to.clone().unwrap_or_default(),
         open: backend.settings.security.open,
+        legacy_networks: old.networks.iter().map(ToString::to_string).collect(),
+        legacy_user: old.user,
+        legacy_data_servers: old.data_servers,
     })
 }
 

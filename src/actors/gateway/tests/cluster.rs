@@ -365,6 +365,7 @@ async fn get_node_status_returns_the_state_of_raft_and_disk() {
         raft_addr: "localhost:1".into(),
         backup_to: String::new(),
         open: false,
+        ..Default::default()
     };
     assert_eq!(answer, expected);
 }

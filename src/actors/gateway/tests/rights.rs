@@ -47,8 +47,9 @@ impl Secured {
         let security = Security {
             required: true,
             open: false,
+            old_clients: None,
             secrets: Secrets::open(dir.path()).unwrap().map(Arc::new),
-            record: Some(Recorder::open(&dir.path().join("record")).unwrap()),
+            record: Recorder::open(Some(&dir.path().join("record")), 0).unwrap(),
         };
         let rig = Rig::start("meta-1", |settings| settings.security = security).await;
         let myself = leader("meta-1", &rig.addr.to_string());
@@ -543,6 +544,15 @@ async fn many_wrong_tokens_are_not_looked_at() {
     }
     assert_eq!(codes[..10], [Code::Unauthenticated; 10]);
     assert_eq!(codes[10], Code::ResourceExhausted);
+    // It does not help to name another address.
+    let mut request = secured.request(&wrong, v1::StatRequest::default());
+    for (name, value) in [(metadata::FORWARDED, "meta-2"), (metadata::PEER, "10.0.0.1")] {
+        request.metadata_mut().insert(name, value.parse().unwrap());
+    }
+    assert_eq!(
+        refused(secured.files().stat(request).await).0,
+        Code::ResourceExhausted
+    );
     assert_eq!(
         secured.code(&right, Rpc::Stat, "/a").await,
         Code::ResourceExhausted

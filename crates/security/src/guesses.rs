@@ -1,0 +1,50 @@
+//! Counts wrong secrets by address, so that a server can slow down whoever guesses.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// So many wrong secrets from one address in [`PERIOD`] are too many, until the period ends.
+const MAX_WRONG: u32 = 10;
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// Addresses that are counted at once.
+const MAX_GUESSERS: usize = 65_536;
+
+/// Wrong tokens or signatures by address.
+#[derive(Debug)]
+pub struct Guesses(Mutex<(Instant, HashMap<IpAddr, u32>)>);
+
+impl Default for Guesses {
+    fn default() -> Self {
+        Guesses(Mutex::new((Instant::now(), HashMap::new())))
+    }
+}
+
+impl Guesses {
+    fn with<T>(&self, look: impl FnOnce(&mut HashMap<IpAddr, u32>) -> T) -> T {
+        // A panic cannot leave an invalid value here, so a poisoned lock is usable.
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, wrong) = &mut *counts;
+        if since.elapsed() >= PERIOD {
+            *since = Instant::now();
+            wrong.clear();
+        }
+        look(wrong)
+    }
+
+    /// Whether ten wrong ones came from this address in the present period of ten seconds.
+    pub fn are_too_many(&self, address: IpAddr) -> bool {
+        self.with(|wrong| wrong.get(&address).is_some_and(|count| *count >= MAX_WRONG))
+    }
+
+    /// Counts a wrong one.
+    pub fn add(&self, address: IpAddr) {
+        self.with(|wrong| {
+            if wrong.len() < MAX_GUESSERS || wrong.contains_key(&address) {
+                *wrong.entry(address).or_default() += 1;
+            }
+        });
+    }
+}
