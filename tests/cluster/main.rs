@@ -37,6 +37,7 @@ mod old_clients_failover;
 mod old_data_server;
 mod partial_partition;
 mod puts_across_a_failover;
+mod ranges;
 mod recovery;
 mod replaced_disks;
 mod restart_log;

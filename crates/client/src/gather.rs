@@ -88,7 +88,15 @@ impl<Q: Send + 'static, A: Send + 'static> Gather<Q, A> {
                 state: self.state.clone(),
                 ended: false,
             };
-            tokio::spawn(make_calls(calls, self.limits, send));
+            let (asked, all_asked) = oneshot::channel::<()>();
+            let calls = make_calls(calls, self.limits, send);
+            tokio::spawn(async {
+                let _ = all_asked.await;
+                calls.await;
+            });
+            // The caller's task may have more questions. Another thread would begin the call without them.
+            tokio::task::yield_now().await;
+            drop(asked);
         }
         answered.await.ok()
     }

@@ -12,6 +12,9 @@ use tokio::task::spawn_blocking;
 
 use super::{TransferError, hex, joined};
 
+/// A file of up to so many bytes is read when it is opened: another change of threads would take longer.
+const READ_AT_ONCE: u64 = 64 << 10;
+
 /// Bytes from anywhere.
 pub type Source = Box<dyn Read + Send>;
 
@@ -19,6 +22,8 @@ pub type Source = Box<dyn Read + Send>;
 pub struct Content {
     /// The bytes.
     pub source: Source,
+    /// Whether the source never blocks. Then a small file is read without a change of threads.
+    pub is_in_memory: bool,
     /// How many bytes the source returns. `None`: it returns them until it ends, as a pipe does.
     pub size: Option<u64>,
     /// The name in error messages.
@@ -44,6 +49,7 @@ impl Content {
     pub fn new(source: Source, size: Option<u64>, name: impl Into<PathBuf>) -> Self {
         Self {
             source,
+            is_in_memory: false,
             size,
             name: name.into(),
             md5: None,
@@ -69,7 +75,14 @@ impl Content {
             }
             let file = File::open(&name)?;
             let metadata = file.metadata()?;
-            let mut content = Self::new(Box::new(file), Some(metadata.len()), name);
+            let size = metadata.len();
+            let mut content = Self::new(Box::new(file), Some(size), name);
+            if size <= READ_AT_ONCE {
+                // One more byte shows that the file has grown.
+                let mut bytes = Vec::with_capacity(size as usize + 1);
+                content.source.take(size + 1).read_to_end(&mut bytes)?;
+                (content.source, content.is_in_memory) = (Box::new(io::Cursor::new(bytes)), true);
+            }
             content.attributes = attributes_of(&metadata);
             Ok(content)
         });

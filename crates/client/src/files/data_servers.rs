@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::direct_reads::{DirectReads, NotRead};
+use super::direct_reads::{DirectRead, DirectReads, NotRead};
 use super::hash::BlockData;
 use super::reader::Payload;
 use super::small_blocks::SmallBlocks;
@@ -131,6 +131,17 @@ impl DataServers {
         if let Some(connection) = self.connections().get_mut(addr) {
             connection.failed = true;
         }
+    }
+
+    /// The replicas of a block in the order in which they are asked. Block `index` of a file starts with replica `index`, so that
+    /// the load is spread over all DataServers.
+    pub(super) fn replicas_to_read(&self, block: &Block, index: u64) -> Vec<String> {
+        let mut order = block.locations.clone();
+        if let Some(first) = index.checked_rem(order.len() as u64) {
+            order.rotate_left(usize::try_from(first).unwrap_or(0));
+        }
+        self.failed_last(&mut order);
+        order
     }
 
     /// Moves failed DataServers to the end and keeps the order otherwise.
@@ -278,23 +289,33 @@ impl DataServers {
 
     /// Reads a large block without gRPC. `None`: gRPC must be asked.
     async fn read_directly(&self, addr: &str, block: &Block) -> Result<Option<BlockData>, ReadFailure> {
-        if block.size <= MAX_BLOCK_BYTES as u64 || self.without_direct_reads.contains(addr) {
-            return Ok(None);
-        }
-        let direct_reads = self
-            .with_connection(addr, |connection| connection.direct_reads.clone())
-            .map_err(|error| ReadFailure::Unavailable(error.to_string()))?;
-        let reading = direct_reads.read(&self.client.options().tls, addr, block, self.stall);
+        let reading = async { self.begin_directly(addr, block).await?.whole().await };
         let read = within_limit(self.stall, block.size, reading).await;
         match read.unwrap_or_else(|late| Err(NotRead::Unavailable(late))) {
             Ok(data) => Ok(Some(data)),
             Err(NotRead::Unavailable(why)) => Err(ReadFailure::Unavailable(why)),
-            Err(NotRead::AskAgain) => Ok(None),
-            Err(NotRead::Unknown) => {
-                self.without_direct_reads.add(addr);
-                Ok(None)
-            }
+            Err(NotRead::AskAgain | NotRead::Unknown) => Ok(None),
         }
+    }
+
+    /// Asks for a large block without gRPC.
+    pub(super) async fn begin_directly(&self, addr: &str, block: &Block) -> Result<DirectRead, NotRead> {
+        if block.size <= MAX_BLOCK_BYTES as u64
+            || self.without_direct_reads.contains(addr)
+            || block.old_locations.iter().any(|old| old == addr)
+        {
+            return Err(NotRead::Unknown);
+        }
+        let direct_reads = self
+            .with_connection(addr, |connection| connection.direct_reads.clone())
+            .map_err(|error| NotRead::Unavailable(error.to_string()))?;
+        let begun = direct_reads
+            .begin(&self.client.options().tls, addr, block, self.stall)
+            .await;
+        if let Err(NotRead::Unknown) = begun {
+            self.without_direct_reads.add(addr);
+        }
+        begun
     }
 
     fn stalled(&self) -> String {

@@ -4,10 +4,10 @@
 //! notices that a block is damaged.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use minfs_proto::blocks::CHUNK;
 use minfs_proto::direct_reads::{PREFACE, REFUSED, request};
 use minfs_proto::v1::Block;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::data_servers::CONNECT_TIMEOUT;
-use super::hash::BlockData;
+use super::hash::{BlockData, combined};
 
 /// How much is read at a time, in bytes: so much stays in the processor's cache until it is checked.
 const PART: usize = 4 * CHUNK;
@@ -49,14 +49,14 @@ impl DirectReads {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads a block. Fails if no data come for the time `stall`.
-    pub(super) async fn read(
-        &self,
+    /// Asks for a block. Each step fails if no data come for the time `stall`.
+    pub(super) async fn begin(
+        self: Arc<Self>,
         tls: &Tls,
         addr: &str,
         block: &Block,
         stall: Duration,
-    ) -> Result<BlockData, NotRead> {
+    ) -> Result<DirectRead, NotRead> {
         let request = request(block.id, &block.ticket).ok_or(NotRead::AskAgain)?;
         let waiting = {
             let mut idle = self.idle();
@@ -69,7 +69,7 @@ impl DirectReads {
         };
         stream.write_all(&request).await?;
         stream.flush().await?;
-        let stalled = |_| NotRead::Unavailable(format!("no data was transferred for {stall:?}"));
+        let stalled = |_| stalled(stall);
         let length = match timeout(stall, stream.read_u64()).await.map_err(stalled)? {
             Ok(length) => length,
             Err(_) if is_new => return Err(NotRead::Unknown),
@@ -84,34 +84,79 @@ impl DirectReads {
                 false => NotRead::AskAgain,
             });
         }
-        let mut left = usize::try_from(length).map_err(io::Error::other)?;
+        let left = usize::try_from(length).map_err(io::Error::other)?;
         let mut checksums = vec![0; left.div_ceil(CHUNK) * 4];
         timeout(stall, stream.read_exact(&mut checksums))
             .await
             .map_err(stalled)??;
-        let mut checksums = checksums.chunks_exact(4);
-        let mut data = BlockData::default();
-        while left > 0 {
-            let mut part = BytesMut::with_capacity(left.min(PART));
-            let mut room = (&mut part).limit(left.min(PART));
+        Ok(DirectRead {
+            connections: self,
+            stream: Some(stream),
+            checksums: checksums.into(),
+            left,
+            stall,
+        })
+    }
+}
+
+/// A block that a DataServer sends. What nobody has asked for yet waits in the connection, and takes no memory here.
+pub(super) struct DirectRead {
+    connections: Arc<DirectReads>,
+    /// `None` after the last part.
+    stream: Option<Stream>,
+    /// Those of the chunks that are left.
+    checksums: Bytes,
+    left: usize,
+    stall: Duration,
+}
+
+impl DirectRead {
+    /// The next part, verified, and its CRC-32C continued from `crc32c`. `None`: that was the whole block.
+    pub(super) async fn next(&mut self, mut crc32c: u32) -> Result<Option<(Bytes, u32)>, NotRead> {
+        let Some(stream) = &mut self.stream else {
+            return Ok(None);
+        };
+        let mut part = BytesMut::with_capacity(self.left.min(PART));
+        let mut room = (&mut part).limit(self.left.min(PART));
+        let filled = async {
             while room.has_remaining_mut() {
-                let read = timeout(stall, stream.read_buf(&mut room)).await;
-                if read.map_err(stalled)?? == 0 {
+                if stream.read_buf(&mut room).await? == 0 {
                     return Err(NotRead::AskAgain);
                 }
             }
-            left -= part.len();
-            let mut part = part.freeze();
-            while !part.is_empty() {
-                let chunk = part.split_to(part.len().min(CHUNK));
-                if checksums.next() != Some(&data.push(chunk).to_be_bytes()) {
-                    return Err(NotRead::AskAgain);
-                }
+            Ok(())
+        };
+        timeout(self.stall, filled)
+            .await
+            .map_err(|_| stalled(self.stall))??;
+        for chunk in part.chunks(CHUNK) {
+            let expected = self.checksums.get_u32();
+            if crc32c::crc32c(chunk) != expected {
+                return Err(NotRead::AskAgain);
             }
+            crc32c = combined(crc32c, expected, chunk.len());
         }
-        self.idle().push((stream, Instant::now()));
+        self.left -= part.len();
+        if let Some(stream) = self.stream.take_if(|_| self.left == 0) {
+            self.connections.idle().push((stream, Instant::now()));
+        }
+        Ok(Some((part.freeze(), crc32c)))
+    }
+
+    /// The whole block.
+    pub(super) async fn whole(mut self) -> Result<BlockData, NotRead> {
+        let mut data = BlockData::default();
+        while let Some((part, crc32c)) = self.next(data.crc32c).await? {
+            data.crc32c = crc32c;
+            data.length += part.len() as u64;
+            data.chunks.push(part);
+        }
         Ok(data)
     }
+}
+
+fn stalled(stall: Duration) -> NotRead {
+    NotRead::Unavailable(format!("no data was transferred for {stall:?}"))
 }
 
 async fn connect(tls: &Tls, addr: &str) -> Result<Stream, NotRead> {

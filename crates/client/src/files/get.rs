@@ -377,8 +377,7 @@ fn write_all(
     Ok((length, hash))
 }
 
-/// Reads one block: a MetaServer has sent it already, or any replica has it. Block `index` starts with replica `index`, so that
-/// the load is spread over all DataServers.
+/// Reads block `index` of a file: a MetaServer has sent it already, or any replica has it.
 pub(super) async fn read_block(
     servers: &DataServers,
     block: &BlockMessage,
@@ -390,19 +389,16 @@ pub(super) async fn read_block(
         data.push(block.content.clone());
         return Ok(data);
     }
-    let mut order = block.locations.clone();
-    if let Some(first) = index.checked_rem(order.len() as u64) {
-        order.rotate_left(usize::try_from(first).unwrap_or(0));
-    }
+
     let mut errors = Vec::new();
     for round in 0..ROUNDS {
         if round > 0 {
             tokio::time::sleep(pause * round).await;
         }
-        servers.failed_last(&mut order);
+
         errors.clear();
         let mut retry = false;
-        for addr in &order {
+        for addr in &servers.replicas_to_read(block, index) {
             let error = match servers.read(addr, block).await {
                 Ok(data) => return Ok(data),
                 Err(ReadFailure::NotFound) => "the DataServer does not have it".to_string(),

@@ -32,13 +32,12 @@ pub(super) struct BlockData {
 }
 
 impl BlockData {
-    /// Adds the next chunk. Returns its CRC-32C, which is fast to compute as long as the chunk is in the processor's cache.
-    pub(super) fn push(&mut self, chunk: Bytes) -> u32 {
+    /// Adds the next chunk. Its CRC-32C is fast to compute as long as the chunk is in the processor's cache.
+    pub(super) fn push(&mut self, chunk: Bytes) {
         let crc32c = crc32c::crc32c(&chunk);
         self.crc32c = combined(self.crc32c, crc32c, chunk.len());
         self.length += chunk.len() as u64;
         self.chunks.push(chunk);
-        crc32c
     }
 }
 
@@ -104,7 +103,7 @@ mod tests {
             hash.add(first, crc32c::crc32c(first));
             let mut block = BlockData::default();
             for chunk in rest.chunks(length) {
-                assert_eq!(block.push(Bytes::copy_from_slice(chunk)), crc32c::crc32c(chunk));
+                block.push(Bytes::copy_from_slice(chunk));
             }
             assert_eq!((block.length, block.crc32c), (300_000, crc32c::crc32c(rest)));
             hash.add_block(&block);

@@ -5,7 +5,7 @@
 //! Invariants:
 //!
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
-//! - At most `jobs` blocks are in memory at a time, beside the small files that go to the MetaServers.
+//! - At most `jobs` blocks are in memory at a time, beside up to 256 KiB for each file in transfer.
 //! - `data_servers`: one connection per DataServer, and one attempt to read or write one block
 //! - `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
 //! - `content`: what a file will contain
@@ -14,7 +14,7 @@
 //! - `write`: new blocks. `reader`: cuts content into them
 //! - `edit`: changes of a part of a file
 //! - `copy`: from a file in one cluster to another cluster
-//! - `stream`: content that arrives piece by piece, and parts of files
+//! - `stream`: content that arrives piece by piece. `range`: content that is read piece by piece
 //! - `temporary`: a local file that appears only when it is complete
 //! - `error`: the errors of a transfer
 
@@ -27,6 +27,7 @@ mod error;
 mod get;
 mod hash;
 mod put;
+mod range;
 mod reader;
 mod requests;
 mod small_blocks;
@@ -47,8 +48,9 @@ use self::data_servers::DataServers;
 pub use self::error::TransferError;
 pub use self::get::Fetched;
 pub use self::put::Stored;
+pub use self::range::Opened;
 use self::requests::Requests;
-pub use self::stream::{Begun, Opened};
+pub use self::stream::Begun;
 pub use self::write::Written;
 use super::Client;
 
@@ -134,6 +136,11 @@ impl Files {
             permits: Arc::new(Semaphore::new(self.options.jobs)),
             ..self.clone()
         }
+    }
+
+    /// Whether blocks take all memory that the options allow, so that further ones wait.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.permits.available_permits() == 0
     }
 
     /// Waits until one more block of `size` bytes may be in memory. The semaphore is fair, so the first block of

@@ -7,7 +7,7 @@ use minfs_proto::v1::{AttributeChange, Block, Compose, Condition, Finalize, Put}
 
 use super::content::Content;
 use super::hash::ContentHash;
-use super::write::{Written, set_sizes};
+use super::write::Written;
 use super::{Files, Progress, TransferError};
 use crate::Error;
 
@@ -42,7 +42,9 @@ impl Files {
         let Content {
             source, size, name, ..
         } = content;
-        let written = self.write_whole(path, source, size, &name, progress).await?;
+        let written = self
+            .write_whole(path, (source, content.is_in_memory), size, &name, progress)
+            .await?;
         let (size, md5) = (written.size, written.md5.clone());
         if let Some(expected) = content.md5
             && !expected.eq_ignore_ascii_case(&md5)
@@ -113,25 +115,10 @@ impl Files {
             Err(Error::InvalidArgument(_) | Error::FailedPrecondition(_)) => (),
             put => return Ok((put?, 0)),
         }
-        let mut allocated = self
-            .requests
-            .allocate(&self.client, path, 0, written.size.max(1))
-            .await?;
-        set_sizes(&mut allocated, written.size);
-        let (mut rest, mut missing) = (content.clone(), 0);
-        for block in allocated.blocks.iter().filter(|block| block.size > 0) {
-            let data = rest.split_to(usize::try_from(block.size).unwrap_or(usize::MAX));
-            missing += u64::from(self.store(block, allocated.replication, data).await? > 0);
-        }
-        let written = Written {
-            allocations: vec![allocated],
-            md5: written.md5.clone(),
-            inline: None,
-            ..*written
-        };
+        let written = self.write_small(path, written).await?;
         let version = self.finish_written(path, &written, attributes, condition).await?;
         self.requests.contents_were_refused();
-        Ok((version, missing))
+        Ok((version, written.under_replicated_blocks))
     }
 
     /// The file gets content that DataServers have.

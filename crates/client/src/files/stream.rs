@@ -1,23 +1,18 @@
-//! Content that arrives piece by piece, and files that are read in parts: for programs that pass on what others send and
-//! ask for.
+//! Content that arrives piece by piece: for programs that pass on what others send.
 //!
 //! Nothing here blocks a thread while the other side is slow. Whoever calls it decides how slow that may be.
 
-use std::collections::VecDeque;
-use std::ops::Range;
 use std::pin::pin;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, FuturesUnordered};
+use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use md5::{Digest, Md5};
-use minfs_proto::v1::{Allocated, Block, Node};
-use tokio::sync::OwnedSemaphorePermit;
+use minfs_proto::v1::Allocated;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::get::{AbortOnDrop, Located, read_block};
-use super::hash::{BlockData, combined};
+use super::hash::combined;
 use super::reader::Payload;
 use super::write::{Written, set_sizes};
 use super::{Files, TransferError, hex};
@@ -27,25 +22,6 @@ const AHEAD: usize = 4;
 
 /// More bytes are hashed on a thread of their own.
 const HASHED_HERE: usize = 64 << 10;
-
-/// A file that was found, for [`Files::stream`].
-#[derive(Debug)]
-pub struct Opened {
-    path: String,
-    located: Located,
-}
-
-impl Opened {
-    /// Its attributes.
-    pub fn node(&self) -> &Node {
-        &self.located.node
-    }
-
-    /// Its blocks, in order.
-    pub fn blocks(&self) -> &[Block] {
-        &self.located.blocks
-    }
-}
 
 /// A write that has begun.
 #[derive(Debug)]
@@ -234,147 +210,5 @@ impl Files {
             missing += u64::from(written? > 0);
         }
         Ok(missing)
-    }
-
-    /// Finds the file at `path`, as it is at the moment of the client, to read it with [`Self::stream`].
-    ///
-    /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound), [`Error::FailedPrecondition`](crate::Error::FailedPrecondition) (`path` is a
-    /// directory).
-    pub async fn open(&self, path: &str) -> Result<Opened, TransferError> {
-        Ok(Opened {
-            located: self.locate(path).await?,
-            path: path.to_owned(),
-        })
-    }
-
-    /// Reads the bytes `range` of a file, in order. If that is the whole file, its checksum is compared before the last bytes
-    /// are delivered.
-    ///
-    /// The stream fails with [`TransferError::DataServers`] and [`TransferError::Damaged`].
-    pub fn stream(
-        &self,
-        opened: &Opened,
-        range: Range<u64>,
-    ) -> BoxStream<'static, Result<Bytes, TransferError>> {
-        let node = &opened.located.node;
-        let delivery = Delivery {
-            path: opened.path.clone(),
-            left: range.end.saturating_sub(range.start),
-            crc32c: 0,
-            expected: node.crc32c.filter(|_| range == (0..node.size)),
-            chunks: VecDeque::new(),
-            permit: None,
-        };
-        let (files, path) = (self.clone(), opened.path.clone());
-        let reads =
-            stream::iter(parts_of(&opened.located.blocks, &range)).then(move |(index, block, part)| {
-                let (files, path) = (files.clone(), path.clone());
-                async move {
-                    let permit = files.permit(block.size).await?;
-                    // A task of its own, so that reading goes on while the receiver is slow: DataServers close the connection to
-                    // readers that stop reading.
-                    Ok(AbortOnDrop::new(tokio::spawn(async move {
-                        let read = read_block(&files.data_servers, &block, index, files.options.pause).await;
-                        let data = read.map_err(|error| error.of_file(&path))?;
-                        Ok((data, part, permit))
-                    })))
-                }
-            });
-        let blocks = reads
-            .map(async |task: Result<AbortOnDrop<Arrived>, TransferError>| task?.await)
-            .buffered(AHEAD);
-        stream::try_unfold(
-            (blocks.boxed(), delivery),
-            |(mut blocks, mut delivery)| async move {
-                while delivery.chunks.is_empty() {
-                    let Some(block) = blocks.next().await else {
-                        return delivery.ended().map(|()| None);
-                    };
-                    delivery.begin(block?)?;
-                }
-                Ok(Some((delivery.next(), (blocks, delivery))))
-            },
-        )
-        .boxed()
-    }
-}
-
-/// A block that was read, the part of it that the caller wants, and the permit for its memory.
-type Arrived = (BlockData, Range<u64>, OwnedSemaphorePermit);
-
-/// The blocks that contain the bytes `range` of a file, each with its index and the part of it.
-fn parts_of(blocks: &[Block], range: &Range<u64>) -> Vec<(u64, Block, Range<u64>)> {
-    let (mut begins, mut parts) = (0, Vec::new());
-    for (index, block) in (0..).zip(blocks) {
-        let ends = begins + block.size;
-        let part = range.start.clamp(begins, ends) - begins..range.end.clamp(begins, ends) - begins;
-        if !part.is_empty() {
-            parts.push((index, block.clone(), part));
-        }
-        begins = ends;
-    }
-    parts
-}
-
-/// The bytes `part` of a block that arrived in these chunks.
-fn cut(chunks: Vec<Bytes>, part: Range<u64>) -> VecDeque<Bytes> {
-    let [start, end] = [part.start, part.end].map(|byte| usize::try_from(byte).unwrap_or(usize::MAX));
-    let mut begins = 0;
-    let cut = chunks.into_iter().map(|chunk| {
-        let ends = begins + chunk.len();
-        let part = start.clamp(begins, ends) - begins..end.clamp(begins, ends) - begins;
-        begins = ends;
-        chunk.slice(part)
-    });
-    cut.filter(|chunk| !chunk.is_empty()).collect()
-}
-
-/// What has been delivered of a file.
-struct Delivery {
-    path: String,
-    /// How many bytes have not arrived.
-    left: u64,
-    crc32c: u32,
-    /// What the checksum must be at the end, if everything is read.
-    expected: Option<u32>,
-    /// Of one block, and the permit for their memory.
-    chunks: VecDeque<Bytes>,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Delivery {
-    /// Goes on with the next block. Before the last one, it compares the checksum.
-    fn begin(&mut self, (data, part, permit): Arrived) -> Result<(), TransferError> {
-        self.left = self.left.saturating_sub(part.end - part.start);
-        if let Some(expected) = self.expected {
-            let length = usize::try_from(data.length).unwrap_or(usize::MAX);
-            self.crc32c = combined(self.crc32c, data.crc32c, length);
-            if self.left == 0 && self.crc32c != expected {
-                let (path, read) = (&self.path, self.crc32c);
-                let why = format!("{path}: damaged: CRC-32C {read:08x} instead of {expected:08x}");
-                return Err(TransferError::Damaged(why));
-            }
-        }
-        (self.chunks, self.permit) = (cut(data.chunks, part), Some(permit));
-        Ok(())
-    }
-
-    fn next(&mut self) -> Bytes {
-        let chunk = self.chunks.pop_front().unwrap_or_default();
-        if self.chunks.is_empty() {
-            self.permit = None;
-        }
-        chunk
-    }
-
-    fn ended(&self) -> Result<(), TransferError> {
-        match self.left {
-            0 => Ok(()),
-            left => Err(TransferError::Damaged(format!(
-                "{}: damaged: {left} bytes are missing",
-                self.path
-            ))),
-        }
     }
 }

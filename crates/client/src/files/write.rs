@@ -100,26 +100,40 @@ impl Files {
     pub(super) async fn write_whole(
         &self,
         path: &str,
-        source: Source,
+        (source, is_in_memory): (Source, bool),
         size: Option<u64>,
         name: &Path,
         progress: Progress<'_>,
     ) -> Result<Written, TransferError> {
         let (source, size) = self.measured(source, size, name).await?;
-        let reader = ContentReader::new(source, size);
-        let Some(size) = size.filter(|size| self.goes_inline(*size)) else {
+        let mut reader = ContentReader::new(source, size);
+        let Some(size @ ..=SMALL) = size else {
             return self.write_from(path, reader, size, name, progress).await;
         };
-        let (payload, reader) = self.read_source(reader, size, name).await?;
-        progress(i64::try_from(size).unwrap_or(i64::MAX));
-        let (crc32c, md5) = reader.checksums();
-        Ok(Written {
+        // It is read first. So all files that share the request for their blocks also share the call to a DataServer.
+        let read = move || {
+            let payload = reader.next_block(size)?;
+            // Fails if there is more.
+            reader.goes_on()?;
+            Ok((payload, reader.checksums()))
+        };
+        let read = match is_in_memory {
+            true => read(),
+            false => joined(spawn_blocking(read).await),
+        };
+        let (payload, (crc32c, md5)) = read.map_err(TransferError::local(name))?;
+        let mut written = Written {
             inline: Some(payload.map_or_else(Bytes::new, |payload| payload.data)),
             size,
             md5,
             crc32c,
             ..Written::default()
-        })
+        };
+        if !self.goes_inline(size) {
+            written = self.write_small(path, &written).await?;
+        }
+        progress(i64::try_from(size).unwrap_or(i64::MAX));
+        Ok(written)
     }
 
     /// Whether the MetaServers take a new file of `size` bytes with its content.
@@ -160,9 +174,6 @@ impl Files {
                 Some(size) => self.requests.allocate(&self.client, path, 0, size.max(1)).await?,
                 None => self.allocate_part(path, reader.read()).await?,
             };
-            if let ([_], Some(..=SMALL)) = (&allocated.blocks[..], size) {
-                return self.write_small(reader, name, allocated, progress).await;
-            }
             let before = reader.read();
             let missing;
             (reader, missing) = self.write_blocks(reader, name, &allocated, progress).await?;
@@ -180,50 +191,25 @@ impl Files {
         }
     }
 
-    /// Reads content of up to `room` bytes in one step, because each change of threads takes longer than that.
-    async fn read_source(
-        &self,
-        mut reader: ContentReader,
-        room: u64,
-        name: &Path,
-    ) -> Result<(Option<Payload>, ContentReader), TransferError> {
-        let read = spawn_blocking(move || {
-            let payload = reader.next_block(room)?;
-            // Fails if there is more.
-            reader.goes_on()?;
-            Ok((payload, reader))
-        });
-        joined(read.await).map_err(TransferError::local(name))
-    }
-
-    /// Writes the content of a small file to its only block.
-    async fn write_small(
-        &self,
-        reader: ContentReader,
-        name: &Path,
-        mut allocated: Allocated,
-        progress: Progress<'_>,
-    ) -> Result<Written, TransferError> {
-        let room = allocated.blocks[0].size;
-        let _permit = self.permit(room).await?;
-        let (payload, reader) = self.read_source(reader, room, name).await?;
-        let mut missing = 0;
-        if let Some(payload) = payload {
-            missing = self
-                .write_block(&allocated.blocks[0], allocated.replication, &payload)
-                .await?;
-            progress(i64::try_from(payload.data.len()).unwrap_or(i64::MAX));
+    /// Gives DataServers the content of a small file, which is in memory.
+    pub(super) async fn write_small(&self, path: &str, small: &Written) -> Result<Written, TransferError> {
+        let mut allocated = self
+            .requests
+            .allocate(&self.client, path, 0, small.size.max(1))
+            .await?;
+        set_sizes(&mut allocated, small.size);
+        let (mut rest, mut missing) = (small.inline.clone().unwrap_or_default(), 0);
+        for block in allocated.blocks.iter().filter(|block| block.size > 0) {
+            let data = rest.split_to(usize::try_from(block.size).unwrap_or(usize::MAX));
+            let _permit = self.permit(block.size).await?;
+            missing += u64::from(self.store(block, allocated.replication, data).await? > 0);
         }
-        let size = reader.read();
-        set_sizes(&mut allocated, size);
-        let (crc32c, md5) = reader.checksums();
         Ok(Written {
             allocations: vec![allocated],
-            size,
-            md5,
-            crc32c,
-            under_replicated_blocks: u64::from(missing > 0),
             inline: None,
+            md5: small.md5.clone(),
+            under_replicated_blocks: missing,
+            ..*small
         })
     }
 
