@@ -124,6 +124,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         let target = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
             true => copy(&entry.path(), &target)?,
+            // A snapshot never changes, so the nodes can share its space.
+            false if from.ends_with("snapshots") => fs::hard_link(entry.path(), target)?,
             false => drop(fs::copy(entry.path(), target)?),
         }
     }

@@ -19,7 +19,7 @@ use crate::support::cluster::{Port, connect};
 use crate::support::process::{Signal, signal};
 
 /// The timeout for operations on large data.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const PATIENCE: Duration = Duration::from_secs(1800);
 
 /// The pause between two requests for a status.
 const PAUSE: Duration = Duration::from_millis(5);

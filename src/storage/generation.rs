@@ -91,6 +91,23 @@ impl Generation {
             .copy_to_file(&mut file, heed::CompactionOption::Enabled)?)
     }
 
+    /// Reads the file into the page cache, before all of it is needed. LMDB reads missing pages one by one in the order of their
+    /// keys, which takes many times as long (`docs/performance/size.md`). The kernel copies nothing for this.
+    fn preload(&self) {
+        let read = || {
+            let (data, null) = (
+                File::open(self.data_file())?,
+                File::options().write(true).open("/dev/null")?,
+            );
+            while rustix::fs::sendfile(&null, &data, None, 1 << 30)? > 0 {}
+            io::Result::Ok(())
+        };
+        // Whoever needs the pages reports a failure of the disk.
+        if let Err(error) = read() {
+            log::debug!("the state was not read ahead: {error}");
+        }
+    }
+
     /// The file that holds the database.
     pub(super) fn data_file(&self) -> PathBuf {
         self.dir.join(DATA_FILE)
@@ -139,6 +156,7 @@ impl Generation {
     /// The same with several threads. Nobody may write to the state meanwhile.
     pub(super) fn verify_on(&self, threads: u64) -> Result<StateHash, StorageError> {
         let begun = Instant::now();
+        self.preload();
         let ScanResult {
             recorded,
             computed,
@@ -178,6 +196,7 @@ impl Generation {
 
     /// Writes a compact copy of the newest committed state to `path`, throttled, and flushes it.
     pub(super) fn copy_to(&self, path: &Path) -> Result<(), StorageError> {
+        self.preload();
         let at = || StorageError::io(path);
         // The pipe limits LMDB to the speed of the throttled writer.
         let (mut copy, pipe) = io::pipe().map_err(at())?;
