@@ -239,6 +239,7 @@ fn perform_client_op<T: Tables>(
         ClientOp::DeleteForever { target, recursive } => {
             namespace::delete_forever(tables, cause, target, *recursive)
         }
+        ClientOp::Require { target, version } => namespace::require(tables, cause, target, *version),
         ClientOp::ForgetChange { target, change } => forget::forget_change(tables, cause, target, *change),
     }
 }

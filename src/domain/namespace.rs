@@ -138,6 +138,23 @@ fn existing<T: Tables>(
     )
 }
 
+/// Refuses unless what is at `target` has stood since `version`.
+pub(super) fn require<T: Tables>(
+    tables: &T,
+    cause: Cause<'_>,
+    target: &Target,
+    version: Stamp,
+) -> Result<Applied, T::Error> {
+    let demand = cause.access.to(Right::Read);
+    let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
+    Ok(match entry.since == version {
+        true => Ok(Outcome::Changed),
+        false => Err(Refusal::failed_precondition(format!(
+            "changed since the required version: {target}"
+        ))),
+    })
+}
+
 pub(super) fn delete<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,

@@ -27,6 +27,9 @@ const WITH_CRC32C: u32 = 7;
 /// Since this format, the MetaServers have the content of some small files.
 const WITH_CONTENTS: u32 = 9;
 
+/// Since this format, a request can require a version.
+const WITH_REQUIRE: u32 = 10;
+
 /// Encodes a command.
 pub fn command_to_proto(command: &Command) -> pb::Command {
     let request_id = command
@@ -115,6 +118,7 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
 
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::Require { .. } => WITH_REQUIRE,
         ClientOp::Put { .. } => WITH_CONTENTS,
         ClientOp::SetReplicas { .. } | ClientOp::ForgetChange { .. } => WITH_CRC32C,
         ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. }

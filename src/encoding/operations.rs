@@ -171,6 +171,10 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             target: target(at),
             recursive: *recursive,
         }),
+        ClientOp::Require { target: at, version } => P::Require(v1::Require {
+            target: target(at),
+            version: version.0,
+        }),
         ClientOp::ForgetChange { target: at, change } => P::ForgetChange(v1::ForgetChange {
             target: target(at),
             change: change.0,
@@ -247,6 +251,10 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
         P::DeleteForever(delete) => ClientOp::DeleteForever {
             target: target_from_proto(delete.target)?,
             recursive: delete.recursive,
+        },
+        P::Require(require) => ClientOp::Require {
+            target: target_from_proto(require.target)?,
+            version: Stamp(require.version),
         },
         P::ForgetChange(forget) => ClientOp::ForgetChange {
             target: target_from_proto(forget.target)?,

@@ -3,15 +3,17 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
+use minfs_client::Error;
 use minfs_proto::admin::Right;
 use minfs_proto::dfs::FileType;
 use minfs_security::Role;
 
 use crate::support::blocks::DataServers;
-use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got, put};
 use crate::support::s3::modules;
 use crate::support::s3_gateway::Gateway;
+use crate::support::wait::until;
 
 /// A cluster with so many MetaServers, and three DataServers.
 async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
@@ -30,7 +32,10 @@ async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
 /// A Python program that uses the gateway. `None`: Python's modules are not installed.
 fn python(gateway: &Gateway, program: &str) -> Option<Command> {
     let mut command = Command::new("python3");
-    command.arg(program).env("PYTHONPATH", modules()?);
+    command
+        .arg(program)
+        .env("PYTHONPATH", modules()?)
+        .env("PYTHONDONTWRITEBYTECODE", "1");
     gateway.for_program(&mut command).env_remove("AWS_ENDPOINT_URL");
     Some(command)
 }
@@ -43,13 +48,7 @@ async fn boto3_finds_what_it_expects() {
     let Some(mut command) = python(&gateway, "tests/s3/behaviour.py") else {
         return;
     };
-    let output = command.arg(&gateway.endpoint).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        output.status.success(),
-        "{said}{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeeds(command.arg(&gateway.endpoint));
     gateway.stop();
 }
 
@@ -75,12 +74,7 @@ for body in (b'first', b'written by s3'):
 assert [one['Key'] for one in s3.list_objects_v2(Bucket='bucket')['Contents']] == [
     'from-minfs/', 'from-minfs/file', 'from-s3/file']
 ";
-    let output = command.args([program, &gateway.endpoint]).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    succeeds(command.args([program, &gateway.endpoint]));
     assert_eq!(got(&servers, "/s3/bucket/from-s3/file"), b"written by s3");
     let log = done(&servers, &["log", "/s3/bucket/from-s3/file"]);
     assert!(
@@ -131,44 +125,59 @@ async fn a_secured_gateway_serves_the_keys_and_rights_of_users() {
     }
     cluster.add_user("anna", "/photos", Right::Write).await;
     let key = admin.add_key("anna").await.unwrap();
+    cluster.add_user("bert", "/photos/of/bert", Right::Write).await;
+    let other_key = admin.add_key("bert").await.unwrap();
+    let record = cluster.dir().join("s3-record.log");
     let dir = cluster.security_dir("gateway");
     let environment = [("MINFS_SECURITY_DIR", dir.to_str().unwrap())];
-    let gateway = Gateway::start_with(&cluster.servers(), &[], &environment);
+    let gateway = Gateway::start_with(
+        &cluster.servers(),
+        &["--record", record.to_str().unwrap()],
+        &environment,
+    );
     assert!(gateway.endpoint.starts_with("https://"), "{}", gateway.endpoint);
-    let Some(mut command) = python(&gateway, "-c") else {
+    let Some(mut command) = python(&gateway, "tests/s3/rights.py") else {
         return;
     };
-    let program = "
-import boto3, http.client, sys
-from botocore.exceptions import ClientError
-endpoint, authority = sys.argv[1:]
-s3 = boto3.client('s3', endpoint_url=endpoint, verify=authority)
-s3.put_object(Bucket='photos', Key='a', Body=b'content')
-assert s3.get_object(Bucket='photos', Key='a')['Body'].read() == b'content'
-assert [bucket['Name'] for bucket in s3.list_buckets()['Buckets']] == ['photos']
-try:
-    s3.put_object(Bucket='secret', Key='a', Body=b'content')
-    sys.exit('what the user may not do is done')
-except ClientError as error:
-    assert error.response['Error']['Code'] in ('AccessDenied', 'NoSuchBucket'), error
-plain = http.client.HTTPConnection(endpoint.removeprefix('https://'), timeout=30)
-try:
-    plain.request('GET', '/')
-    sys.exit(f'a plain request is answered: {plain.getresponse().status}')
-except (http.client.HTTPException, ConnectionError):
-    pass
-";
-    let output = command
-        .args([program, &gateway.endpoint])
-        .arg(dir.join("ca.pem"))
-        .env("AWS_ACCESS_KEY_ID", &key.id)
-        .env("AWS_SECRET_ACCESS_KEY", &key.secret)
-        .output()
-        .unwrap();
+    command
+        .arg(&gateway.endpoint)
+        .env("AWS_CA_BUNDLE", dir.join("ca.pem"));
+    for (user, key) in [("anna", &key), ("bert", &other_key)] {
+        command.env(format!("KEY_OF_{user}"), format!("{}:{}", key.id, key.secret));
+    }
+    succeeds(&mut command);
+    gateway.stop();
+    let record = std::fs::read_to_string(record).unwrap();
+    for why in ["SignatureDoesNotMatch", "only encrypted connections"] {
+        assert_eq!(record.matches(why).count(), 1, "{record}");
+    }
+    assert!(!record.contains(&key.secret));
+
+    // A gateway applies the lifecycle rules when it starts.
+    admin.stat("/photos/logs/old").await.unwrap();
+    let _gateway = Gateway::start_with(&cluster.servers(), &[], &environment);
+    until("the object has expired", EVENTUALLY, async || {
+        matches!(admin.stat("/photos/logs/old").await, Err(Error::NotFound(_))).then_some(())
+    })
+    .await;
+    admin.stat("/photos/a").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_stop_in_the_middle_do_not_keep_others_out() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_of(1).await;
+    let gateway = Gateway::start(&cluster.servers(), &[]);
+    if let Some(mut command) = python(&gateway, "tests/s3/slow.py") {
+        succeeds(command.arg(&gateway.endpoint));
+    }
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().unwrap();
     assert!(
         output.status.success(),
         "{}",
-        String::from_utf8_lossy(&output.stderr)
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
-    gateway.stop();
 }

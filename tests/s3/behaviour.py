@@ -277,7 +277,38 @@ def test_only_the_object_that_is_meant_is_deleted(bucket):
     assert keys(bucket)[0] == []
 
 
+def racing(*calls):
+    """Makes the calls at the same time. Returns the code of each one's error, or None."""
+    with concurrent.futures.ThreadPoolExecutor(len(calls)) as pool:
+        errors = [call.exception() for call in [pool.submit(call) for call in calls]]
+    return [error and error.response["Error"]["Code"] for error in errors]
+
+
+def test_keys_below_an_object_are_put_at_the_same_time(bucket):
+    for top in "abcdefgh":
+        put(bucket, top, body=b"x")
+        below = [f"{top}/{name}" for name in "123"]
+        assert racing(*[lambda key=key: put(bucket, key, body=b"x") for key in below]) == [None] * 3
+        assert keys(bucket, Prefix=top)[0] == [top] + below
+
+
+def test_a_conditional_delete_spares_what_is_put_at_the_same_time(bucket):
+    for _ in range(25):
+        etag = S3.put_object(Bucket=bucket, Key="k", Body=b"old")["ETag"]
+        codes = racing(lambda: S3.delete_object(Bucket=bucket, Key="k", IfMatch=etag), lambda: put(bucket, "k", body=b"new"))
+        assert codes in ([None, None], ["PreconditionFailed", None]), codes
+        assert content(bucket, "k") == b"new"
+
+
 # --- Copies and uploads in parts ---
+
+
+def test_a_copy_is_one_version_of_a_source_that_changes(bucket):
+    put(bucket, "a", body=b"first")
+    for _ in range(10):
+        copy = lambda: S3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a")
+        assert racing(lambda: put(bucket, "a", body=os.urandom(9)), copy) == [None, None]
+        assert S3.head_object(Bucket=bucket, Key="b")["ETag"] == f'"{hashlib.md5(content(bucket, "b")).hexdigest()}"'
 
 
 def test_copies(bucket):
@@ -339,6 +370,13 @@ def test_an_upload_in_parts(bucket):
     assert "Uploads" not in S3.list_multipart_uploads(Bucket=bucket)
 
 
+def test_parts_have_any_size(bucket):
+    bodies = [os.urandom(size) for size in (1, 0, 300_000, 7)]
+    begun, parts = upload(bucket, "k", list(enumerate(bodies, 1))[::-1])
+    S3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=begun, MultipartUpload={"Parts": parts})
+    assert content(bucket, "k") == b"".join(bodies)
+
+
 def test_wrong_uploads(bucket):
     begun, parts = upload(bucket, "k", [(1, b"x"), (2, b"y")])
     complete = dict(Bucket=bucket, Key="k", UploadId=begun)
@@ -346,7 +384,6 @@ def test_wrong_uploads(bucket):
     def fails(code, parts):
         refused(code, 400, S3.complete_multipart_upload, MultipartUpload={"Parts": parts}, **complete)
 
-    fails("EntityTooSmall", parts)
     fails("InvalidPartOrder", parts[::-1])
     fails("InvalidPart", [parts[0], {"PartNumber": 9, "ETag": parts[1]["ETag"]}])
     fails("InvalidPart", [{"PartNumber": 1, "ETag": '"x"'}])
@@ -413,6 +450,28 @@ def test_versions(bucket):
     assert "Versions" not in S3.list_object_versions(Bucket=bucket)
 
 
+def test_versions_are_listed_page_by_page(bucket):
+    def pages(size, **more):
+        for page in S3.get_paginator("list_object_versions").paginate(Bucket=bucket, MaxKeys=size, **more):
+            found = [(one["Key"], one["VersionId"]) for one in page.get("Versions", []) + page.get("DeleteMarkers", [])]
+            found += [(one["Prefix"], "") for one in page.get("CommonPrefixes", [])]
+            assert len(found) <= size
+            yield from found
+
+    put(bucket, "a", body=b"x")
+    S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    put(bucket, "a", "a", "a", "b", "d/k", "d/k", "e", "e", body=b"x")
+    S3.delete_object(Bucket=bucket, Key="b")
+    for more, count in (({}, 10), ({"Delimiter": "/"}, 9)):
+        whole = sorted(pages(1000, **more))
+        assert len(whole) == count, whole
+        for size in (1, 2, 3):
+            assert sorted(pages(size, **more)) == whole
+    for key, version in pages(3):
+        S3.delete_object(Bucket=bucket, Key=key, VersionId=version)
+    S3.delete_bucket(Bucket=bucket)
+
+
 def test_a_bucket_with_versions_stays(bucket):
     S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     put(bucket, "d/k", "other")
@@ -447,6 +506,32 @@ def test_a_bucket_without_versions_has_a_past(bucket):
     marker = S3.list_object_versions(Bucket=bucket)["DeleteMarkers"][0]
     S3.delete_object(Bucket=bucket, Key="k", VersionId=marker["VersionId"])
     assert content(bucket, "k") == b"2"
+
+
+def test_a_deletion_is_taken_back_after_its_directory_has_gone(bucket):
+    for top, others in (("gone", []), ("made-again", ["made-again/d/other"])):
+        put(bucket, f"{top}/d/k", body=b"1")
+        S3.delete_object(Bucket=bucket, Key=f"{top}/d/k")
+        put(bucket, *others)
+        [marker] = S3.list_object_versions(Bucket=bucket, Prefix=top)["DeleteMarkers"]
+        S3.delete_object(Bucket=bucket, Key=marker["Key"], VersionId=marker["VersionId"])
+        assert content(bucket, f"{top}/d/k") == b"1"
+
+
+def test_a_bucket_is_empty_when_all_listed_versions_are_deleted(bucket):
+    for versions, order in ((False, 1), (False, -1), (True, 1), (True, -1)):
+        if versions:
+            S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        put(bucket, "k", "k", "d/k", "d/k", "gone", "e/gone", "both", "both/k", body=b"x")
+        put(bucket, "folder/", "gone-folder/")
+        for key in ("gone", "e/gone", "gone-folder/"):
+            S3.delete_object(Bucket=bucket, Key=key)
+        listed = S3.list_object_versions(Bucket=bucket)
+        for one in (listed["Versions"] + listed["DeleteMarkers"])[::order]:
+            S3.delete_object(Bucket=bucket, Key=one["Key"], VersionId=one["VersionId"])
+        assert keys(bucket) == ([], []), (versions, order, keys(bucket))
+        S3.delete_bucket(Bucket=bucket)
+        S3.create_bucket(Bucket=bucket)
 
 
 # --- Buckets, tags, rules ---

@@ -192,7 +192,12 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
         }) => return server(arguments),
         arguments => arguments,
     };
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("off")).init();
+    // The gateway is a server: its operator needs a log.
+    let is_gateway = arguments
+        .as_ref()
+        .is_ok_and(|arguments| matches!(arguments.command, Command::S3(_)));
+    let level = if is_gateway { "minfs=info" } else { "off" };
+    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level)).init();
     let mut out = Output::new(Box::new(io::stdout()));
     let exit = match arguments {
         Ok(arguments) => in_runtime(arguments, &mut out),
@@ -209,9 +214,13 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
-    // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate
-    // threads.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let is_gateway = matches!(arguments.command, Command::S3(_));
+    let mut threads = match is_gateway {
+        true => tokio::runtime::Builder::new_multi_thread(),
+        // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.
+        false => tokio::runtime::Builder::new_current_thread(),
+    };
+    let runtime = match threads.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             print_error(&format!("the runtime cannot be started: {error}"));
@@ -221,13 +230,12 @@ fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
     // An interrupted command still removes its temporary files. In an interactive shell SIGINT ends the
     // command, not the shell.
     let interactive = matches!(arguments.command, Command::Shell) && shell::is_interactive();
-    // The gateway lets running requests finish.
-    let stops_itself = matches!(arguments.command, Command::S3(_));
     let environment = Environment::read();
+    // The gateway waits for signals itself, and lets running requests finish.
     let exit = runtime.block_on(async {
         tokio::select! {
             exit = run(arguments, &environment, out) => exit,
-            exit = wait_for_signal(interactive), if !stops_itself => exit,
+            exit = wait_for_signal(interactive), if !is_gateway => exit,
         }
     });
     // Do not wait for threads that are blocked on a pipe.

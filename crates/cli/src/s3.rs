@@ -1,9 +1,11 @@
 //! `s3`: a gateway for programs that speak S3.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
 use minfs_client::Client;
+use minfs_daemon::record::{self, Recorder};
 use minfs_s3::keys::VARIABLES;
 use minfs_s3::{ClusterKeys, OneKey, Settings, serve};
 use minfs_security::Mode;
@@ -29,6 +31,9 @@ pub(super) struct S3 {
     /// The region that programs are told
     #[arg(long, value_name = "NAME", default_value = "us-east-1")]
     region: String,
+    /// File that gets a line for each refused connection and request; it is rotated
+    #[arg(long, value_name = "FILE")]
+    record: Option<PathBuf>,
 }
 
 impl S3 {
@@ -48,7 +53,15 @@ impl S3 {
         };
         let listener = TcpListener::bind(&self.listen).await.map_err(unusable)?;
         let address = listener.local_addr().map_err(unusable)?;
+        let record = Recorder::open(self.record.as_deref(), record::KEEP)
+            .map_err(|error| Failure::Usage(format!("{error} (--record)")))?;
+        if security != Mode::Required && !address.ip().is_loopback() {
+            log::warn!(
+                "{address} takes requests without encryption: others on the network can read the objects"
+            );
+        }
         let mut settings = Settings {
+            record: record.clone(),
             root: self.root,
             region: self.region,
             ..Settings::default()
@@ -74,6 +87,7 @@ impl S3 {
             stop,
         )
         .await;
+        record.flush();
         Ok(Exit::Ok)
     }
 }

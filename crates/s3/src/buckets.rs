@@ -1,7 +1,7 @@
 //! Buckets are the directories directly below the root of the gateway.
 
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
-use minfs_client::proto::v1::{DeleteForever, SetRules};
+use minfs_client::proto::v1::{FoundObject, SetRules};
 use minfs_client::{AttributeChange, Error, Kind, Moment, Operation};
 use s3s::dto::*;
 use s3s::validation::NameValidation;
@@ -151,21 +151,30 @@ impl Session {
         let bucket = request.input.bucket.as_str();
         let node = self.bucket_node(bucket).await?;
         let not_empty = || s3_error!(BucketNotEmpty, "the bucket is not empty: {bucket}");
-        let first = Wanted {
-            limit: 1,
+        let mut wanted = Wanted {
+            limit: 100,
             // They would go with the bucket, and the owner has asked to keep them.
             versions: crate::gateway::Bucket::of(&node).versioning != Versioning::Never,
             ..Wanted::default()
         };
-        if !self.list(bucket, &first).await?.0.is_empty() {
-            return Err(not_empty());
+        // Earlier versions of folders have no content, and cannot be deleted.
+        let counts = |found: &FoundObject| {
+            found.until == 0
+                || found
+                    .node
+                    .as_ref()
+                    .is_some_and(|node| node.kind() != Kind::Directory)
+        };
+        loop {
+            match self.list(bucket, &wanted).await? {
+                (found, _) if found.iter().any(counts) => return Err(not_empty()),
+                (_, Some(next)) => wanted.after = next,
+                (_, None) => break,
+            }
         }
         let path = self.gateway.bucket_path(bucket);
         // Unfinished uploads do not keep a bucket.
-        let uploads = Operation::DeleteForever(DeleteForever {
-            target: Some(format!("{path}/{UPLOADS}").as_str().into()),
-            recursive: true,
-        });
+        let uploads = self.removal_of(&format!("{path}/{UPLOADS}")).await?;
         let _ = self.client().change_each(vec![uploads]).await;
         let mut deleted = self.client().delete(&path, false).await;
         if let Err(Error::FailedPrecondition(_)) = deleted {

@@ -17,7 +17,7 @@ use crate::copy::now_ms;
 use crate::errors::{of_client, of_transfer};
 use crate::gateway::{Session, Versioning};
 use crate::host::url_of;
-use crate::multipart::{MIN_PART, Upload, delete_forever, part_number};
+use crate::multipart::{Upload, part_number};
 use crate::place::{TRIES, Way};
 use crate::read::{Conditions, Find, Object};
 use crate::versions::new_id;
@@ -84,17 +84,9 @@ fn chosen(wanted: CompletedMultipartUpload, parts: &BTreeMap<i32, Node>) -> S3Re
             content: attributes.content,
         });
     }
-    match chosen.split_last() {
-        None => Err(s3_error!(MalformedXML, "the request names no parts")),
-        Some((_, before)) => match before.iter().find(|part| part.size < MIN_PART) {
-            Some(small) => Err(s3_error!(
-                EntityTooSmall,
-                "part {} has {} bytes: each part but the last one must have {MIN_PART}",
-                small.name,
-                small.size
-            )),
-            None => Ok(chosen),
-        },
+    match chosen.is_empty() {
+        true => Err(s3_error!(MalformedXML, "the request names no parts")),
+        false => Ok(chosen),
     }
 }
 
@@ -366,14 +358,14 @@ impl Session {
 
     /// Makes the object, and removes the upload, in one step.
     async fn join(&self, bucket: &str, key: &str, upload: &str, whole: Compose) -> S3Result<()> {
-        let condition = whole.condition;
+        let (condition, removal) = (whole.condition, self.removal_of(upload).await?);
         let mut path = self.path(bucket, key);
         for _ in 0..TRIES {
             let compose = Operation::Compose(Compose {
                 target: Some(path.as_str().into()),
                 ..whole.clone()
             });
-            let steps = vec![compose, delete_forever(upload)];
+            let steps = vec![compose, removal.clone()];
             let failure = match self.client().change_all(steps).await {
                 Ok(_) => {
                     self.remove_empty_directories(bucket, &[upload.to_owned()]).await;
@@ -507,16 +499,10 @@ impl Session {
             }),
             ..Compose::default()
         };
-        self.client().compose(target, compose).await.map_err(of_client)?;
-        // Somebody may have replaced the source meanwhile. Then the part has other content than the client wanted.
-        match source.files.client().stat(&source.path).await {
-            Ok(now) if now.version == node.version => Ok(Some(etag)),
-            Ok(_) | Err(Error::NotFound(_)) => Err(s3_error!(
-                ServiceUnavailable,
-                "the source was changed while it was copied"
-            )),
-            Err(failure) => Err(of_client(failure)),
-        }
+        self.compose_of(source, target, compose)
+            .await?
+            .map_err(of_client)?;
+        Ok(Some(etag))
     }
 
     /// Writes a part anew.

@@ -1,6 +1,7 @@
 //! Content that a client sends: its length, its time limit and its checksums.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures::Stream;
-use minfs_client::files::Written;
+use minfs_client::files::{Files, Written};
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders, s3_error};
@@ -101,22 +102,60 @@ pub(crate) fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>)
     length.ok_or_else(|| s3_error!(MissingContentLength, "the length of the content is missing"))
 }
 
-/// Content that arrives from a client. It ends with an error when nothing comes for `stall`.
+/// So many bytes count as progress.
+const PROGRESS: usize = 64 << 10;
+
+/// The time for progress has so many steps. While memory is short, a client has only one.
+const STEPS: u32 = 6;
+
+/// Content that arrives from a client. It ends with an error when the client makes no progress for `stall`. It holds memory
+/// for a whole block, so it ends earlier if others wait for memory.
 pub(crate) struct Arriving {
     blob: StreamingBlob,
     announced: Announced,
     stall: Duration,
-    /// When the client must have sent more, if somebody waits for that.
-    until: Option<Pin<Box<Sleep>>>,
+    files: Arc<Files>,
+    /// Since the last progress: the bytes that came, and how long the gateway has waited for them.
+    arrived: usize,
+    waited: Duration,
+    /// Since when the gateway waits, and when it checks again.
+    waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Arriving {
-    pub(crate) fn new(blob: Option<StreamingBlob>, announced: Announced, stall: Duration) -> Self {
+    pub(crate) fn new(
+        blob: Option<StreamingBlob>,
+        announced: Announced,
+        stall: Duration,
+        files: Arc<Files>,
+    ) -> Self {
         Self {
             blob: blob.unwrap_or_else(|| s3s::Body::empty().into()),
             announced,
             stall,
-            until: None,
+            files,
+            arrived: 0,
+            waited: Duration::ZERO,
+            waiting: None,
+        }
+    }
+
+    /// Waits for the client. Is ready when the client is too slow.
+    fn poll_too_slow(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let step = self.stall / STEPS;
+        while self.waited < self.stall && (self.waited < step || !self.files.is_short_of_memory()) {
+            let (_, timer) = self
+                .waiting
+                .get_or_insert_with(|| (Instant::now(), Box::pin(sleep(step))));
+            std::task::ready!(timer.as_mut().poll(context));
+            self.stop_waiting();
+        }
+        Poll::Ready(())
+    }
+
+    fn stop_waiting(&mut self) {
+        if let Some((since, _)) = self.waiting.take() {
+            self.waited += since.elapsed();
         }
     }
 
@@ -164,34 +203,25 @@ impl Stream for Arriving {
     type Item = Result<Bytes, Failed>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self {
-            blob,
-            announced,
-            stall,
-            until,
-        } = &mut *self;
-        match Pin::new(blob).poll_next(context) {
-            Poll::Ready(next) => {
-                *until = None;
-                Poll::Ready(next.map(|bytes| match bytes {
-                    Ok(bytes) => {
-                        announced
-                            .checksums
-                            .iter_mut()
-                            .for_each(|(summing, _)| summing.add(&bytes));
-                        Ok(bytes)
-                    }
-                    Err(failure) => Err(Failed(of_body(&failure))),
-                }))
+        let Poll::Ready(next) = Pin::new(&mut self.blob).poll_next(context) else {
+            std::task::ready!(self.poll_too_slow(context));
+            let why = format!(
+                "only {} bytes of content arrived in {:.0?}",
+                self.arrived, self.waited
+            );
+            return Poll::Ready(Some(Err(Failed(error(S3ErrorCode::RequestTimeout, why)))));
+        };
+        self.stop_waiting();
+        if let Some(Ok(bytes)) = &next {
+            for (summing, _) in &mut self.announced.checksums {
+                summing.add(bytes);
             }
-            Poll::Pending => {
-                let until = until.get_or_insert_with(|| Box::pin(sleep(*stall)));
-                std::task::ready!(until.as_mut().poll(context));
-                until.as_mut().reset(Instant::now() + *stall);
-                let why = format!("no content arrived for {stall:?}");
-                Poll::Ready(Some(Err(Failed(error(S3ErrorCode::RequestTimeout, why)))))
+            self.arrived += bytes.len();
+            if self.arrived >= PROGRESS {
+                (self.arrived, self.waited) = (0, Duration::ZERO);
             }
         }
+        Poll::Ready(next.map(|bytes| bytes.map_err(|failure| Failed(of_body(&failure)))))
     }
 }
 

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use http::HeaderMap;
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
-use minfs_client::{Error, Kind};
+use minfs_client::{Error, Kind, Operation};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
@@ -15,7 +15,7 @@ use crate::checksums::{StoredChecksum, Summing};
 use crate::configuration::check_promises;
 use crate::errors::{of_client, of_transfer};
 use crate::gateway::{Session, Versioning};
-use crate::place::{TRIES, Way};
+use crate::place::{TRIES, Way, require};
 use crate::read::{Conditions, Find, Object, checksum_of};
 use crate::tags::tags_of_header;
 use crate::versions::new_id;
@@ -189,6 +189,43 @@ impl Session {
         Ok(Some(summing.end()))
     }
 
+    /// Gives the file at `path` blocks of `source`, unless somebody has replaced that since it was found. The copy would have the
+    /// checksums of one version and the content of another.
+    ///
+    /// # Errors
+    /// `ServiceUnavailable`: the source was replaced, and the client tries again. Inside: any other refusal.
+    pub(crate) async fn compose_of(
+        &self,
+        source: &Object,
+        path: &str,
+        content: Compose,
+    ) -> S3Result<minfs_client::Result<()>> {
+        let mut steps = vec![Operation::Compose(Compose {
+            target: Some(path.into()),
+            ..content
+        })];
+        if source.files.client().moment() == self.client().moment() {
+            steps.insert(0, require(&source.path, source.node.version));
+        }
+        let composed = self.client().change_all(steps).await.map(drop);
+        if let Err(Error::FailedPrecondition(_)) = composed
+            && source
+                .files
+                .client()
+                .stat(&source.path)
+                .await
+                .map_err(of_client)?
+                .version
+                != source.node.version
+        {
+            return Err(s3_error!(
+                ServiceUnavailable,
+                "the source was changed while it was copied"
+            ));
+        }
+        Ok(composed)
+    }
+
     /// Copies a file in one step with its new attributes.
     async fn copy_file(
         &self,
@@ -199,9 +236,13 @@ impl Session {
     ) -> S3Result<()> {
         let mut path = self.path(bucket, key);
         let moment = source.files.client().moment();
+        let (mut attributes, mtime_ms) = (attributes.clone(), Some(now_ms()));
+        if let Some(content) = &mut attributes.content {
+            content.mtime_ms = mtime_ms;
+        }
+        let mut change = attributes.change();
+        change.mtime_ms = mtime_ms;
         for _ in 0..TRIES {
-            let mut change = attributes.change();
-            change.mtime_ms = Some(now_ms());
             let file = FilePart {
                 file: Some(source.path.as_str().into()),
                 at: moment.number(),
@@ -213,13 +254,13 @@ impl Session {
                 }],
                 md5: source.node.md5.clone(),
                 crc32c: source.node.crc32c,
-                attributes: Some(change),
+                attributes: Some(change.clone()),
                 condition,
                 ..Compose::default()
             };
             // One change, so that there is one new version.
-            match self.client().compose(path.as_str(), content).await {
-                Ok(_) => return Ok(()),
+            match self.compose_of(source, &path, content).await? {
+                Ok(()) => return Ok(()),
                 Err(
                     failure @ (Error::NotFound(_) | Error::FailedPrecondition(_) | Error::AlreadyExists(_)),
                 ) => match self.make_way(bucket, &path).await? {

@@ -8,8 +8,8 @@ use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::errors::of_client;
 use crate::gateway::{Session, Versioning};
-use crate::place::{delete, implicit};
-use crate::read::{Find, matches};
+use crate::place::{TRIES, delete, implicit, require};
+use crate::read::{Find, Object, matches};
 use crate::versions::{MARKED, NULL};
 use crate::write::{precondition_failed, set_attributes};
 
@@ -97,18 +97,42 @@ impl Session {
         Ok(0)
     }
 
-    /// Deletes these objects, each as far as possible.
-    pub(crate) async fn delete_keys(&self, bucket: &str, keys: &[String]) -> S3Result<()> {
-        let versioning = self.bucket(bucket).await?.versioning;
-        for failure in self
-            .delete_present(bucket, keys, versioning)
-            .await?
-            .into_iter()
-            .filter_map(Result::err)
-        {
-            log::warn!("an object of the bucket {bucket} could not be deleted: {failure}");
+    /// Deletes the present version of an object, if it fulfils a condition at that moment.
+    ///
+    /// # Errors
+    /// `PreconditionFailed`, `NoSuchKey`.
+    pub(crate) async fn delete_if(
+        &self,
+        bucket: &str,
+        key: &str,
+        versioning: Versioning,
+        is_meant: impl Fn(&Object) -> bool,
+    ) -> S3Result<()> {
+        for _ in 0..TRIES {
+            let object = self.existing(bucket, key, None, Find::Attributes).await?;
+            if !is_meant(&object) {
+                return Err(precondition_failed());
+            }
+            let deletion = match object.node.kind() {
+                Kind::Directory => set_attributes(&object.path, implicit()),
+                Kind::File | Kind::Symlink => delete(&object.path, false),
+            };
+            let steps = vec![require(&object.path, object.node.version), deletion];
+            match self.client().change_all(steps).await {
+                Ok(_) => (),
+                Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => continue,
+                Err(failure) => return Err(of_client(failure)),
+            }
+            if versioning == Versioning::Never {
+                self.remove_empty_directories(bucket, &[self.path(bucket, key), object.path])
+                    .await;
+            }
+            return Ok(());
         }
-        Ok(())
+        Err(s3_error!(
+            ServiceUnavailable,
+            "others change the same object: {key}"
+        ))
     }
 
     /// Deletes the present version, or makes a delete marker.
@@ -121,10 +145,15 @@ impl Session {
         } else {
             self.mark_deleted(bucket, key).await?;
         }
+        self.marker(bucket, key, versioning).await
+    }
+
+    /// The delete marker of an object that was deleted a moment ago.
+    async fn marker(&self, bucket: &str, key: &str, versioning: Versioning) -> S3Result<Deleted> {
         if versioning == Versioning::Never {
             return Ok(Deleted::default());
         }
-        let newest = self.versions(bucket, key).await?.into_iter().next();
+        let newest = self.newest_version(bucket, key).await?;
         let newest = newest.filter(|newest| newest.node.is_none());
         Ok(Deleted {
             marker: newest.is_some(),
@@ -157,15 +186,6 @@ impl Session {
         }
     }
 
-    /// Refuses to delete what is not the object that the client means.
-    async fn check_deleted(&self, bucket: &str, key: &str, wanted: &ETagCondition) -> S3Result<()> {
-        match self.find(bucket, key, Find::Attributes).await? {
-            None => Err(self.missing(bucket, key).await),
-            Some(object) if !matches(wanted, &object.etag()) => Err(precondition_failed()),
-            Some(_) => Ok(()),
-        }
-    }
-
     pub(crate) async fn delete_object(
         &self,
         request: S3Request<DeleteObjectInput>,
@@ -173,13 +193,14 @@ impl Session {
         let input = request.input;
         let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
         let versioning = self.bucket(bucket).await?.versioning;
-        if let Some(wanted) = &input.if_match {
-            self.check_deleted(bucket, key, wanted).await?;
-        }
-        let deleted = match &input.version_id {
-            Some(version) => self.delete_version(bucket, key, version, versioning).await?,
-            None => self.delete_one(bucket, key, versioning).await?,
-        };
+        let deleted = self
+            .delete_named(
+                (bucket, key),
+                input.version_id.as_deref(),
+                input.if_match,
+                versioning,
+            )
+            .await?;
         let output = DeleteObjectOutput {
             delete_marker: deleted.marker.then_some(true),
             version_id: deleted.version,
@@ -200,11 +221,6 @@ impl Session {
             marker,
             version: Some(id.to_owned()),
         };
-        if versioning == Versioning::Never && id == NULL {
-            // For AWS there is no other version.
-            self.delete_one(bucket, key, versioning).await?;
-            return Ok(deleted(false));
-        }
         let versions = self.versions(bucket, key).await?;
         let Some(version) = versions.into_iter().find(|version| version.is(id)) else {
             return Ok(deleted(false));
@@ -215,48 +231,88 @@ impl Session {
             .as_ref()
             .is_some_and(|node| node.kind() == Kind::Directory)
         {
-            self.delete_folder(&path).await.map_err(of_client)?;
+            if version.until == 0 {
+                self.delete_folder(&path).await.map_err(of_client)?;
+            }
             return Ok(deleted(false));
         }
-        for change in version.changes {
-            let mut forgotten = self.client().change(forget(&path, change)).await;
-            if let Err(Error::NotFound(_) | Error::FailedPrecondition(_)) = forgotten {
-                let inside = format!("{path}/{ITSELF}");
-                forgotten = self.client().change(forget(&inside, change)).await;
-            }
-            match forgotten {
-                // The past forgets by itself what stood for less than a minute.
-                Ok(_) | Err(Error::NotFound(_)) => (),
-                Err(failure) => return Err(of_client(failure)),
-            }
+        let mut is_forgotten = self.forget_changes(&path, &version.changes).await?;
+        // Its directory may have gone with the last object. That can be the directory with the object's own name.
+        let inside = format!("{path}/{ITSELF}");
+        if !is_forgotten {
+            self.bring_back_directories(bucket, &inside).await;
+            is_forgotten = self.forget_changes(&path, &version.changes).await?;
         }
         if versioning == Versioning::Never {
-            self.remove_empty_directories(bucket, &[path]).await;
+            self.remove_empty_directories(bucket, &[path, inside]).await;
+        }
+        // The past forgets by itself what stood for less than a minute, and keeps the changes of folders.
+        if !is_forgotten
+            && !key.ends_with('/')
+            && self
+                .versions(bucket, key)
+                .await?
+                .iter()
+                .any(|version| version.is(id))
+        {
+            return Err(s3_error!(
+                InvalidRequest,
+                "the directory of this version was deleted or renamed, see `minfs restore`: {key}"
+            ));
         }
         Ok(deleted(version.node.is_none()))
     }
 
-    /// Deletes one of several objects.
+    /// Takes changes of the object at `path` out of the past. Returns whether any was found.
+    async fn forget_changes(&self, path: &str, changes: &[u64]) -> S3Result<bool> {
+        let mut any = false;
+        for change in changes {
+            for path in [path, &format!("{path}/{ITSELF}")] {
+                match self.client().change(forget(path, *change)).await {
+                    Ok(_) => {
+                        any = true;
+                        break;
+                    }
+                    Err(Error::FailedPrecondition(_)) if !path.ends_with(ITSELF) => (),
+                    Err(Error::NotFound(_)) => (),
+                    Err(failure) => return Err(of_client(failure)),
+                }
+            }
+        }
+        Ok(any)
+    }
+
+    /// Deletes an object or one of its versions. With `wanted`, it must have this ETag.
     async fn delete_named(
         &self,
-        bucket: &str,
-        object: &ObjectIdentifier,
+        (bucket, key): (&str, &str),
+        version: Option<&str>,
+        wanted: Option<ETagCondition>,
         versioning: Versioning,
     ) -> S3Result<Deleted> {
-        if let Some(etag) = &object.e_tag {
-            let wanted = match etag.value() {
-                "*" => ETagCondition::Any,
-                _ => ETagCondition::ETag(etag.clone()),
-            };
-            self.check_deleted(bucket, &object.key, &wanted).await?;
-        }
-        match &object.version_id {
-            Some(version) => {
-                self.delete_version(bucket, &object.key, version, versioning)
-                    .await
+        // For AWS such a bucket has no other version.
+        let is_present = |id| versioning == Versioning::Never && id == NULL;
+        let deleted = match (version.filter(|id| !is_present(*id)), wanted) {
+            (None, None) => self.delete_one(bucket, key, versioning).await?,
+            (None, Some(wanted)) => {
+                self.delete_if(bucket, key, versioning, |object| matches(&wanted, &object.etag()))
+                    .await?;
+                self.marker(bucket, key, versioning).await?
             }
-            None => self.delete_one(bucket, &object.key, versioning).await,
-        }
+            (Some(id), wanted) => {
+                if let Some(wanted) = wanted
+                    && !matches(
+                        &wanted,
+                        &self.version(bucket, key, id, Find::Attributes).await?.etag(),
+                    )
+                {
+                    return Err(precondition_failed());
+                }
+                self.delete_version(bucket, key, id, versioning).await?
+            }
+        };
+        let version = deleted.version.or(version.map(str::to_owned));
+        Ok(Deleted { version, ..deleted })
     }
 
     pub(crate) async fn delete_objects(
@@ -287,7 +343,19 @@ impl Session {
             );
         } else {
             for object in &objects {
-                results.push(self.delete_named(&bucket, object, versioning).await);
+                let wanted = object.e_tag.clone().map(|etag| match etag.value() {
+                    "*" => ETagCondition::Any,
+                    _ => ETagCondition::ETag(etag),
+                });
+                results.push(
+                    self.delete_named(
+                        (&bucket, &object.key),
+                        object.version_id.as_deref(),
+                        wanted,
+                        versioning,
+                    )
+                    .await,
+                );
             }
         }
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());

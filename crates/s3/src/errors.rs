@@ -28,6 +28,13 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str) {
     *answer.body_mut() = text.into();
 }
 
+/// The code in an error that s3s has written.
+pub(crate) fn code_of(answer: &HttpResponse) -> Option<String> {
+    let body = answer.body().bytes()?;
+    let (_, rest) = std::str::from_utf8(&body).ok()?.split_once("<Code>")?;
+    Some(rest.split_once('<')?.0.to_owned())
+}
+
 /// An answer of the MetaServers that the caller did not expect.
 pub(crate) fn of_client(failure: Error) -> S3Error {
     let code = match &failure {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use minfs_client::files::Files;
+use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::object_keys;
 use minfs_client::{Client, Error, Kind, Node};
 use minfs_security::Tls;
@@ -15,6 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::Settings;
 use crate::errors::of_client;
+use crate::guard::Guard;
 use crate::keys::Users;
 use crate::versions::headers_of_marker;
 
@@ -77,6 +79,7 @@ pub(crate) fn setting<T: DeserializeOwned>(node: &Node, name: &str) -> Option<T>
 pub(crate) struct Gateway {
     pub(crate) settings: Settings,
     pub(crate) users: Users,
+    pub(crate) guard: Guard,
     /// For no particular user.
     files: Files,
     /// By the names of the users.
@@ -93,6 +96,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Gateway {
     pub(crate) fn new(files: Files, users: Users, settings: Settings) -> Self {
         Self {
+            guard: Guard::new(settings.record.clone()),
             settings,
             users,
             files,
@@ -113,10 +117,11 @@ impl Gateway {
         files
     }
 
-    /// What the gateway does by itself.
+    /// What the gateway does by itself. It may read and change everything.
     pub(crate) fn own_session(self: &Arc<Self>) -> Session {
         Session {
-            files: Arc::new(self.files.with_client(self.files.client().clone())),
+            user: GATEWAY_ITSELF.to_owned(),
+            files: self.files_of(GATEWAY_ITSELF),
             gateway: self.clone(),
         }
     }
@@ -133,6 +138,7 @@ impl Gateway {
         };
         Ok(Session {
             files: self.files_of(&user),
+            user,
             gateway: self.clone(),
         })
     }
@@ -158,6 +164,7 @@ impl Gateway {
 pub(crate) struct Session {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) files: Arc<Files>,
+    pub(crate) user: String,
 }
 
 impl Session {
@@ -188,7 +195,13 @@ impl Session {
         {
             return Ok(known.clone());
         }
-        let found = Arc::new(Bucket::of(&self.bucket_node(bucket).await?));
+        // All users share what is found, and one with a right to only a part of the bucket does not see its settings.
+        let node = match self.gateway.own_session().bucket_node(bucket).await {
+            Ok(node) => node,
+            // The user may not be allowed to know that it is missing.
+            Err(failure) => return Err(self.bucket_node(bucket).await.err().unwrap_or(failure)),
+        };
+        let found = Arc::new(Bucket::of(&node));
         let mut known = lock(&self.gateway.buckets);
         if known.len() >= MAX_KNOWN {
             known.clear();

@@ -6,7 +6,7 @@
 //! # Modules
 //!
 //! - `server`: connections within limits. `host`: the bucket in a host's name. `cors`, `form`: requests from browsers
-//! - [`keys`]: who may use the gateway
+//! - [`keys`]: who may use the gateway. `guard`: wrong signatures
 //! - `service`: which function carries out which request. `gateway`: what they share
 //! - `read`, `write`, `delete`, `copy`, `list`: objects
 //! - `multipart`, `complete`: uploads in parts
@@ -30,6 +30,7 @@ mod delete;
 mod errors;
 mod form;
 mod gateway;
+mod guard;
 mod host;
 pub mod keys;
 mod lifecycle;
@@ -52,6 +53,7 @@ use std::time::Duration;
 
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
+use minfs_daemon::record::Recorder;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
@@ -80,8 +82,11 @@ pub struct Settings {
     pub connections: usize,
     /// The most memory for content on its way, in bytes. Default: 256 MiB.
     pub memory: u64,
-    /// A client that sends no content for this time has gone. Default: 30 s.
+    /// A client that sends less than 64 KiB of content in this time has gone. While memory is short, it has a sixth of the time.
+    /// Default: 30 s.
     pub stall: Duration,
+    /// Gets a line for each refused connection and request. Default: there is no record.
+    pub record: Recorder,
 }
 
 impl Default for Settings {
@@ -93,6 +98,7 @@ impl Default for Settings {
             connections: 4000,
             memory: 256 << 20,
             stall: Duration::from_secs(30),
+            record: Recorder::default(),
         }
     }
 }

@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
-use minfs_client::{Kind, Moment, Node};
+use futures::{StreamExt, stream};
+use minfs_client::proto::v1::FoundObject;
+use minfs_client::{Error, Kind, Moment, Node};
 use s3s::dto::*;
-use s3s::{S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Result, s3_error};
 
 use crate::attributes::Attributes;
 use crate::copy::now_ms;
@@ -20,6 +22,9 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Uploads that nobody completes in this time are removed, if no rule says another one.
 const UPLOAD_DAYS: i32 = 7;
+
+/// Expired objects that are deleted at the same time.
+const DELETED_AT_ONCE: usize = 16;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
@@ -111,15 +116,14 @@ fn has_expired(expiration: &LifecycleExpiration, mtime_ms: i64, now: i64) -> boo
     by_days || date.is_some_and(|date| date <= now)
 }
 
-/// Applies the rules of all buckets again and again.
+/// Applies the rules of all buckets now, and then about every [`INTERVAL`].
 pub(crate) async fn run(session: Session) {
-    // Gateways that start together do not work together.
-    tokio::time::sleep(INTERVAL.mul_f64(0.05 + 0.1 * rand::random::<f64>())).await;
     loop {
         if let Err(failure) = session.apply_rules(now_ms()).await {
             log::warn!("the lifecycle rules could not be applied: {failure}");
         }
-        tokio::time::sleep(INTERVAL).await;
+        // Gateways that start together do not go on together.
+        tokio::time::sleep(INTERVAL.mul_f64(0.9 + 0.2 * rand::random::<f64>())).await;
     }
 }
 
@@ -127,40 +131,76 @@ impl Session {
     /// Deletes what has expired at `now`, Unix milliseconds.
     pub(crate) async fn apply_rules(&self, now: i64) -> S3Result<()> {
         let root = self.gateway.settings.root.clone();
-        let nodes = self
-            .client()
-            .list(&root)
-            .await
-            .map_err(crate::errors::of_client)?;
+        let nodes = match self.client().list(&root).await {
+            // The first bucket creates it.
+            Err(Error::NotFound(_)) => Vec::new(),
+            listed => listed.map_err(crate::errors::of_client)?,
+        };
         for node in nodes.into_iter().filter(|node| node.kind() == Kind::Directory) {
-            let bucket = Bucket::of(&node);
-            let rules = bucket
-                .lifecycle
-                .map_or_else(Vec::new, |lifecycle| lifecycle.rules);
-            let enabled = rules
-                .iter()
-                .filter(|rule| rule.status.as_str() == ExpirationStatus::ENABLED);
-            for rule in enabled.clone() {
-                if let Some(expiration) = &rule.expiration {
-                    self.expire(&node.name, &Filter::of(rule), expiration, now)
-                        .await?;
-                }
-            }
-            for (upload, directory) in self.uploads(&node.name).await? {
-                let days = enabled.clone().filter_map(|rule| {
-                    let days = rule
-                        .abort_incomplete_multipart_upload
-                        .as_ref()?
-                        .days_after_initiation?;
-                    upload.key.starts_with(&Filter::of(rule).prefix).then_some(days)
-                });
-                let days = days.min().unwrap_or(UPLOAD_DAYS);
-                let began = Moment::of_change(directory.version).unix_ms();
-                if began + i64::from(days) * DAY_MS <= now {
-                    self.abort_upload(&node.name, &directory.name).await?;
-                }
+            if let Err(failure) = self.apply_rules_of(&node, now).await {
+                log::warn!(
+                    "the lifecycle rules of the bucket {} could not be applied: {failure}",
+                    node.name
+                );
             }
         }
+        Ok(())
+    }
+
+    async fn apply_rules_of(&self, node: &Node, now: i64) -> S3Result<()> {
+        let bucket = Bucket::of(node);
+        let rules = bucket
+            .lifecycle
+            .map_or_else(Vec::new, |lifecycle| lifecycle.rules);
+        let enabled = rules
+            .iter()
+            .filter(|rule| rule.status.as_str() == ExpirationStatus::ENABLED);
+        for rule in enabled.clone() {
+            if let Some(expiration) = &rule.expiration {
+                self.expire(&node.name, &Filter::of(rule), expiration, now)
+                    .await?;
+            }
+        }
+        for (upload, directory) in self.uploads(&node.name).await? {
+            let days = enabled.clone().filter_map(|rule| {
+                let days = rule
+                    .abort_incomplete_multipart_upload
+                    .as_ref()?
+                    .days_after_initiation?;
+                upload.key.starts_with(&Filter::of(rule).prefix).then_some(days)
+            });
+            let days = days.min().unwrap_or(UPLOAD_DAYS);
+            let began = Moment::of_change(directory.version).unix_ms();
+            if began + i64::from(days) * DAY_MS <= now {
+                self.abort_upload(&node.name, &upload.key, &directory.name)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes these objects, except those that somebody has changed since they were listed.
+    async fn delete_expired(&self, bucket: &str, old: Vec<FoundObject>) -> S3Result<()> {
+        let versioning = self.bucket(bucket).await?.versioning;
+        if !old.is_empty() {
+            log::info!("{} objects of the bucket {bucket} have expired", old.len());
+        }
+        stream::iter(old)
+            .for_each_concurrent(DELETED_AT_ONCE, |FoundObject { key, node, .. }| async move {
+                let listed = node.unwrap_or_default().version;
+                let deleted = self
+                    .delete_if(bucket, &key, versioning, |object| object.node.version == listed)
+                    .await;
+                if let Err(failure) = deleted
+                    && !matches!(
+                        failure.code(),
+                        S3ErrorCode::NoSuchKey | S3ErrorCode::PreconditionFailed
+                    )
+                {
+                    log::warn!("{key} in the bucket {bucket} could not be deleted: {failure}");
+                }
+            })
+            .await;
         Ok(())
     }
 
@@ -182,11 +222,7 @@ impl Session {
                 let node = found.node.as_ref().filter(|node| node.kind() == Kind::File);
                 node.is_some_and(|node| has_expired(expiration, node.mtime_ms, now) && filter.includes(node))
             });
-            let keys: Vec<String> = old.map(|found| found.key).collect();
-            if !keys.is_empty() {
-                log::info!("{} objects of the bucket {bucket} have expired", keys.len());
-                self.delete_keys(bucket, &keys).await?;
-            }
+            self.delete_expired(bucket, old.collect()).await?;
             match next {
                 Some(next) => wanted.after = next,
                 None => return Ok(()),

@@ -2,13 +2,18 @@
 //! blocks of all parts, and no content is moved.
 //!
 //! The directory has the key and the attributes of the future object. So every gateway can go on with an upload.
+//!
+//! Uploads are in the highest directory on the way to their key in which the user may write: usually the bucket. Else the id of
+//! the upload ends with the depth of that directory, as in `…-2`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use http::HeaderMap;
+use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::UPLOADS;
-use minfs_client::proto::v1::DeleteForever;
-use minfs_client::{AttributeChange, Error, Moment, Node, Operation};
+use minfs_client::proto::v1::{Delete, DeleteForever, Target};
+use minfs_client::{AttributeChange, Error, Kind, Moment, Node, Operation};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde::{Deserialize, Serialize};
@@ -20,15 +25,14 @@ use crate::content::{announced, length_of};
 use crate::errors::of_client;
 use crate::gateway::Session;
 use crate::list::owner;
-use crate::place::{create_directory, implicit};
+use crate::place::{create_directory, delete, implicit};
 use crate::read::last_modified;
 use crate::tags::tags_of_header;
 use crate::versions::new_id;
 use crate::write::{MAX_PUT, Place, check_class, headers, metadata_of};
 
-/// The limits of AWS: parts of an upload, and bytes of each part but the last one.
+/// The most parts of an upload, as in AWS.
 const MAX_PARTS: i32 = 10_000;
-pub(crate) const MIN_PART: u64 = 5 << 20;
 
 /// The extended attribute of an upload's directory, as JSON.
 const UPLOAD: &str = "s3.upload";
@@ -50,6 +54,10 @@ impl Upload {
     }
 }
 
+fn is_below_any(path: &str, tops: &[String]) -> bool {
+    tops.iter().any(|top| Path::new(path).starts_with(top))
+}
+
 fn no_such_upload(id: &str) -> s3s::S3Error {
     s3_error!(NoSuchUpload, "the upload does not exist, or has ended: {id}")
 }
@@ -64,28 +72,61 @@ pub(crate) fn part_number(part: PartNumber) -> S3Result<String> {
     }
 }
 
-pub(crate) fn delete_forever(path: &str) -> Operation {
-    Operation::DeleteForever(DeleteForever {
-        target: Some(path.into()),
-        recursive: true,
-    })
-}
-
 impl Session {
-    fn uploads_path(&self, bucket: &str) -> String {
-        format!("{}/{UPLOADS}", self.gateway.bucket_path(bucket))
+    /// The paths at which the user has a right. `None`: the cluster does not know the user, so it is open or refuses everything.
+    async fn granted(&self, right: Right) -> S3Result<Option<Vec<String>>> {
+        let users = self.client().users().await.map_err(of_client)?;
+        let user = users.into_iter().find(|user| user.name == self.user);
+        Ok(user.map(|user| {
+            let grants = user.grants.into_iter().filter(|grant| grant.right() >= right);
+            grants.map(|grant| grant.path).collect()
+        }))
+    }
+
+    /// The id of a new upload.
+    async fn new_upload_id(&self, bucket: &str, key: &str) -> S3Result<String> {
+        let granted = self.granted(Right::Write).await?.unwrap_or_default();
+        let (top, path) = (self.gateway.bucket_path(bucket), self.path(bucket, key));
+        let mut way = std::iter::once(top.as_str()).chain(self.directories(bucket, &path));
+        Ok(
+            match way.position(|directory| is_below_any(directory, &granted)) {
+                None | Some(0) => new_id(),
+                Some(depth) => format!("{}-{depth}", new_id()),
+            },
+        )
     }
 
     /// The directory of an upload. Ids of other forms do not exist.
-    fn upload_path(&self, bucket: &str, id: &str) -> S3Result<String> {
-        match !id.is_empty() && id.len() <= 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            true => Ok(format!("{}/{id}", self.uploads_path(bucket))),
-            false => Err(no_such_upload(id)),
-        }
+    fn upload_path(&self, bucket: &str, key: &str, id: &str) -> S3Result<String> {
+        let path = self.path(bucket, key);
+        let at_depth = |depth: &str| {
+            let index = depth.parse::<usize>().ok()?.checked_sub(1)?;
+            self.directories(bucket, &path)
+                .get(index)
+                .map(ToString::to_string)
+        };
+        let (number, above) = match id.split_once('-') {
+            None => (id, Some(self.gateway.bucket_path(bucket))),
+            Some((number, depth)) => (number, at_depth(depth)),
+        };
+        let is_valid = (1..=64).contains(&id.len()) && number.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let above = above.filter(|_| is_valid).ok_or_else(|| no_such_upload(id))?;
+        Ok(format!("{above}/{UPLOADS}/{id}"))
+    }
+
+    /// Removes uploads. Their parts stay in the past, unless the user may delete for ever.
+    pub(crate) async fn removal_of(&self, path: &str) -> S3Result<Operation> {
+        Ok(match self.granted(Right::Administer).await? {
+            Some(granted) if !is_below_any(path, &granted) => delete(path, true),
+            Some(_) | None => Operation::DeleteForever(DeleteForever {
+                target: Some(path.into()),
+                recursive: true,
+            }),
+        })
     }
 
     pub(crate) async fn upload(&self, bucket: &str, key: &str, id: &str) -> S3Result<(String, Node, Upload)> {
-        let path = self.upload_path(bucket, id)?;
+        let path = self.upload_path(bucket, key, id)?;
         let node = match self.client().stat(&path).await {
             Ok(node) => node,
             Err(Error::NotFound(_)) => {
@@ -122,8 +163,8 @@ impl Session {
             },
         };
         check_class(&upload.attributes.headers)?;
-        let id = new_id();
-        let path = self.upload_path(&input.bucket, &id)?;
+        let id = self.new_upload_id(&input.bucket, &input.key).await?;
+        let path = self.upload_path(&input.bucket, &input.key, &id)?;
         let stored = serde_json::to_vec(&upload).map_err(s3s::S3Error::internal_error)?;
         let create = create_directory(
             &path,
@@ -132,20 +173,22 @@ impl Session {
                 ..AttributeChange::default()
             },
         );
-        let mut created = self.client().change(create.clone()).await;
-        if let Err(Error::NotFound(_)) = created {
-            let all = create_directory(&self.uploads_path(&input.bucket), implicit());
-            let results = self
-                .client()
-                .change_each(vec![all, create])
-                .await
-                .map_err(of_client)?;
-            created = results.into_iter().next_back().unwrap_or(created);
-        }
-        if let Err(Error::NotFound(_)) = created {
+        // In one request, because the end of another upload removes these directories while they are empty.
+        let way = self
+            .directories(&input.bucket, &path)
+            .into_iter()
+            .rev()
+            .take(2)
+            .rev();
+        let steps = way
+            .map(|path| create_directory(path, implicit()))
+            .chain([create])
+            .collect();
+        let mut results = self.client().change_each(steps).await.map_err(of_client)?;
+        if let Some(Err(failure)) = results.pop() {
             self.bucket_node(&input.bucket).await?;
+            return Err(of_client(failure));
         }
-        created.map_err(of_client)?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
             bucket: Some(input.bucket),
             key: Some(input.key),
@@ -162,7 +205,7 @@ impl Session {
     ) -> S3Result<S3Response<UploadPartOutput>> {
         let announced = announced!(request);
         let input = request.input;
-        let directory = self.upload_path(&input.bucket, &input.upload_id)?;
+        let directory = self.upload_path(&input.bucket, &input.key, &input.upload_id)?;
         let path = format!("{directory}/{}", part_number(input.part_number)?);
         let size = length_of(input.content_length, input.body.as_ref())?;
         if size > MAX_PUT {
@@ -263,17 +306,29 @@ impl Session {
         }))
     }
 
-    /// All uploads of a bucket, by key and then by id.
+    /// All uploads of a bucket that the user may see, by key and then by id.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(Upload, Node)>> {
-        let nodes = match self.client().list(&self.uploads_path(bucket)).await {
-            Ok(nodes) => nodes,
-            Err(Error::NotFound(_)) => Vec::new(),
-            Err(failure) => return Err(of_client(failure)),
-        };
-        let mut uploads: Vec<_> = nodes
+        let top = self.gateway.bucket_path(bucket);
+        let users = self.client().users().await.map_err(of_client)?;
+        let granted = users
             .into_iter()
-            .filter_map(|node| Some((Upload::of(&node)?, node)))
-            .collect();
+            .flat_map(|user| user.grants)
+            .map(|grant| grant.path);
+        let mut places: BTreeSet<String> = granted.filter(|path| Path::new(path).starts_with(&top)).collect();
+        places.insert(top);
+        let mut uploads = Vec::new();
+        for place in &places {
+            match self.client().list(&format!("{place}/{UPLOADS}")).await {
+                Ok(nodes) => uploads.extend(
+                    nodes
+                        .into_iter()
+                        .filter_map(|node| Some((Upload::of(&node)?, node))),
+                ),
+                Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => (),
+                Err(Error::Denied(_)) if places.len() > 1 => (),
+                Err(failure) => return Err(of_client(failure)),
+            }
+        }
         uploads.sort_by(|(a, x), (b, y)| (&a.key, &x.name).cmp(&(&b.key, &y.name)));
         Ok(uploads)
     }
@@ -357,22 +412,49 @@ impl Session {
     ) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
         let input = request.input;
         let (path, ..) = self.upload(&input.bucket, &input.key, &input.upload_id).await?;
-        self.abort(&input.bucket, &path).await?;
+        self.abort(&input.bucket, &path, self.removal_of(&path).await?)
+            .await?;
         Ok(S3Response::with_status(
             AbortMultipartUploadOutput::default(),
             http::StatusCode::NO_CONTENT,
         ))
     }
 
-    /// Removes an upload that nobody completes.
-    pub(crate) async fn abort_upload(&self, bucket: &str, id: &str) -> S3Result<()> {
+    /// Removes an upload that nobody completes. The gateway does that with its own rights. So it follows no link, and the past
+    /// keeps the parts: a user can make anything look like an upload.
+    pub(crate) async fn abort_upload(&self, bucket: &str, key: &str, id: &str) -> S3Result<()> {
+        let path = self.upload_path(bucket, key, id)?;
+        let mut directory = self.bucket_node(bucket).await?.inode;
+        for above in self.directories(bucket, &path) {
+            let path = above.rsplit('/').next().unwrap_or_default().to_owned();
+            match self
+                .client()
+                .stat_link(Target { directory, path })
+                .await
+                .map_err(of_client)?
+            {
+                node if node.kind() == Kind::Directory => directory = node.inode,
+                _ => return Ok(()),
+            }
+        }
         log::info!("the upload {id} of the bucket {bucket} was never completed");
-        self.abort(bucket, &self.upload_path(bucket, id)?).await
+        let target = Some(Target {
+            directory,
+            path: id.to_owned(),
+        });
+        self.abort(
+            bucket,
+            &path,
+            Operation::Delete(Delete {
+                target,
+                recursive: true,
+            }),
+        )
+        .await
     }
 
-    /// Frees the parts of an upload at once.
-    async fn abort(&self, bucket: &str, path: &str) -> S3Result<()> {
-        match self.client().change(delete_forever(path)).await {
+    async fn abort(&self, bucket: &str, path: &str, removal: Operation) -> S3Result<()> {
+        match self.client().change(removal).await {
             Ok(_) | Err(Error::NotFound(_)) => (),
             Err(failure) => return Err(of_client(failure)),
         }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
-use minfs_client::proto::v1::{Create, Delete, Rename, Target};
+use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, UPLOADS};
+use minfs_client::proto::v1::{Create, Delete, Rename, Require, Restore, SetRules, Target};
 use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Replace};
-use s3s::{S3Result, s3_error};
+use s3s::S3Result;
 
 use crate::errors::of_client;
 use crate::gateway::Session;
@@ -49,6 +49,12 @@ pub(crate) fn delete(path: &str, recursive: bool) -> Operation {
     Operation::Delete(Delete { target, recursive })
 }
 
+/// The other steps of an atomic request happen only if `path` has this version.
+pub(crate) fn require(path: &str, version: u64) -> Operation {
+    let target = Some(path.into());
+    Operation::Require(Require { target, version })
+}
+
 fn rename(from: &str, to: &str) -> Operation {
     Operation::Rename(Rename {
         from: Some(from.into()),
@@ -59,7 +65,7 @@ fn rename(from: &str, to: &str) -> Operation {
 
 impl Session {
     /// The directories between a bucket and `path`, the highest first.
-    fn directories<'p>(&self, bucket: &str, path: &'p str) -> Vec<&'p str> {
+    pub(crate) fn directories<'p>(&self, bucket: &str, path: &'p str) -> Vec<&'p str> {
         let below = self.gateway.bucket_path(bucket).len() + 1;
         let ends = path[below..].match_indices('/');
         ends.map(|(end, _)| &path[..below + end]).collect()
@@ -73,6 +79,9 @@ impl Session {
             Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => (),
             Err(failure) => return Err(of_client(failure)),
         }
+        if self.bring_back_directories(bucket, path).await == Some(Way::Made) {
+            return Ok(Way::Made);
+        }
         let directories = self.directories(bucket, path);
         let creates = directories.iter().map(|path| create_directory(path, implicit()));
         let results = self
@@ -80,14 +89,20 @@ impl Session {
             .change_each(creates.collect())
             .await
             .map_err(of_client)?;
-        let mut made = false;
+        let (mut made, mut denied) = (false, None);
         for result in results {
             match result {
                 Ok(_) => made = true,
                 Err(Error::AlreadyExists(_) | Error::FailedPrecondition(_)) => (),
+                // The user's right may begin further down.
+                Err(failure @ Error::Denied(_)) => denied = Some(of_client(failure)),
                 Err(Error::NotFound(_)) => {
                     self.gateway.forget_bucket(bucket);
-                    return Err(s3_error!(NoSuchBucket, "the bucket {bucket} does not exist"));
+                    if let Some(denied) = denied {
+                        return Err(denied);
+                    }
+                    // If the bucket is there, a file is in the way.
+                    self.bucket_node(bucket).await?;
                 }
                 Err(failure) => return Err(of_client(failure)),
             }
@@ -98,7 +113,7 @@ impl Session {
         for directory in directories {
             match self.client().stat_link(directory).await {
                 Ok(node) if node.kind() == Kind::File => {
-                    self.move_into_directory(directory).await?;
+                    self.move_into_directory(directory, node.version).await?;
                     return Ok(Way::Made);
                 }
                 Ok(_) => (),
@@ -110,14 +125,24 @@ impl Session {
     }
 
     /// A directory takes the place of the object at `path`, which is in it from then on.
-    async fn move_into_directory(&self, path: &str) -> S3Result<()> {
-        // Nobody ever sees this name: all happens in one moment.
-        let new = format!("{path}.{:016x}", rand::random::<u64>());
-        let steps = vec![
-            create_directory(&new, implicit()),
-            rename(path, &format!("{new}/{ITSELF}")),
-            rename(&new, path),
+    async fn move_into_directory(&self, path: &str, version: u64) -> S3Result<()> {
+        // All happens in one moment. But the past may keep the name in between, so it is one that no list shows.
+        let hidden = format!(
+            "{}/{UPLOADS}",
+            path.rsplit_once('/').map_or("", |(above, _)| above)
+        );
+        let aside = format!("{hidden}/moved-{:016x}", rand::random::<u64>());
+        let mut steps = vec![
+            // If somebody else was faster, this would move the new directory with all its objects.
+            require(path, version),
+            rename(path, &aside),
+            create_directory(path, implicit()),
+            rename(&aside, &format!("{path}/{ITSELF}")),
         ];
+        if self.client().stat(&hidden).await.is_err() {
+            steps.insert(0, create_directory(&hidden, implicit()));
+            steps.push(delete(&hidden, false));
+        }
         match self.client().change_all(steps).await {
             // Somebody else did it, or deleted the object.
             Ok(_) | Err(Error::NotFound(_) | Error::AlreadyExists(_) | Error::FailedPrecondition(_)) => {
@@ -127,27 +152,42 @@ impl Session {
         }
     }
 
-    /// Brings back the directories on the way to `path`, if they were removed because they were empty. A write that has begun
-    /// needs the same directory. Returns whether there is any hope.
-    pub(crate) async fn bring_back_directories(&self, bucket: &str, path: &str) -> bool {
+    /// Brings back the directories on the way to `path` that were removed because they were empty. A write that has begun needs the
+    /// same directory, and so do the earlier versions in it. `None`: one is still missing.
+    pub(crate) async fn bring_back_directories(&self, bucket: &str, path: &str) -> Option<Way> {
+        let mut way = Way::Clear;
         for directory in self.directories(bucket, path) {
-            if self.client().stat(directory).await.is_ok() {
+            let history = match self.client().stat(directory).await {
+                Err(Error::NotFound(_)) => self.client().history(directory).await.ok()?,
+                _ => continue,
+            };
+            let last = history.last()?;
+            if last.until == 0 {
                 continue;
             }
-            let Ok(history) = self.client().history(directory).await else {
-                return false;
-            };
-            let Some(last) = history.last().filter(|last| last.until != 0) else {
-                return false;
-            };
-            let then = self.client().at(Moment::of_change(last.until).before());
+            last.node.as_ref()?.extended.get(IMPLICIT)?;
             // Somebody may have deleted it with everything that was in it. That stays deleted.
-            let was_empty = then.list(directory).await.is_ok_and(|names| names.is_empty());
-            if !was_empty || self.client().restore(directory, None).await.is_err() {
-                return false;
+            let then = self.client().at(Moment::of_change(last.until).before());
+            then.list(directory).await.ok().filter(Vec::is_empty)?;
+            let target = Some(Target::from(directory));
+            let steps = vec![
+                Operation::Restore(Restore {
+                    from: target.clone(),
+                    to: None,
+                }),
+                // It changes nothing, and fails for a file that has come meanwhile. That one would lose its newest version.
+                Operation::SetRules(SetRules {
+                    target,
+                    ..SetRules::default()
+                }),
+            ];
+            // The user needs no right to restore what it could also create.
+            match self.gateway.own_session().client().change_all(steps).await {
+                Ok(_) | Err(Error::AlreadyExists(_)) => way = Way::Made,
+                Err(_) => return None,
             }
         }
-        true
+        Some(way)
     }
 
     /// Removes the directories on the way to each of these paths that are empty and exist only for objects.
@@ -165,14 +205,9 @@ impl Session {
                 continue;
             };
             let is_needed = node.files > 0 || !node.extended.contains_key(IMPLICIT);
-            // If something comes into it meanwhile, it stays.
-            if is_needed
-                || self
-                    .client()
-                    .delete(Target::from(directory), false)
-                    .await
-                    .is_err()
-            {
+            // If something comes into it meanwhile, it stays. So does an object that takes its place.
+            let steps = vec![require(directory, node.version), delete(directory, false)];
+            if is_needed || self.client().change_all(steps).await.is_err() {
                 continue;
             }
             if depth > 1

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -60,6 +61,8 @@ struct Connection {
     moved: AtomicU64,
     /// It has sent a request that was answered without an error.
     is_trusted: AtomicBool,
+    /// It has sent a wrong key or signature, and is never trusted again.
+    has_guessed: AtomicBool,
     end: Notify,
 }
 
@@ -100,6 +103,10 @@ pub(crate) async fn serve(
     mut stop: Pin<&mut (dyn Future<Output = ()> + Send)>,
 ) {
     let (connections, started) = (Arc::new(Connections::default()), Instant::now());
+    let tls = gateway
+        .tls()
+        .clone()
+        .on_refusal(gateway.settings.record.of_connections());
     let (stopping, stopped) = watch::channel(false);
     let (mut tasks, mut number) = (JoinSet::new(), 0);
     loop {
@@ -108,8 +115,8 @@ pub(crate) async fn serve(
             Some(_) = tasks.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
-        let stream = match accepted {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match accepted {
+            Ok((stream, from)) => (stream, from.ip().to_canonical()),
             Err(failure) => {
                 log::warn!("a connection could not be accepted: {failure}");
                 connections.end_one();
@@ -125,15 +132,20 @@ pub(crate) async fn serve(
         number += 1;
         let connection = Arc::new(Connection::default());
         connections.lock().insert(number, connection.clone());
-        let (tls, of_socket) = (gateway.tls().clone(), connection.clone());
+        let (tls, of_socket) = (tls.clone(), connection.clone());
         let (connections, stopped) = (connections.clone(), stopped.clone());
         let handler = Handler {
+            address,
             service: service.clone(),
             gateway: gateway.clone(),
             connection,
         };
         tasks.spawn(async move {
-            match timeout(HEADERS_WITHIN, tls.accept_http(stream)).await {
+            let accepted = tokio::select! {
+                accepted = timeout(HEADERS_WITHIN, tls.accept_http(stream)) => accepted,
+                () = of_socket.end.notified() => return,
+            };
+            match accepted {
                 Ok(Ok(stream)) => {
                     let socket = Socket::new(stream, of_socket, started);
                     handler.serve(socket, stopped).await;
@@ -155,6 +167,7 @@ pub(crate) async fn serve(
 /// Answers the requests of a connection.
 #[derive(Clone)]
 struct Handler {
+    address: IpAddr,
     service: S3Service,
     gateway: Arc<Gateway>,
     connection: Arc<Connection>,
@@ -199,7 +212,13 @@ impl Handler {
     }
 
     async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
-        let request = request.map(Body::from);
+        let (guard, connection) = (&self.gateway.guard, &self.connection);
+        if !connection.is_trusted.load(Ordering::Relaxed)
+            && let Err(failure) = guard.admit(self.address).await
+        {
+            return refused(failure);
+        }
+        let (request, began) = (request.map(Body::from), Instant::now());
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, &self.gateway).await.unwrap_or_else(refused)
@@ -222,8 +241,19 @@ impl Handler {
         let id = format!("{:016X}", rand::random::<u64>());
         errors::complete(&mut answer, &id);
         log::debug!("{method} {path}: {}", answer.status());
-        if answer.status().is_success() {
-            self.connection.is_trusted.store(true, Ordering::Relaxed);
+        if answer.status() == http::StatusCode::FORBIDDEN {
+            let code = errors::code_of(&answer).unwrap_or_default();
+            if guard
+                .forbidden(self.address, (method.as_str(), &path), &code, began)
+                .await
+            {
+                connection.has_guessed.store(true, Ordering::Relaxed);
+                connection.is_trusted.store(false, Ordering::Relaxed);
+            }
+        } else if answer.status().is_success() && method != Method::OPTIONS {
+            connection
+                .is_trusted
+                .store(!connection.has_guessed.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         if let Ok(id) = HeaderValue::from_str(&id) {
             answer.headers_mut().insert("x-amz-request-id", id);

@@ -42,9 +42,13 @@ async fn gateway(settings: Settings) -> Gateway {
 
 /// The first line of the answer to a request without a signature.
 async fn asked(address: &str) -> String {
+    asked_for(address, "/bucket").await
+}
+
+async fn asked_for(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let request = b"GET /bucket HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(request).await.unwrap();
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
     timeout(EVENTUALLY, stream.read_to_string(&mut answer))
         .await
@@ -100,4 +104,25 @@ async fn the_gateway_stops_although_connections_are_open() {
     assert_eq!(asked(&gateway.address).await, "HTTP/1.1 403 Forbidden");
     gateway.stop.send(()).unwrap();
     timeout(EVENTUALLY, gateway.task).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn whoever_guesses_secrets_gains_nothing_by_more_connections() {
+    let gateway = gateway(Settings::default()).await;
+    let guess = |_| {
+        asked_for(
+            &gateway.address,
+            "/bucket?AWSAccessKeyId=anna&Expires=9999999999&Signature=guessed",
+        )
+    };
+    let guesses = async || {
+        assert_eq!(
+            futures::future::join_all((0..10).map(guess)).await,
+            ["HTTP/1.1 403 Forbidden"; 10]
+        )
+    };
+    guesses().await;
+    let begun = std::time::Instant::now();
+    guesses().await;
+    assert!(begun.elapsed() >= 10 * crate::guard::TURN);
 }

@@ -5,13 +5,13 @@
 //! and older ones after the moment since when they stood. A delete marker is a time in which there was nothing.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use minfs_client::proto::v1::{FoundObject, Position};
+use minfs_client::proto::v1::FoundObject;
 use minfs_client::{Moment, Node};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::attributes::{Attributes, etag_of};
-use crate::gateway::Session;
+use crate::gateway::{Session, Versioning};
 use crate::list::{Encoding, Wanted, limit, owner};
 use crate::read::{Find, Object, last_modified};
 
@@ -37,6 +37,14 @@ pub(crate) struct Version {
 }
 
 impl Version {
+    /// A name that never means another version. `null` does, when this one is deleted.
+    fn lasting_id(&self) -> String {
+        match self.id == NULL {
+            true => id_of_change(self.since),
+            false => self.id.clone(),
+        }
+    }
+
     /// Whether this is the version with this id. One without an id has other names when others come and go, so the moment
     /// when it began always means it, too.
     pub(crate) fn is(&self, id: &str) -> bool {
@@ -67,7 +75,13 @@ pub(crate) fn versions_of(found: Vec<FoundObject>) -> Vec<Version> {
         let Some(node) = node else {
             continue;
         };
-        if until != next {
+        let id = Attributes::of(&node).version;
+        // An object that moves into the directory of its name was never deleted.
+        let has_moved = Moment::of_change(until).unix_ms() == Moment::of_change(next).unix_ms()
+            && versions
+                .last()
+                .is_some_and(|newer| is_same(newer, &node, id.as_deref()));
+        if until != next && !has_moved {
             versions.push(Version {
                 id: id_of_change(until),
                 since: until,
@@ -86,7 +100,6 @@ pub(crate) fn versions_of(found: Vec<FoundObject>) -> Vec<Version> {
             }
             continue;
         }
-        let id = Attributes::of(&node).version;
         if let Some(newer) = versions
             .iter_mut()
             .rev()
@@ -182,7 +195,18 @@ impl Session {
             return Err(refused);
         }
         let object = match version.until {
-            0 => self.find(bucket, key, what).await?,
+            0 => match self.find(bucket, key, what).await? {
+                Some(object) if Some(object.node.version) == version.node.map(|node| node.version) => {
+                    Some(object)
+                }
+                // It was replaced a moment ago, and is in the past now.
+                _ => {
+                    return Err(s3_error!(
+                        ServiceUnavailable,
+                        "the object was changed while it was looked up: {key}"
+                    ));
+                }
+            },
             until => {
                 let then = self.client().at(Moment::of_change(until).before());
                 let files = self.files.with_client(then);
@@ -190,6 +214,47 @@ impl Session {
             }
         };
         object.ok_or_else(missing)
+    }
+
+    /// The next keys with their versions, and common prefixes, which have none. Also says whether there are more. `behind`: the
+    /// last version of the page before.
+    async fn page_of_versions(
+        &self,
+        bucket: &str,
+        wanted: &Wanted,
+        behind: Option<&str>,
+    ) -> S3Result<(Vec<(String, Option<Version>)>, bool)> {
+        let mut page = Vec::new();
+        let key = &wanted.after.key;
+        if let Some(id) = behind.filter(|_| key.starts_with(&wanted.prefix) && !wanted.after.whole_prefix) {
+            let versions = self.versions(bucket, key).await?;
+            // The client may have deleted that version. Then the key begins again, so that none is left out.
+            let seen = versions
+                .iter()
+                .position(|version| version.is(id))
+                .map_or(0, |last| last + 1);
+            page.extend(
+                versions
+                    .into_iter()
+                    .skip(seen)
+                    .map(|version| (key.clone(), Some(version))),
+            );
+        }
+        let (found, mut next) = self.list(bucket, wanted).await?;
+        let cut = next.take_if(|next| next.version != 0);
+        for found in found.chunk_by(|a, b| a.key == b.key) {
+            let key = &found[0].key;
+            let versions = match &cut {
+                Some(cut) if cut.key == *key => self.versions(bucket, key).await?,
+                _ => versions_of(found.to_vec()),
+            };
+            page.extend(found[0].node.is_none().then(|| (key.clone(), None)));
+            page.extend(versions.into_iter().map(|version| (key.clone(), Some(version))));
+        }
+        let limit = usize::try_from(wanted.limit).unwrap_or(0);
+        let has_more = next.or(cut).is_some() || page.len() > limit;
+        page.truncate(limit);
+        Ok((page, has_more))
     }
 
     pub(crate) async fn list_object_versions(
@@ -206,29 +271,25 @@ impl Session {
             ..Wanted::default()
         };
         wanted.begin_behind(input.key_marker.as_ref());
-        let (mut found, mut next) = self.list(&input.bucket, &wanted).await?;
-        // The versions of a key come together, also if they are more than the client wants.
-        while let Some(cut) = next.take_if(|next| next.version != 0) {
-            let rest = Wanted {
-                prefix: cut.key.clone(),
-                after: cut.clone(),
-                versions: true,
-                limit: 1000,
-                ..Wanted::default()
-            };
-            let (more, behind) = self.list(&input.bucket, &rest).await?;
-            found.extend(more.into_iter().take_while(|found| found.key == cut.key));
-            let goes_on = behind.filter(|behind| behind.key == cut.key && behind.version != 0);
-            next = Some(goes_on.unwrap_or(Position { version: 0, ..cut }));
+        let behind = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
+        if behind.is_some() && wanted.after.key.is_empty() {
+            return Err(s3_error!(
+                InvalidArgument,
+                "a version-id marker needs a key marker"
+            ));
         }
+        let (page, has_more) = self.page_of_versions(&input.bucket, &wanted, behind).await?;
+        let versioning = self.bucket(&input.bucket).await?.versioning;
+        let last = page.last().filter(|_| has_more);
         let mut output = ListObjectVersionsOutput {
             name: Some(input.bucket.clone()),
-            is_truncated: Some(next.is_some()),
+            is_truncated: Some(last.is_some()),
             max_keys: Some(wanted.limit),
             prefix: Some(encoding.of(wanted.prefix)),
             key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
             version_id_marker: input.version_id_marker,
-            next_key_marker: next.map(|next| encoding.of(next.key)),
+            next_key_marker: last.map(|(key, _)| encoding.of(key.clone())),
+            next_version_id_marker: last.and_then(|(_, version)| version.as_ref().map(Version::lasting_id)),
             delimiter: input
                 .delimiter
                 .filter(|text| !text.is_empty())
@@ -237,38 +298,41 @@ impl Session {
             ..ListObjectVersionsOutput::default()
         };
         let (mut objects, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
-        for found in found.chunk_by(|a, b| a.key == b.key) {
-            let key = encoding.of(found[0].key.clone());
-            if found[0].node.is_none() {
+        for (key, version) in page {
+            let key = encoding.of(key);
+            let Some(version) = version else {
                 prefixes.push(CommonPrefix { prefix: Some(key) });
                 continue;
-            }
-            for version in versions_of(found.to_vec()) {
-                match version.node {
-                    Some(node) => objects.push(ObjectVersion {
-                        e_tag: Some(ETag::Strong(etag_of(&node, &Attributes::of(&node)))),
-                        is_latest: Some(version.is_latest),
-                        key: Some(key.clone()),
-                        last_modified: Some(last_modified(&node)),
-                        owner: Some(owner()),
-                        size: i64::try_from(node.size).ok(),
-                        storage_class: Some(ObjectVersionStorageClass::from_static(
-                            ObjectVersionStorageClass::STANDARD,
-                        )),
-                        version_id: Some(version.id),
-                        ..ObjectVersion::default()
-                    }),
-                    None => markers.push(DeleteMarkerEntry {
-                        is_latest: Some(version.is_latest),
-                        key: Some(key.clone()),
-                        last_modified: Some(last_modified(&Node {
-                            mtime_ms: Moment::of_change(version.since).unix_ms(),
-                            ..Node::default()
-                        })),
-                        owner: Some(owner()),
-                        version_id: Some(version.id),
-                    }),
-                }
+            };
+            // In a bucket without versions, `null` always means the present object.
+            let id = match versioning == Versioning::Never && !version.is_latest {
+                true => version.lasting_id(),
+                false => version.id,
+            };
+            match version.node {
+                Some(node) => objects.push(ObjectVersion {
+                    e_tag: Some(ETag::Strong(etag_of(&node, &Attributes::of(&node)))),
+                    is_latest: Some(version.is_latest),
+                    key: Some(key.clone()),
+                    last_modified: Some(last_modified(&node)),
+                    owner: Some(owner()),
+                    size: i64::try_from(node.size).ok(),
+                    storage_class: Some(ObjectVersionStorageClass::from_static(
+                        ObjectVersionStorageClass::STANDARD,
+                    )),
+                    version_id: Some(id),
+                    ..ObjectVersion::default()
+                }),
+                None => markers.push(DeleteMarkerEntry {
+                    is_latest: Some(version.is_latest),
+                    key: Some(key.clone()),
+                    last_modified: Some(last_modified(&Node {
+                        mtime_ms: Moment::of_change(version.since).unix_ms(),
+                        ..Node::default()
+                    })),
+                    owner: Some(owner()),
+                    version_id: Some(id),
+                }),
             }
         }
         output.versions = Some(objects);

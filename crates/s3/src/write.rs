@@ -204,8 +204,8 @@ impl Session {
             Way::Clear => {
                 self.gateway.forget_bucket(bucket);
                 self.bucket_node(bucket).await?;
-                // A directory that was missing is there now: somebody else has made it.
-                if !matches!(failure, Error::NotFound(_)) {
+                // Somebody else may have made the way a moment ago. If not, the same refusal comes again.
+                if !matches!(failure, Error::NotFound(_)) && tries >= TRIES / 2 {
                     return Ok(Err(failure));
                 }
             }
@@ -220,7 +220,7 @@ impl Session {
         body: Option<StreamingBlob>,
         announced: Announced,
     ) -> S3Result<(String, Written, Option<StoredChecksum>)> {
-        let mut arriving = Arriving::new(body, announced, self.gateway.settings.stall);
+        let mut arriving = Arriving::new(body, announced, self.gateway.settings.stall, self.files.clone());
         let written = self.files.write_stream(place.begun, &mut arriving).await;
         let written = written.map_err(|failed| failed.0)?;
         let checksum = arriving.verify(&written)?;
@@ -254,8 +254,8 @@ impl Session {
             };
             tries += 1;
             let Some(failure) = failure else { continue };
-            let is_gone = matches!(failure, Error::NotFound(_)) && tries <= 1;
-            if !is_gone || !self.bring_back_directories(bucket, &path).await {
+            let is_gone = matches!(failure, Error::NotFound(_)) && tries <= TRIES;
+            if !is_gone || self.bring_back_directories(bucket, &path).await.is_none() {
                 return Err(self.unfinished(&path, failure, condition).await);
             }
         }

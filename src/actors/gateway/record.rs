@@ -42,8 +42,8 @@ pub(super) fn write_changes(
             Ok(applied) => outcome(applied),
             Err(why) => why.clone(),
         };
-        // New blocks change nothing until they are finalized.
-        if deed.operation != "allocate" || outcome != DONE {
+        // These change no file.
+        if !["allocate", "require"].contains(&deed.operation.as_str()) || outcome != DONE {
             recorder.write(author, deed, &outcome);
         }
     }
@@ -71,6 +71,7 @@ fn deed_of(op: &ClientOp) -> Deed {
         ClientOp::SetRules { target, .. } => ("set_rules", target.to_string(), None),
         ClientOp::SetReplicas { target, .. } => ("set_replicas", target.to_string(), None),
         ClientOp::ForgetChange { target, .. } => ("forget_change", target.to_string(), None),
+        ClientOp::Require { target, .. } => ("require", target.to_string(), None),
         ClientOp::Copy { from, to, .. } => ("copy", from.to_string(), Some(to)),
         ClientOp::Restore { from, to } => ("restore", from.to_string(), Some(to)),
         ClientOp::CreateSnapshot { name, .. } => ("create_snapshot", name.clone(), None),

@@ -162,6 +162,13 @@ pub enum ClientOp {
         /// When a version of the file began or ended.
         change: Stamp,
     },
+    /// Changes nothing, and is refused unless the file has this version: a condition for the others of an atomic group.
+    Require {
+        /// The file or directory. Symbolic links are followed.
+        target: Target,
+        /// Since when it must have stood.
+        version: Stamp,
+    },
 }
 
 /// The most replicas that a block can have.
@@ -284,6 +291,7 @@ impl ClientOp {
             ClientOp::Delete { .. }
             | ClientOp::DeleteForever { .. }
             | ClientOp::ForgetChange { .. }
+            | ClientOp::Require { .. }
             | ClientOp::Rename { .. }
             | ClientOp::SetRules { .. }
             | ClientOp::SetReplicas { .. }
@@ -310,6 +318,7 @@ impl ClientOp {
             | ClientOp::DeleteForever { target, .. }
             | ClientOp::SetReplicas { target, .. }
             | ClientOp::ForgetChange { target, .. }
+            | ClientOp::Require { target, .. }
             | ClientOp::SetRules { target, .. } => target.size_hint(),
             ClientOp::SetAttributes { target, attributes } => target.size_hint() + attributes.size_hint(),
             ClientOp::Rename { from, to, .. }

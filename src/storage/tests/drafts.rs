@@ -125,6 +125,10 @@ pub enum Draft {
         at: Spot,
         which: Pick,
     },
+    Require {
+        at: Spot,
+        which: Pick,
+    },
 }
 
 /// Blocks of a file.
@@ -416,6 +420,7 @@ fn a_draft() -> BoxedStrategy<Draft> {
         1 => (a_spot(8, 1, 8), prop::bool::weighted(0.8))
             .prop_map(|(at, recursive)| Draft::DeleteForever { at, recursive }),
         3 => (a_spot(8, 1, 8), a_pick()).prop_map(|(at, which)| Draft::ForgetChange { at, which }),
+        1 => (a_spot(8, 1, 1), a_pick()).prop_map(|(at, which)| Draft::Require { at, which }),
     ]
     .boxed()
 }

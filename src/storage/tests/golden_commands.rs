@@ -214,6 +214,18 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
             nested(0x6a, &[first, b"\x10\x01"]),
         ),
         (
+            ClientOp::Require {
+                target: a(),
+                version: Stamp(300),
+            },
+            // 17 require { 1 target, 2 version }; its key has two bytes
+            [
+                vec![0x8a],
+                nested(0x01, &[first, b"\x11\x2c\x01\x00\x00\x00\x00\x00\x00"]),
+            ]
+            .concat(),
+        ),
+        (
             ClientOp::ForgetChange {
                 target: a(),
                 change: Stamp(300),
@@ -537,6 +549,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             Op::Client(ClientOp::Finalize { checksums, .. }) if checksums.crc32c.is_some() => 7,
             Op::Client(ClientOp::ForgetChange { .. } | ClientOp::SetReplicas { .. }) => 7,
             Op::Client(ClientOp::Put { .. }) | Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => 9,
+            Op::Client(ClientOp::Require { .. }) => 10,
             _ => 5,
         };
         let command = Command {

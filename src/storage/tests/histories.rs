@@ -387,6 +387,8 @@ fn random_histories_reach_every_outcome_and_refusal() {
         ("Compose: NotFound", 5),
         ("DeleteForever", 10),
         ("DeleteForever: NotFound", 2),
+        ("Require", 2),
+        ("Require: FailedPrecondition", 2),
         ("ForgetChange", 10),
         ("ForgetChange: FailedPrecondition", 2),
         ("ForgetChange: NotFound", 2),

@@ -38,6 +38,7 @@ fn described(operation: &Operation) -> (&'static str, String) {
         Operation::Put(put) => ("Put", path(&put.target)),
         Operation::Compose(compose) => ("Compose", path(&compose.target)),
         Operation::DeleteForever(delete) => ("DeleteForever", path(&delete.target)),
+        Operation::Require(require) => ("Require", path(&require.target)),
         Operation::ForgetChange(forget) => ("ForgetChange", path(&forget.target)),
     }
 }

@@ -57,7 +57,9 @@ impl State {
             Operation::Finalize(finalize) => self.finalize(finalize, caller),
             Operation::Put(put) => self.put(put, caller),
             Operation::Compose(compose) => self.compose(compose, caller),
-            Operation::ForgetChange(_) => Err(Status::unimplemented("the test servers forget nothing")),
+            Operation::ForgetChange(_) | Operation::Require(_) => {
+                Err(Status::unimplemented("only real servers know this operation"))
+            }
             Operation::DeleteForever(delete) => {
                 let path = self.real_path(&target(&delete.target)?, 0, false)?;
                 if self.entries.contains_key(&path) {

@@ -1,15 +1,17 @@
 //! Lists directories as an object store does, page by page.
 
+use minfs_proto::object_keys::path_of;
 use minfs_proto::v1;
 
 use super::reads::{directory_at, node};
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::rights::{Reader, Rule};
 use crate::actors::gateway::scanner::{ScanError, answer};
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
 use crate::domain::objects::{Found, Position, Question, list};
-use crate::domain::state::Stamp;
+use crate::domain::state::{Right, Stamp};
 use crate::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::tables::StateView;
 
@@ -37,9 +39,22 @@ pub(super) async fn list_objects(
         limit: limit as usize,
         records: 0,
     };
-    let reader = call.reader();
+    let reader = Reader {
+        rule: Rule::See,
+        ..call.reader()
+    };
     let scan = |view: &StateView<'_>, records: usize| {
         let directory = directory_at(view, &reader, &target, at)?;
+        // The walk stays in the last directory of the prefix, so the right there is enough.
+        let below = question
+            .prefix
+            .rsplit_once('/')
+            .map_or_else(String::new, |(key, _)| path_of(key));
+        let look = reader.look(view)?;
+        let demand = look.access.to(Right::Read);
+        if !demand.is_met(view, directory, below.trim_start_matches('/'), None)? {
+            return Err(demand.refusal(&format_args!("{target}{below}")).into());
+        }
         let question = Question {
             records,
             ..question.clone()

@@ -4,7 +4,7 @@ use minfs_proto::v1::ChangeRequest;
 use minfs_proto::v1::operation::Operation as O;
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 17] = [
+pub(in crate::actors::gateway) const OPERATIONS: [&str; 18] = [
     "create",
     "delete",
     "rename",
@@ -21,6 +21,7 @@ pub(in crate::actors::gateway) const OPERATIONS: [&str; 17] = [
     "delete_forever",
     "forget_change",
     "put",
+    "require",
     SEVERAL,
 ];
 
@@ -47,6 +48,7 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::DeleteForever(_) => "delete_forever",
             O::ForgetChange(_) => "forget_change",
             O::Put(_) => "put",
+            O::Require(_) => "require",
         },
         _ => SEVERAL,
     })

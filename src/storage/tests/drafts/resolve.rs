@@ -243,6 +243,11 @@ impl Paths<'_> {
                     false => ClientOp::Delete { target, recursive },
                 }
             }
+            Draft::Require { at, which } => {
+                let target = self.target(&at);
+                let version = Stamp(which.of(&self.model.changes_of(&target)));
+                ClientOp::Require { target, version }
+            }
             Draft::ForgetChange { at, which } => {
                 let target = self.target(&at);
                 let changes = self.model.changes_of(&target);

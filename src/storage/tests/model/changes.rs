@@ -87,6 +87,7 @@ impl Model {
             ClientOp::Put { .. } => self.put_content(moment, op),
             ClientOp::Compose { .. } => self.compose(moment, op),
             ClientOp::DeleteForever { target, recursive } => self.delete_forever(moment, target, *recursive),
+            ClientOp::Require { target, version } => self.require(target, *version),
             ClientOp::ForgetChange { target, change } => self.forget_change(moment, target, *change),
         };
         let (outcome, new) = changed?;
@@ -142,6 +143,13 @@ impl Model {
         new.put(&way, Rc::new(node), at.now);
         let inode = InodeId(inode);
         Ok((Outcome::Created { inode }, new))
+    }
+
+    fn require(&self, target: &Target, version: Stamp) -> Changed {
+        match self.existing(target, true, Right::Read)?.1.since == version {
+            true => Ok((Outcome::Changed, self.present.clone())),
+            false => Err(RefusalKind::FailedPrecondition),
+        }
     }
 
     fn delete(&self, at: Moment, target: &Target, recursive: bool) -> Changed {
