@@ -2,8 +2,9 @@
 # Measures how files are written, read, repaired and moved (benches/files). SeaweedFS writes and reads the same files in
 # turns.
 #
-#   scripts/bench-files.sh [--quick]
+#   scripts/bench-files.sh [--quick | --save]
 #
+# --save draws the plots in docs/performance.
 # --quick measures the transfers alone, with a tenth of the small files. benches/files/main.rs lists the environment variables
 # that choose parts and sizes. SeaweedFS comes from PyPI and stays in ~/.cache/minfs/seaweedfs.
 set -euo pipefail
@@ -11,7 +12,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case "${1:-}" in
 '') ;;
---quick) export MINFS_BENCH_MANY=300 MINFS_BENCH_OBJECTS=0 MINFS_BENCH_ROUNDS=0 MINFS_BENCH_SMALL=0 MINFS_BENCH_BALANCED=0 ;;
+--save) export MINFS_BENCH_PLOTS=docs/performance ;;
+--quick) export MINFS_BENCH_MANY=300 MINFS_BENCH_SECURED=0 MINFS_BENCH_OBJECTS=0 MINFS_BENCH_ROUNDS=0 MINFS_BENCH_SMALL=0 MINFS_BENCH_BALANCED=0 ;;
 *) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
 esac
 

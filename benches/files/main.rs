@@ -15,13 +15,15 @@
 //! files. Their DataServers are simulated: they send heartbeats and store nothing. `MINFS_BENCH_BALANCED` (2,048) is the
 //! size of the files in MiB when the new DataServers come. `MINFS_BENCH_MANY` (3,000) is the number of files that are
 //! written and read. `MINFS_BENCH_OBJECTS` (100,000) is the number of objects that are written through S3 and listed. A part whose
-//! number is 0 is left out.
+//! number is 0 is left out. `MINFS_BENCH_SECURED` (3,000) is the number of files in a secured cluster beside an open one.
+//! `MINFS_BENCH_CASES` chooses rows by parts of their names, such as `60 kB|1 client`.
 #![allow(clippy::unwrap_used)]
 
 mod objects;
 mod seaweed;
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod table;
 mod transfers;
 
 use std::collections::BTreeSet;
@@ -65,14 +67,30 @@ fn setting(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
+/// Whether the case of this name is measured.
+fn is_wanted(case: &str) -> bool {
+    std::env::var("MINFS_BENCH_CASES")
+        .map_or(true, |wanted| wanted.split('|').any(|part| case.contains(part)))
+}
+
 async fn measure() {
+    let weed =
+        || std::env::var("MINFS_BENCH_WEED").expect("scripts/bench-files.sh names SeaweedFS's program");
+    println!(
+        "Medians (least–most). To append 4 KiB to a file and flush it takes {:.2?}.",
+        one_flush()
+    );
     let many = setting("MINFS_BENCH_MANY", 3000);
     if many > 0 {
-        transfers::measure(many).await;
+        transfers::beside_seaweedfs(&weed(), many).await;
+    }
+    let secured = setting("MINFS_BENCH_SECURED", 3000);
+    if secured > 0 {
+        transfers::secured_beside_open(secured).await;
     }
     let objects = setting("MINFS_BENCH_OBJECTS", 100_000);
     if objects > 0 {
-        objects::measure(objects).await;
+        objects::measure(&weed(), objects).await;
     }
     let (mib, rounds) = (setting("MINFS_BENCH_MIB", 1024), setting("MINFS_BENCH_ROUNDS", 5));
     if rounds > 0 {
@@ -226,6 +244,17 @@ fn timed(work: impl FnOnce()) -> Duration {
     let begun = Instant::now();
     work();
     begun.elapsed()
+}
+
+fn one_flush() -> Duration {
+    let mut file = tempfile::tempfile().unwrap();
+    let mut flush = || {
+        file.write_all(&[1; 4096])
+            .and_then(|()| file.sync_data())
+            .unwrap()
+    };
+    let mut took: Vec<_> = (0..1001).map(|_| timed(&mut flush)).collect();
+    *took.select_nth_unstable(500).1
 }
 
 fn write_flushed(path: &Path, bytes: &[u8], times: usize) {

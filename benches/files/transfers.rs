@@ -1,21 +1,26 @@
-//! How fast files are written and read: many small ones and a large one. If `MINFS_BENCH_WEED` names SeaweedFS's program
-//! `weed`, SeaweedFS does the same, in turns.
+//! How fast files are written and read: many small ones and a large one. MinFS beside SeaweedFS, and a secured cluster beside an
+//! open one.
 
 use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::StreamExt;
-use minfs_client::Kind;
 use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::{Client, Kind, Options, Source};
+use minfs_proto::admin::Right;
+use minfs_security::{Mode, Role};
 
 use super::seaweed::Seaweed;
 use super::support::blocks::{DataServers, content};
 use super::support::cluster::{Cluster, Setup};
 use super::support::process::processor_time;
+use super::table::{self, Rounds, Table, turns};
 
 const ROUNDS: usize = 5;
+
+/// The directory with all files.
+pub const TOP: &str = "/bench";
 
 /// Files that are written and then read.
 struct Case {
@@ -28,7 +33,7 @@ struct Case {
 }
 
 /// A system with four servers for data on this machine. Each file has three replicas.
-enum System {
+pub enum System {
     MinFs {
         cluster: Box<Cluster>,
         data: DataServers,
@@ -38,10 +43,31 @@ enum System {
 }
 
 impl System {
-    async fn minfs() -> System {
+    pub async fn minfs() -> System {
         let cluster = Cluster::formed(Setup::default()).await;
         let data = DataServers::started(&cluster, 4).await;
         let client = cluster.any_client().await;
+        client.create(TOP, Kind::Directory).await.unwrap();
+        System::of(cluster, data, client)
+    }
+
+    /// With everything on: encryption, tickets, the record, and a user who has a right to one directory.
+    async fn secured() -> System {
+        let mut cluster = Cluster::new(Setup::default());
+        let data = DataServers::secured(&mut cluster, 4, &[(Role::User, "anna")]).await;
+        cluster.add_user("anna", TOP, Right::Write).await;
+        let options = Options {
+            tls: cluster.tls_of("anna", Mode::Required),
+            ..Options::default()
+        };
+        let client = Client::connect(Source::servers(&cluster.servers()).unwrap(), options)
+            .await
+            .unwrap();
+        client.create(TOP, Kind::Directory).await.unwrap();
+        System::of(cluster, data, client)
+    }
+
+    fn of(cluster: Cluster, data: DataServers, client: Client) -> System {
         let options = TransferOptions {
             jobs: 32,
             ..TransferOptions::default()
@@ -53,16 +79,16 @@ impl System {
         }
     }
 
-    fn name(&self) -> &'static str {
+    fn client(&self) -> Option<&Client> {
         match self {
-            System::MinFs { .. } => "MinFS",
-            System::SeaweedFs(_) => "SeaweedFS",
+            System::MinFs { files, .. } => Some(files.client()),
+            System::SeaweedFs(_) => None,
         }
     }
 
     async fn mkdir(&self, path: &str) {
-        if let System::MinFs { files, .. } = self {
-            files.client().create(path, Kind::Directory).await.unwrap();
+        if let Some(client) = self.client() {
+            client.create(path, Kind::Directory).await.unwrap();
         }
     }
 
@@ -90,7 +116,7 @@ impl System {
     }
 
     /// The processor time of all servers and of this process, which is the client.
-    fn used(&self) -> Duration {
+    pub fn used(&self) -> Duration {
         let servers = match self {
             System::MinFs { cluster, data, .. } => {
                 let meta = cluster.all().into_iter().map(|n| cluster.processor_time(n));
@@ -101,49 +127,63 @@ impl System {
         };
         servers + processor_time(std::process::id())
     }
-
-    /// Does `work` with each file of the case. Returns files a second, and milliseconds of processor time for a file.
-    async fn rate(&self, case: &Case, work: impl AsyncFn(usize)) -> (f64, f64) {
-        let (before, begun) = (self.used(), Instant::now());
-        futures::stream::iter(0..case.count)
-            .for_each_concurrent(case.at_once, |n| work(n))
-            .await;
-        let (took, used) = (begun.elapsed(), self.used() - before);
-        let count = case.count as f64;
-        (count / took.as_secs_f64(), used.as_secs_f64() * 1000.0 / count)
-    }
 }
 
-/// Prints a table. `count` is the number of small files.
-pub async fn measure(count: usize) {
+/// Compares MinFS with SeaweedFS, whose program is `weed`. `count` is the number of small files.
+pub async fn beside_seaweedfs(weed: &str, count: usize) {
+    let systems = [
+        System::minfs().await,
+        System::SeaweedFs(Seaweed::started(weed).await),
+    ];
+    let mut table = Table::begin("files", ["MinFS", "SeaweedFS"]);
+    for case in cases(count) {
+        compare(&systems, &case, &mut table).await;
+    }
+    table.plot("files.svg");
+}
+
+/// Compares a secured cluster with an open one.
+pub async fn secured_beside_open(count: usize) {
+    let systems = [System::secured().await, System::minfs().await];
+    let mut table = Table::begin("files", ["secured", "open"]);
+    let (mut creates, mut stats) = (Rounds::default(), Rounds::default());
+    for round in 0..ROUNDS {
+        for index in turns(round) {
+            let (client, used) = (systems[index].client().unwrap(), || systems[index].used());
+            let path = |n| format!("{TOP}/{round}-{n}");
+            let create = async |n| client.create(&path(n), Kind::File).await.unwrap();
+            creates[index].push(table::round(5 * count, 64, used, create).await);
+            let stat = async |n| _ = client.stat(&path(n)).await.unwrap();
+            stats[index].push(table::round(5 * count, 64, used, stat).await);
+        }
+    }
+    table.row("create, 64 at once".to_owned(), &creates);
+    table.row("stat, 64 at once".to_owned(), &stats);
+    for case in cases(count) {
+        compare(&systems, &case, &mut table).await;
+    }
+    table.plot("secured.svg");
+}
+
+fn cases(count: usize) -> [Case; 4] {
     let case = |name, count, at_once, size| Case {
         name,
         count,
         at_once,
         size,
     };
-    let cases = [
+    [
         case("0.2 to 60 kB, 32 at once", count, 32, |n| 200 + n * 7919 % 59_800),
         case("4 KiB, 32 at once", count, 32, |_| 4096),
         case("4 KiB, one after the other", count / 10, 1, |_| 4096),
         case("400 MB", 1, 1, |_| 400_000_000),
-    ];
-    let mut systems = vec![System::minfs().await];
-    if let Ok(weed) = std::env::var("MINFS_BENCH_WEED") {
-        systems.push(System::SeaweedFs(Seaweed::started(&weed).await));
-    }
-    println!(
-        "Files a second, and processor time of all servers and the client for a file. Medians of {ROUNDS} rounds."
-    );
-    println!(
-        "\n| files | | system | files/s (least–most) | ms | MinFS is faster by |\n|---|---|---|---:|---:|---:|"
-    );
-    for case in cases {
-        compare(&systems, &case).await;
-    }
+    ]
 }
 
-async fn compare(systems: &[System], case: &Case) {
+async fn compare(systems: &[System; 2], case: &Case, table: &mut Table) {
+    if !super::is_wanted(case.name) {
+        return;
+    }
     let local = tempfile::tempdir().unwrap();
     let [from, to] = ["from", "to"].map(|name| local.path().join(name));
     for directory in [&from, &to] {
@@ -152,18 +192,18 @@ async fn compare(systems: &[System], case: &Case) {
     for n in 0..case.count {
         fs::write(from.join(n.to_string()), content(n as u64, (case.size)(n))).unwrap();
     }
-    // For writing and for reading: the results of each system, round by round.
-    let mut measured = [vec![vec![]; systems.len()], vec![vec![]; systems.len()]];
+    let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
     for round in 0..ROUNDS {
-        for (index, system) in systems.iter().enumerate() {
-            let directory = format!("/{}-{round}", case.name.replace([' ', ','], "-"));
+        for index in turns(round) {
+            let system = &systems[index];
+            let directory = format!("{TOP}/{}-{round}", case.name.replace([' ', ','], "-"));
             system.mkdir(&directory).await;
             let put = async |n: usize| {
                 system
                     .put(&from.join(n.to_string()), &format!("{directory}/{n}"))
                     .await
             };
-            measured[0][index].push(system.rate(case, put).await);
+            puts[index].push(table::round(case.count, case.at_once, || system.used(), put).await);
             // Files are read to an empty directory.
             fs::remove_dir_all(&to).unwrap();
             fs::create_dir(&to).unwrap();
@@ -172,45 +212,9 @@ async fn compare(systems: &[System], case: &Case) {
                     .get(&format!("{directory}/{n}"), &to.join(n.to_string()))
                     .await
             };
-            measured[1][index].push(system.rate(case, get).await);
+            gets[index].push(table::round(case.count, case.at_once, || system.used(), get).await);
         }
     }
-    for (what, results) in ["put", "get"].iter().zip(&measured) {
-        for (system, rounds) in systems.iter().zip(results) {
-            let rates = sorted(rounds.iter().map(|(rate, _)| *rate));
-            let used = sorted(rounds.iter().map(|(_, used)| *used));
-            let ratios = sorted(
-                results[0]
-                    .iter()
-                    .zip(rounds)
-                    .map(|(minfs, other)| minfs.0 / other.0),
-            );
-            println!(
-                "| {} | {what} | {} | {} ({}–{}) | {:.2} | {:.2} ({:.2}–{:.2}) |",
-                case.name,
-                system.name(),
-                figure(rates[ROUNDS / 2]),
-                figure(rates[0]),
-                figure(rates[ROUNDS - 1]),
-                used[ROUNDS / 2],
-                ratios[ROUNDS / 2],
-                ratios[0],
-                ratios[ROUNDS - 1],
-            );
-        }
-    }
-}
-
-pub fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values
-}
-
-/// A number for a table. Three digits are enough.
-pub fn figure(value: f64) -> String {
-    match value < 10.0 {
-        true => format!("{value:.2}"),
-        false => format!("{value:.0}"),
-    }
+    table.row(format!("put {}", case.name), &puts);
+    table.row(format!("get {}", case.name), &gets);
 }

@@ -45,6 +45,11 @@ impl Gateway {
             .env("AWS_DEFAULT_REGION", "us-east-1")
     }
 
+    /// The processor time that it has used.
+    pub fn processor_time(&self) -> std::time::Duration {
+        super::process::processor_time(self.process.id())
+    }
+
     /// Ends the gateway at once.
     pub fn kill(&mut self) {
         let _ = self.process.kill();
