@@ -146,6 +146,16 @@ def test_a_conditional_put_excludes_others(bucket):
     assert content(bucket, "lock10") == b"y"
 
 
+def test_content_that_was_not_sent_is_not_taken_from_the_next_request(bucket):
+    once = client(retries={"max_attempts": 0})
+    stored = once.put_object(Bucket=bucket, Key="k", Body=b"x")
+    assert "connection" not in stored["ResponseMetadata"]["HTTPHeaders"]
+    # boto3 waits for "100 Continue", and sends no content after a refusal.
+    for _ in range(20):
+        answer = refused("PreconditionFailed", 412, once.put_object, Bucket=bucket, Key="k", Body=b"z", IfMatch='"0"')
+    assert answer["ResponseMetadata"]["HTTPHeaders"].get("connection") == "close"
+
+
 def test_checksums_are_verified_and_returned(bucket):
     body = b"some content"
     sums = {

@@ -5,7 +5,8 @@
 //!
 //! # Modules
 //!
-//! - `server`: connections within limits. `host`: the bucket in a host's name. `cors`, `form`: requests from browsers
+//! - `server`: connections within limits. `unread`: content that is refused
+//! - `host`: the bucket in a host's name. `cors`, `form`: requests from browsers
 //! - [`keys`]: who may use the gateway. `guard`: wrong signatures
 //! - `service`: which function carries out which request. `gateway`: what they share
 //! - `read`, `write`, `delete`, `copy`, `list`: objects
@@ -44,6 +45,7 @@ mod tags;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
+mod unread;
 mod versions;
 mod write;
 

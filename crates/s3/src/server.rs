@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use http::{HeaderValue, Method, Request};
-use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -34,6 +33,7 @@ use crate::errors;
 use crate::form::with_file_name;
 use crate::gateway::Gateway;
 use crate::host::other_region;
+use crate::unread::close_if_unread;
 
 /// The time for the headers of a request, and for the pause between two requests.
 const HEADERS_WITHIN: Duration = Duration::from_secs(60);
@@ -180,7 +180,7 @@ impl Handler {
     {
         let answer = |request| {
             let handler = self.clone();
-            async move { Ok::<_, Infallible>(handler.answer(request).await) }.boxed()
+            async move { Ok::<_, Infallible>(close_if_unread(request, |request| handler.answer(request)).await) }.boxed()
         };
         let mut serving = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -211,14 +211,14 @@ impl Handler {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn answer(&self, request: Request<Body>) -> HttpResponse {
         let (guard, connection) = (&self.gateway.guard, &self.connection);
         if !connection.is_trusted.load(Ordering::Relaxed)
             && let Err(failure) = guard.admit(self.address).await
         {
             return refused(failure);
         }
-        let (request, began) = (request.map(Body::from), Instant::now());
+        let began = Instant::now();
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, &self.gateway).await.unwrap_or_else(refused)

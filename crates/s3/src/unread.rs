@@ -1,0 +1,64 @@
+//! Requests that are answered before their content is read.
+//!
+//! A client that sent `Expect: 100-continue` and is refused never sends the content. Other clients send it all the same. The gateway
+//! cannot tell the content from the next request then, so the answer ends the connection (RFC 9110, section 10.1.1).
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use s3s::HttpResponse;
+
+/// Gets the answer to a request. Adds `Connection: close` if a part of the content may be unread.
+pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
+    request: Request<Incoming>,
+    answer: impl FnOnce(Request<s3s::Body>) -> F,
+) -> HttpResponse {
+    let (has_content, is_begun) = (!request.body().is_end_stream(), Arc::new(AtomicBool::new(false)));
+    let watched = |content| {
+        s3s::Body::http_body(Watched {
+            content,
+            is_begun: is_begun.clone(),
+        })
+    };
+    let mut answer = answer(request.map(watched)).await;
+    let is_read = is_begun.load(Ordering::Relaxed) && answer.status().is_success();
+    if has_content && !is_read {
+        answer
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    answer
+}
+
+/// Content that notes when it is first read.
+struct Watched {
+    content: Incoming,
+    is_begun: Arc<AtomicBool>,
+}
+
+impl Body for Watched {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        self.is_begun.store(true, Ordering::Relaxed);
+        Pin::new(&mut self.content).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.content.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.content.size_hint()
+    }
+}
