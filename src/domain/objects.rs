@@ -15,8 +15,9 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{IMPLICIT, ITSELF, MAX_KEY_BYTES, Meaning, is_reserved, names_of};
 use minfs_proto::path::MAX_NAME_BYTES;
 
+use super::access::Access;
 use super::past::children_at;
-use super::state::{Entry, EntryKind, Stamp};
+use super::state::{Entry, EntryKind, Right, Stamp};
 use super::tables::ReadTables;
 use super::tree::entry_at;
 
@@ -35,6 +36,8 @@ const MAX_VERSIONS: usize = 10_000;
 /// Which objects are listed.
 #[derive(Clone, Debug)]
 pub struct Question {
+    /// Who asks. It must have the right to read the last directory of the prefix.
+    pub access: Access,
     /// The moment; `None`: all versions.
     pub at: Option<Stamp>,
     /// Only keys that begin so.
@@ -368,6 +371,28 @@ fn places_of(directories: &[Version]) -> Vec<Place> {
     places
 }
 
+/// Leaves out directories that have since moved to where the asker may not read.
+fn readable<T: ReadTables>(
+    tables: &T,
+    question: &Question,
+    places: Vec<Place>,
+) -> Result<Vec<Place>, T::Error> {
+    if question.at == Some(Stamp::PRESENT) {
+        return Ok(places);
+    }
+    let mut readable = Vec::new();
+    for place in places {
+        if question
+            .access
+            .to(Right::Read)
+            .is_met(tables, place.directory, "", None)?
+        {
+            readable.push(place);
+        }
+    }
+    Ok(readable)
+}
+
 impl Level {
     fn new<T: ReadTables>(
         tables: &T,
@@ -382,7 +407,7 @@ impl Level {
         let from = prefix.max(&after[..after.len().min(way + 1)]);
         let mut level = Level {
             key,
-            places,
+            places: readable(tables, question, places)?,
             names: VecDeque::new(),
             from: Some(as_name(from).to_owned()),
             step: NAMES.0,
@@ -440,7 +465,7 @@ impl Level {
                 for (name, versions) in names.into_iter().filter(|(name, _)| name.starts_with(begin)) {
                     match Meaning::of(&name) {
                         Meaning::Beginning(piece) => {
-                            let places = places_of(&directories_of(versions));
+                            let places = readable(tables, question, places_of(&directories_of(versions)))?;
                             all.push((places, "", format!("{beginning}{piece}")));
                         }
                         Meaning::Part(part) if !beginning.is_empty() => {
@@ -586,7 +611,8 @@ fn split<T: ReadTables>(
         .partition(|version| version.entry.is_directory());
     objects.retain(is_file);
     if !directories.is_empty() {
-        objects.extend(versions_of(tables, question, &places_of(&directories), ITSELF)?);
+        let places = readable(tables, question, places_of(&directories))?;
+        objects.extend(versions_of(tables, question, &places, ITSELF)?);
         objects.retain(is_file);
         objects.sort_by_key(|version| Reverse(version.since));
     }

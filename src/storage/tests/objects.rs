@@ -6,6 +6,7 @@ use minfs_proto::object_keys::{IMPLICIT, ITSELF, path_of};
 use proptest::prelude::*;
 
 use super::*;
+use crate::domain::access::Access;
 use crate::domain::objects::{Position, Question, list};
 
 /// The directory `/b`.
@@ -59,6 +60,7 @@ fn filled(dir: &Path, keys: &BTreeSet<String>) -> Storage {
 
 fn question(prefix: &str, delimiter: &str, limit: usize) -> Question {
     Question {
+        access: Access::EVERYTHING.clone(),
         at: Some(Stamp::PRESENT),
         prefix: prefix.to_owned(),
         delimiter: delimiter.to_owned(),

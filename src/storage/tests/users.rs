@@ -1,8 +1,9 @@
 //! The rules of users and their rights by example: who may change whom, and tricks with paths.
 
 use super::*;
-use crate::domain::access::ADMIN;
+use crate::domain::access::{ADMIN, Access};
 use crate::domain::command::{Caller, Credential, Subject, UserChange, UserOp};
+use crate::domain::objects::{Position, Question, list};
 use crate::domain::state::{Entry, Right};
 use crate::encoding::FORMAT;
 
@@ -346,4 +347,36 @@ fn a_data_server_only_writes_files_anew_that_need_it() {
         stage("/a/joined", 6, 4, &[1, 2]),
     )
     .unwrap_err();
+}
+
+#[test]
+fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_users(dir.path());
+    apply_op(&mut storage, touch("/a/d/secret")).unwrap();
+    apply_op(&mut storage, snapshot_of("before", Stamp::PRESENT)).unwrap();
+    let (before, bucket) = (counters(&storage).last_stamp, find(&storage, "/a").unwrap().inode);
+    for (from, to, is_seen) in [("/a/d", "/a/e", true), ("/a/e", "/b/e", false)] {
+        apply_op(&mut storage, rename(from, to, Replace::No)).unwrap();
+        for (at, prefix) in [(None, ""), (None, "d/"), (Some(before), ""), (Some(before), "d/")] {
+            let page = storage.reader().read(|view| {
+                let question = Question {
+                    access: Access::of(view, &subject("anna"), 0)?.unwrap(),
+                    at,
+                    prefix: prefix.to_owned(),
+                    delimiter: String::new(),
+                    after: Position::default(),
+                    limit: 100,
+                    records: usize::MAX,
+                };
+                list(view, bucket, &question)
+            });
+            let found = page.unwrap().found;
+            assert_eq!(
+                found.iter().any(|found| found.key == "d/secret"),
+                is_seen,
+                "{to}, {at:?}, {prefix}"
+            );
+        }
+    }
 }

@@ -31,14 +31,7 @@ pub(super) async fn list_objects(
     }
     let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
     backend.neighbours.raft_node.await_read(call).await?;
-    let question = Question {
-        at: (!versions).then_some(at),
-        prefix: request.prefix,
-        delimiter: request.delimiter,
-        after: position_from_proto(request.after.unwrap_or_default()),
-        limit: limit as usize,
-        records: 0,
-    };
+
     let reader = Reader {
         rule: Rule::See,
         ..call.reader()
@@ -46,7 +39,7 @@ pub(super) async fn list_objects(
     let scan = |view: &StateView<'_>, records: usize| {
         let directory = directory_at(view, &reader, &target, at)?;
         // The walk stays in the last directory of the prefix, so the right there is enough.
-        let below = question
+        let below = request
             .prefix
             .rsplit_once('/')
             .map_or_else(String::new, |(key, _)| path_of(key));
@@ -56,8 +49,13 @@ pub(super) async fn list_objects(
             return Err(demand.refusal(&format_args!("{target}{below}")).into());
         }
         let question = Question {
+            access: look.access,
+            at: (!versions).then_some(at),
+            prefix: request.prefix.clone(),
+            delimiter: request.delimiter.clone(),
+            after: position_from_proto(request.after.clone().unwrap_or_default()),
+            limit: limit as usize,
             records,
-            ..question.clone()
         };
         let page = list(view, directory, &question)?;
         let found = page.found.into_iter().map(|found| to_proto(view, found, at));
