@@ -46,6 +46,10 @@ use support::minfs::{done, ended, minfs};
 use support::wait::until;
 use tonic::transport::Channel;
 
+/// That of the command `minfs`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const MIB: usize = 1 << 20;
 const CHUNK: usize = 4 * MIB;
 
@@ -195,8 +199,8 @@ async fn large_files(mib: usize, rounds: usize) {
 
     let mut took: [Vec<Duration>; 5] = Default::default();
     for round in 0..rounds {
-        took[0].push(timed(|| write_flushed(&local.path().join("copy"), &bytes, 1)));
-        took[1].push(timed(|| write_flushed(&local.path().join("copy"), &bytes, 3)));
+        took[0].push(write_flushed(&local.path().join("copy"), &bytes, 1));
+        took[1].push(write_flushed(&local.path().join("copy"), &bytes, 3));
         took[2].push(timed(|| through_a_socket(&bytes)));
         let remote = format!("/file-{round}");
         let from = file.to_str().unwrap();
@@ -257,17 +261,21 @@ fn one_flush() -> Duration {
     *took.select_nth_unstable(500).1
 }
 
-fn write_flushed(path: &Path, bytes: &[u8], times: usize) {
-    for n in 0..times {
-        let mut file = File::create(path.with_extension(n.to_string())).unwrap();
-        for chunk in bytes.chunks(CHUNK) {
-            file.write_all(chunk).unwrap();
+/// How long it takes to write and flush the bytes several times.
+fn write_flushed(path: &Path, bytes: &[u8], times: usize) -> Duration {
+    let took = timed(|| {
+        for n in 0..times {
+            let mut file = File::create(path.with_extension(n.to_string())).unwrap();
+            for chunk in bytes.chunks(CHUNK) {
+                file.write_all(chunk).unwrap();
+            }
+            file.sync_data().unwrap();
         }
-        file.sync_data().unwrap();
-    }
+    });
     for n in 0..times {
         fs::remove_file(path.with_extension(n.to_string())).unwrap();
     }
+    took
 }
 
 fn through_a_socket(bytes: &[u8]) {

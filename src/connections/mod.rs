@@ -35,6 +35,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use minfs_proto::channel::MAX_FRAME;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep_until, timeout};
@@ -206,6 +207,8 @@ impl Server {
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(MAX_ERROR_RESETS)
             .max_header_list_size(MAX_HEADER_BYTES)
+            // Each frame takes a system call, and each connection has a buffer for one.
+            .max_frame_size((limits.stream_window / 8).clamp(16 << 10, MAX_FRAME))
             .initial_stream_window_size(limits.stream_window)
             .initial_connection_window_size(limits.connection_window)
             .keep_alive_interval(limits.keepalive.0)

@@ -12,8 +12,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic_prost::ProstEncoder;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// The codec for protobuf messages.
 #[derive(Clone, Copy, Debug)]
@@ -32,15 +31,31 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = ContractEncoder<T>;
     type Decoder = ContractDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::default())
+        ContractEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         ContractDecoder(PhantomData)
+    }
+}
+
+/// The encoder of [`ContractCodec`].
+#[derive(Clone, Copy, Debug)]
+pub struct ContractEncoder<T>(PhantomData<T>);
+
+impl<T: Message> Encoder for ContractEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        // A buffer that grows step by step copies the blocks of a message several times.
+        buf.reserve(message.encoded_len());
+        message.encode_raw(buf);
+        Ok(())
     }
 }
 

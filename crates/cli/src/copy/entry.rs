@@ -5,6 +5,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use minfs_client::files::{self, Content};
+use minfs_client::proto::blocks::MAX_BLOCK_BYTES;
 use minfs_client::proto::v1::SetAttributes;
 use minfs_client::{Error, Kind as RemoteKind, Node, Operation};
 
@@ -20,7 +21,11 @@ impl Copying<'_> {
     pub(super) async fn perform(&self, mut task: Task) -> (Task, Result<Done, Failure>) {
         let done = match (&task.from, &task.to) {
             (Location::Remote(from), Location::Remote(to)) if self.inside => {
-                Box::pin(self.copy_inside(&task, from, to)).await
+                // Each has many requests under way.
+                match self.large_files.acquire().await {
+                    Ok(_permit) => Box::pin(self.copy_inside(&task, from, to)).await,
+                    Err(_stopped) => Ok(Done::default()),
+                }
             }
             _ => match task.kind {
                 Kind::Directory => self.directory(&mut task).await,
@@ -43,6 +48,11 @@ impl Copying<'_> {
 
     async fn file(&self, task: &Task) -> Result<Done, Failure> {
         let size = self.found(task).await?.size;
+        let is_large = size > MAX_BLOCK_BYTES as u64;
+        let Ok(_permit) = self.large_files.acquire_many(is_large.into()).await else {
+            // The whole copy has stopped, and its report says so.
+            return Ok(Done::default());
+        };
         self.progress.name(&printable(name_of(&task.from.shown())));
         let moved = AtomicI64::new(0);
         let count = |bytes| {

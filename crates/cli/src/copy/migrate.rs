@@ -10,7 +10,7 @@ use minfs_client::files::{self, Files, TransferOptions};
 use minfs_client::{Client, Error, Options, Source};
 use minfs_proto::path::CleanPath;
 
-use super::{Copying, Existing, Location, Report, Task};
+use super::{AtOnce, Copying, Existing, Location, Report, Task};
 use crate::output::{Output, parent_of};
 use crate::progress::Progress;
 use crate::{Exit, Failure};
@@ -45,7 +45,15 @@ pub(crate) async fn migrate(
     let existing = Existing::Compare { replace };
     let copying = Copying {
         inside: false,
-        ..Copying::new(&source, &target, existing, jobs, Progress::new(out))
+        ..Copying::new(
+            &source,
+            &target,
+            existing,
+            AtOnce {
+                jobs: u16::try_from(jobs).ok(),
+            },
+            Progress::new(out),
+        )
     };
     let location = Location::Remote(path.as_str().to_string());
     let found = location.stat(copying.source.client(), true).await?;

@@ -29,6 +29,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use minfs_client::files::Files;
 use minfs_client::{AttributeChange, Client, Error, Moment, Pages};
+use tokio::sync::Semaphore;
 
 pub(super) use self::inside::copy_tree;
 pub(super) use self::location::names_content;
@@ -52,14 +53,33 @@ pub(super) struct Cp {
     /// Do not replace existing files
     #[arg(short, long)]
     no_clobber: bool,
-    /// Maximum number of files, and of blocks, in transfer at once
-    #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
-    jobs: u16,
+    #[command(flatten)]
+    at_once: AtOnce,
     #[command(flatten)]
     at: At,
     /// What to copy, and as the last argument the destination
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
     pub(super) places: Vec<OsString>,
+}
+
+/// How much is in transfer at once.
+#[derive(Debug, Clone, Copy, Args)]
+struct AtOnce {
+    /// Maximum number of files, and of blocks, in transfer at once (default: 4, and 64 files of up to 256 KiB)
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: Option<u16>,
+}
+
+impl AtOnce {
+    /// Large files, and their blocks. They take the memory.
+    fn large(self) -> usize {
+        self.jobs.unwrap_or(4).into()
+    }
+
+    /// All files. Small ones share requests and flushes, so many are much faster than few.
+    fn files(self) -> usize {
+        self.jobs.unwrap_or(64).into()
+    }
 }
 
 /// A file or link to copy, or a directory with everything below it.
@@ -93,7 +113,10 @@ struct Copying<'a> {
     /// Both are the same cluster.
     inside: bool,
     existing: Existing,
+    /// The most tasks at once.
     jobs: usize,
+    /// A permit for each large file in transfer.
+    large_files: Semaphore,
     progress: Progress,
     /// The new directories with their attributes. They are set at the end: each new file changes the time of its
     /// directory.
@@ -134,13 +157,13 @@ pub(super) async fn copy(client: &Client, out: &mut Output, cp: &Cp) -> Result<E
         let message = format!("several sources need a directory as destination: {shown}");
         return Err(Failure::Usage(message));
     }
-    let jobs = cp.jobs.into();
+    let jobs = cp.at_once.large();
     let existing = match cp.no_clobber {
         true => Existing::Keep,
         false => Existing::Replace,
     };
     let (source, target) = (transfer::files(&source, jobs), transfer::files(client, jobs));
-    let copying = Copying::new(&source, &target, existing, jobs, Progress::new(out));
+    let copying = Copying::new(&source, &target, existing, cp.at_once, Progress::new(out));
     let (mut report, mut tasks) = (Report::default(), VecDeque::new());
     let mut made: HashMap<Location, (Location, bool)> = HashMap::new();
     for from in sources {
@@ -179,7 +202,7 @@ impl<'a> Copying<'a> {
         source: &'a Files,
         target: &'a Files,
         existing: Existing,
-        jobs: usize,
+        at_once: AtOnce,
         progress: Progress,
     ) -> Self {
         Self {
@@ -187,7 +210,8 @@ impl<'a> Copying<'a> {
             target,
             inside: true,
             existing,
-            jobs,
+            jobs: at_once.files(),
+            large_files: Semaphore::new(at_once.large()),
             progress,
             directories: Mutex::default(),
         }
@@ -274,6 +298,9 @@ impl<'a> Copying<'a> {
             match done {
                 Ok(done) => report.add(done, &mut below),
                 Err(failure) => report.fail(task.from.shown(), &failure),
+            }
+            if report.stopped {
+                self.large_files.close();
             }
         }
         if !report.stopped {

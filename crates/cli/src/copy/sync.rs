@@ -15,7 +15,7 @@ use minfs_client::proto::v1::Delete;
 use minfs_client::{AttributeChange, Client, Error, Operation};
 use serde_json::json;
 
-use super::{Copying, Existing, Found, Location, PathArgument, Report, Task};
+use super::{AtOnce, Copying, Existing, Found, Location, PathArgument, Report, Task};
 use crate::arguments::REMOTE;
 use crate::batch::MAX_CHANGES;
 use crate::local::{self, Kind};
@@ -38,9 +38,8 @@ pub(crate) struct Sync {
     /// Only show what would be done
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Maximum number of files, and of blocks, in transfer at once
-    #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
-    jobs: u16,
+    #[command(flatten)]
+    at_once: AtOnce,
     #[command(flatten)]
     at: At,
     /// The directory to copy from
@@ -91,10 +90,16 @@ impl Sync {
             let message = format!("one of the directories must be in the cluster: write it as {REMOTE}/path");
             return Err(Failure::Usage(message));
         }
-        let jobs = self.jobs.into();
+        let jobs = self.at_once.large();
         let source = transfer::files(&self.at.client(client).await?, jobs);
         let files = transfer::files(client, jobs);
-        let copying = Copying::new(&source, &files, Existing::Replace, jobs, Progress::new(out));
+        let copying = Copying::new(
+            &source,
+            &files,
+            Existing::Replace,
+            self.at_once,
+            Progress::new(out),
+        );
         let (from, to) = (from.location, to.location);
         let found = from
             .stat(source.client(), true)
@@ -137,7 +142,7 @@ impl Sync {
                 compared => compared,
             }
         };
-        walk::in_order(root, copying.jobs * 4, visit, |found| {
+        walk::in_order(root, self.at_once.large() * 4, visit, |found| {
             plan.copies.extend(found.copies);
             plan.deletes.extend(found.deletes);
             plan.attributes.extend(found.attributes);

@@ -24,7 +24,13 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
     let files = transfer::files(&client, 1);
     let copying = |bar: &ProgressBar| {
         let progress = Progress::with_bar(bar.clone());
-        Copying::new(&files, &files, Existing::Replace, 1, progress)
+        Copying::new(
+            &files,
+            &files,
+            Existing::Replace,
+            AtOnce { jobs: Some(1) },
+            progress,
+        )
     };
     let typed = |path: &OsString| PathArgument::parse(path).unwrap();
     let (here, there) = (local.into_os_string(), OsString::from("minfs:/t"));

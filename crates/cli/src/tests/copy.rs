@@ -345,3 +345,22 @@ async fn a_copy_stops_when_the_meta_servers_do_not_answer() {
         (&49.into(), 1)
     );
 }
+
+#[tokio::test]
+async fn many_small_files_are_in_transfer_at_once_and_few_large_ones() {
+    for (bytes, at_once) in [(20_000, 64), (300_000, 4)] {
+        let scene = TestEnv::new();
+        for i in 0..80 {
+            scene.write(&format!("t/{i}"), &"x".repeat(bytes));
+        }
+        // Those that have begun fail, and no other one begins.
+        scene
+            .server
+            .fail_rpc("Allocate", Fault::Unavailable { leader: None });
+        let (exit, report) = scene
+            .json(&["--timeout", "3s", "cp", "-r", &scene.local("t"), "minfs:/t"])
+            .await;
+        assert_eq!((exit, &report["files"]), (Exit::Unavailable, &0.into()));
+        assert_eq!(report["failed"].as_array().unwrap().len(), at_once);
+    }
+}

@@ -63,6 +63,10 @@ impl Content {
     /// # Errors
     /// [`TransferError::Local`], also when `path` is not a regular file.
     pub async fn open(path: &Path) -> Result<Self, TransferError> {
+        #[cfg(target_os = "linux")]
+        if let Some(content) = Self::cached(path) {
+            return Ok(content);
+        }
         let name = path.to_path_buf();
         let opened = spawn_blocking(move || {
             // Check the type first: opening a named pipe would block.
@@ -87,6 +91,56 @@ impl Content {
             Ok(content)
         });
         joined(opened.await).map_err(TransferError::local(path))
+    }
+
+    /// Reads a small regular file if the kernel has its name and all its bytes in memory. That needs no other thread.
+    #[cfg(target_os = "linux")]
+    fn cached(path: &Path) -> Option<Self> {
+        use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, StatxFlags, openat2, statx};
+        use rustix::io::{ReadWriteFlags, preadv2};
+
+        let open = |flags| {
+            openat2(
+                CWD,
+                path,
+                flags | OFlags::CLOEXEC,
+                Mode::empty(),
+                ResolveFlags::CACHED,
+            )
+            .ok()
+            .map(File::from)
+        };
+        // Check first what it is. The other end of a named pipe would notice that it is opened. A file system without a device may ask a
+        // server.
+        let there = statx(
+            open(OFlags::PATH)?,
+            "",
+            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+            StatxFlags::TYPE,
+        )
+        .ok()?;
+        if there.stx_dev_major == 0 || !FileType::from_raw_mode(there.stx_mode.into()).is_file() {
+            return None;
+        }
+        let file = open(OFlags::NONBLOCK)?;
+        let metadata = file
+            .metadata()
+            .ok()
+            .filter(|there| there.is_file() && there.len() <= READ_AT_ONCE)?;
+        let mut bytes = vec![0; metadata.len() as usize + 1];
+        let read = preadv2(
+            &file,
+            &mut [io::IoSliceMut::new(&mut bytes)],
+            0,
+            ReadWriteFlags::NOWAIT,
+        )
+        .ok()?;
+        bytes.truncate(read);
+        (read as u64 == metadata.len()).then(|| Self {
+            is_in_memory: true,
+            attributes: attributes_of(&metadata),
+            ..Self::new(Box::new(io::Cursor::new(bytes)), Some(metadata.len()), path)
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use minfs_proto::dfs::{ReadBlockRequest, WriteBlockMetadata, WriteBlockRequest, 
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -65,6 +65,8 @@ pub(super) struct DataServers {
     connections: Mutex<HashMap<String, Connection>>,
     /// These take one block a call.
     old: OldServers,
+    /// Limits the calls with one small block each. Small files have no other limit.
+    single_calls: Semaphore,
     /// These know no direct reads.
     without_direct_reads: OldServers,
     /// Secures the connections, and renews tickets.
@@ -73,8 +75,9 @@ pub(super) struct DataServers {
 }
 
 impl DataServers {
-    pub(super) fn new(client: Client, stall: Duration) -> Self {
+    pub(super) fn new(client: Client, stall: Duration, jobs: usize) -> Self {
         Self {
+            single_calls: Semaphore::new(jobs),
             connections: Mutex::default(),
             old: OldServers::default(),
             without_direct_reads: OldServers::default(),
@@ -99,6 +102,14 @@ impl DataServers {
             return Ok(None);
         }
         self.with_connection(addr, |connection| Some(connection.small_blocks.clone()))
+    }
+
+    /// Waits until a block of `length` bytes may have a call of its own.
+    async fn single_call(&self, length: u64) -> Option<SemaphorePermit<'_>> {
+        match length <= MAX_BLOCK_BYTES as u64 {
+            true => self.single_calls.acquire().await.ok(),
+            false => None,
+        }
     }
 
     fn with_connection<T>(&self, addr: &str, get: impl Fn(&Connection) -> T) -> Result<T, InvalidAddress> {
@@ -199,6 +210,7 @@ impl DataServers {
             }
         }
         let length = data.len() as u64;
+        let _permit = self.single_call(length).await;
         let metadata = WriteBlockMetadata {
             block_id,
             replica_locations: replicas.to_vec(),
@@ -257,6 +269,7 @@ impl DataServers {
                 None => self.old.add(addr),
             }
         }
+        let _permit = self.single_call(length).await;
         if let Some(data) = self.read_directly(addr, block).await? {
             return Ok(data);
         }

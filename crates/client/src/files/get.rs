@@ -162,7 +162,6 @@ impl Files {
         progress: Progress<'_>,
         keep: impl FnOnce(BlockData) -> io::Result<T> + Send + 'static,
     ) -> Result<T, TransferError> {
-        let _permit = self.permit(block.size).await?;
         let data = read_block(&self.data_servers, block, 0, self.options.pause).await;
         let data = data.map_err(|error| error.of_file(path))?;
         let kept = joined(spawn_blocking(move || keep(data)).await);

@@ -7,7 +7,7 @@
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
 //! - At most `jobs` blocks are in memory at a time, beside up to 256 KiB for each file in transfer.
 //! - `data_servers`: one connection per DataServer, and one attempt to read or write one block
-//! - `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
+//! - `rounds`, `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
 //! - `content`: what a file will contain
 //! - `put`, `get`: whole files, with retries on other replicas
 //! - `hash`: the checksums of content
@@ -30,6 +30,7 @@ mod put;
 mod range;
 mod reader;
 mod requests;
+mod rounds;
 mod small_blocks;
 mod stream;
 mod temporary;
@@ -57,7 +58,7 @@ use super::Client;
 /// Limits of a transfer.
 #[derive(Debug, Clone)]
 pub struct TransferOptions {
-    /// The number of blocks in transfer at once, for all files together. Default: 4.
+    /// The number of blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 4.
     pub jobs: usize,
     /// Blocks with more bytes count more than once. So `jobs` times this is the most memory for blocks, if no block is
     /// larger. Default: 64 MiB.
@@ -106,7 +107,7 @@ impl Files {
         let jobs = options.jobs.clamp(1, Semaphore::MAX_PERMITS);
         Self {
             requests: Arc::new(Requests::new()),
-            data_servers: Arc::new(DataServers::new(client.clone(), options.stall)),
+            data_servers: Arc::new(DataServers::new(client.clone(), options.stall, jobs)),
             client,
             permits: Arc::new(Semaphore::new(jobs)),
             options: TransferOptions { jobs, ..options },
@@ -158,7 +159,10 @@ impl Files {
 
 /// A digest in hex, as in `md5` fields.
 fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 /// The result of a blocking task. A panic becomes an error.

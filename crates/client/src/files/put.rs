@@ -3,13 +3,21 @@
 use std::io;
 use std::path::Path;
 
+use futures::future::join;
+use md5::{Digest, Md5};
+use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::v1::{AttributeChange, Block, Compose, Condition, Finalize, Put};
+use tokio::task::spawn_blocking;
 
 use super::content::Content;
 use super::hash::ContentHash;
+use super::reader::{ContentReader, Payload};
 use super::write::Written;
-use super::{Files, Progress, TransferError};
+use super::{Files, Progress, TransferError, hex, joined};
 use crate::Error;
+
+/// Up to so many bytes, a file is small.
+const SMALL: u64 = MAX_BLOCK_BYTES as u64;
 
 /// A file that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,28 +43,74 @@ impl Files {
     ///   exceeded, there are too few DataServers, or the condition of the content is not fulfilled.
     pub async fn put(
         &self,
-        content: Content,
+        mut content: Content,
         path: &str,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
-        let Content {
-            source, size, name, ..
-        } = content;
-        let written = self
-            .write_whole(path, (source, content.is_in_memory), size, &name, progress)
-            .await?;
+        let source = std::mem::replace(&mut content.source, Box::new(io::empty()));
+        let (source, size) = self.measured(source, content.size, &content.name).await?;
+        let Some(size @ ..=SMALL) = size.filter(|_| !self.options.read_back) else {
+            let written = self
+                .write_measured(path, source, size, &content.name, progress)
+                .await?;
+            if self.options.read_back {
+                self.read_back(path, &written).await?;
+            }
+            return self.publish(content, path, written).await;
+        };
+        // It is read first: a slow source must not delay other files.
+        let read = match content.is_in_memory {
+            true => ContentReader::read_all(source, size),
+            false => joined(spawn_blocking(move || ContentReader::read_all(source, size)).await),
+        };
+        let payload = read.map_err(TransferError::local(&content.name))?;
+        let stored = self.put_small(content, path, payload).await?;
+        progress(i64::try_from(size).unwrap_or(i64::MAX));
+        Ok(stored)
+    }
+
+    /// The same for a small file that was read.
+    async fn put_small(
+        &self,
+        content: Content,
+        path: &str,
+        Payload { data, crc32c }: Payload,
+    ) -> Result<Stored, TransferError> {
+        let (bytes, rounds) = (data.len(), &self.requests.rounds);
+        let small = Written {
+            inline: Some(data.clone()),
+            size: bytes as u64,
+            crc32c,
+            ..Written::default()
+        };
+        let needs_block = !self.goes_inline(small.size);
+        if !needs_block && !rounds.are_busy() {
+            let md5 = hex(&Md5::digest(&data));
+            return self.publish(content, path, Written { md5, ..small }).await;
+        }
+        let given_up = || Error::OutcomeUnknown("the request was given up".to_owned());
+        let (files, path) = (self.clone(), path.to_owned());
+        let put = async move {
+            let (written, md5) =
+                join(files.write_small(&path, &small), files.requests.rounds.md5(data)).await;
+            let md5 = md5.ok_or_else(given_up)?;
+            files.publish(content, &path, Written { md5, ..written? }).await
+        };
+        rounds.run(bytes, needs_block, put).await.ok_or_else(given_up)?
+    }
+
+    /// Checks what was written for `content`, and gives it to the file at `path`.
+    async fn publish(&self, content: Content, path: &str, written: Written) -> Result<Stored, TransferError> {
         let (size, md5) = (written.size, written.md5.clone());
         if let Some(expected) = content.md5
             && !expected.eq_ignore_ascii_case(&md5)
         {
             return Err(TransferError::Damaged(format!(
                 "{}: damaged: MD5 {md5} instead of {expected}",
-                name.display()
+                content.name.display()
             )));
         }
-        if self.options.read_back {
-            self.read_back(path, &written).await?;
-        }
+
         let (_, missing) = self
             .finish_any(path, &written, content.attributes, content.condition)
             .await?;

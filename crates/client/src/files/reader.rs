@@ -8,6 +8,7 @@ use super::content::Source;
 use super::hash::ContentHash;
 
 /// One block before it is sent.
+#[derive(Default)]
 pub(super) struct Payload {
     pub(super) data: Bytes,
     pub(super) crc32c: u32,
@@ -31,6 +32,18 @@ impl ContentReader {
             read: 0,
             hash: ContentHash::with_md5(),
         }
+    }
+
+    /// Reads content of `size` bytes in one piece. Computes no MD5.
+    pub(super) fn read_all(source: Source, size: u64) -> io::Result<Payload> {
+        let mut reader = Self {
+            hash: ContentHash::crc32c_only(),
+            ..Self::new(source, Some(size))
+        };
+        let payload = reader.next_block(size)?;
+        // Fails if there is more.
+        reader.goes_on()?;
+        Ok(payload.unwrap_or_default())
     }
 
     /// The next block, of up to `room` bytes. `None` when the content has ended.

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{Allocated, Finalize, LocateResponse, Put, Target};
 use tokio::time::{Duration, Instant};
 
+use super::rounds::Rounds;
 use crate::changes::{allocated, allocation, checked, finalization, finalized, putting};
 use crate::gather::{Gather, Limits};
 use crate::{Client, Error, Operation, Outcome, Result};
@@ -30,6 +31,8 @@ type Timed<Q> = (Q, Instant);
 /// The questions of all files of a client.
 #[derive(Debug)]
 pub(super) struct Requests {
+    /// The small files that are written together.
+    pub(super) rounds: Rounds,
     /// When the servers refused content that DataServers took then.
     contents_refused: Mutex<Option<Instant>>,
     changes: Gather<Timed<Operation>, Result<Outcome>>,
@@ -39,6 +42,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn new() -> Self {
         Self {
+            rounds: Rounds::new(),
             contents_refused: Mutex::default(),
             changes: Gather::new(LIMITS),
             locations: Gather::new(LIMITS),

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::{TryStreamExt, stream};
-use minfs_proto::blocks::{MAX_BLOCK_BYTES, MAX_INLINE_BYTES, QUORUM};
+use minfs_proto::blocks::{MAX_INLINE_BYTES, QUORUM};
 use minfs_proto::v1::{Allocated, Block, Part, WritePart, part};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
@@ -25,9 +25,6 @@ use crate::Error;
 /// before it, so there are few. Content of less than a 64th of it is read before it is written, so that its allocation has
 /// the right size.
 pub(super) const PART: u64 = 1 << 30;
-
-/// Up to so many bytes, a file is small.
-const SMALL: u64 = MAX_BLOCK_BYTES as u64;
 
 /// The number of attempts with all DataServers of a block.
 const ROUNDS: u32 = 3;
@@ -95,47 +92,6 @@ enum Step {
 }
 
 impl Files {
-    /// Writes the whole content of the file at `path`. `size`: the number of bytes, if it is known. Errors call the source
-    /// `name`.
-    pub(super) async fn write_whole(
-        &self,
-        path: &str,
-        (source, is_in_memory): (Source, bool),
-        size: Option<u64>,
-        name: &Path,
-        progress: Progress<'_>,
-    ) -> Result<Written, TransferError> {
-        let (source, size) = self.measured(source, size, name).await?;
-        let mut reader = ContentReader::new(source, size);
-        let Some(size @ ..=SMALL) = size else {
-            return self.write_from(path, reader, size, name, progress).await;
-        };
-        // It is read first. So all files that share the request for their blocks also share the call to a DataServer.
-        let read = move || {
-            let payload = reader.next_block(size)?;
-            // Fails if there is more.
-            reader.goes_on()?;
-            Ok((payload, reader.checksums()))
-        };
-        let read = match is_in_memory {
-            true => read(),
-            false => joined(spawn_blocking(read).await),
-        };
-        let (payload, (crc32c, md5)) = read.map_err(TransferError::local(name))?;
-        let mut written = Written {
-            inline: Some(payload.map_or_else(Bytes::new, |payload| payload.data)),
-            size,
-            md5,
-            crc32c,
-            ..Written::default()
-        };
-        if !self.goes_inline(size) {
-            written = self.write_small(path, &written).await?;
-        }
-        progress(i64::try_from(size).unwrap_or(i64::MAX));
-        Ok(written)
-    }
-
     /// Whether the MetaServers take a new file of `size` bytes with its content.
     pub(super) fn goes_inline(&self, size: u64) -> bool {
         size <= MAX_INLINE_BYTES as u64
@@ -155,18 +111,19 @@ impl Files {
         progress: Progress<'_>,
     ) -> Result<Written, TransferError> {
         let (source, size) = self.measured(source, size, name).await?;
-        let reader = ContentReader::new(source, size);
-        self.write_from(path, reader, size, name, progress).await
+        self.write_measured(path, source, size, name, progress).await
     }
 
-    async fn write_from(
+    /// The same for what [`Self::measured`] has returned.
+    pub(super) async fn write_measured(
         &self,
         path: &str,
-        mut reader: ContentReader,
+        source: Source,
         size: Option<u64>,
         name: &Path,
         progress: Progress<'_>,
     ) -> Result<Written, TransferError> {
+        let mut reader = ContentReader::new(source, size);
         let mut written = Written::default();
         loop {
             let mut allocated = match size {
@@ -201,8 +158,13 @@ impl Files {
         let (mut rest, mut missing) = (small.inline.clone().unwrap_or_default(), 0);
         for block in allocated.blocks.iter().filter(|block| block.size > 0) {
             let data = rest.split_to(usize::try_from(block.size).unwrap_or(usize::MAX));
-            let _permit = self.permit(block.size).await?;
-            missing += u64::from(self.store(block, allocated.replication, data).await? > 0);
+
+            let crc32c = match block.size == small.size {
+                true => small.crc32c,
+                false => crc32c::crc32c(&data),
+            };
+            let payload = Payload { data, crc32c };
+            missing += u64::from(self.write_block(block, allocated.replication, &payload).await? > 0);
         }
         Ok(Written {
             allocations: vec![allocated],
@@ -214,7 +176,7 @@ impl Files {
     }
 
     /// Reads the beginning of content whose size is not known. If that is all, the size is known.
-    async fn measured(
+    pub(super) async fn measured(
         &self,
         mut source: Source,
         size: Option<u64>,

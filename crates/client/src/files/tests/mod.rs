@@ -180,7 +180,8 @@ async fn at_most_four_blocks_are_in_transfer_at_once() {
 #[tokio::test]
 async fn an_overwrite_is_visible_only_when_it_is_complete() {
     let test = TestCluster::new(64 * KIB).await;
-    let (old, new) = (bytes(100 * KIB), bytes(200 * KIB));
+    // The progress of a small file is reported only at its end.
+    let (old, new) = (bytes(100 * KIB), bytes(300 * KIB));
     test.put(&old, "/f").await.unwrap();
     let before = test.cluster.blocks("/f");
     let source = test.local("source");

@@ -302,3 +302,30 @@ async fn a_write_can_name_the_version_that_it_replaces() {
         Err(TransferError::Meta(Error::FailedPrecondition(_)))
     ));
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_local_file_is_the_same_in_memory_and_on_the_disk() {
+    use rustix::fs::{Advice, CWD, Mode, fadvise, mkfifoat};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    for length in [0, 1, 40_000, 64 << 10, (64 << 10) + 1] {
+        fs::write(&path, bytes(length)).unwrap();
+        let file = fs::File::open(&path).unwrap();
+        file.sync_all().unwrap();
+        // The kernel keeps all of it, its beginning, or nothing.
+        for kept in [1 << 20, 32 << 10, 0] {
+            fadvise(&file, kept, None, Advice::DontNeed).unwrap();
+            let (mut content, mut read) = (Content::open(&path).await.unwrap(), Vec::new());
+            io::copy(&mut content.source, &mut read).unwrap();
+            assert!(read == bytes(length), "{length} bytes, {kept} in memory");
+            assert_eq!(content.size, Some(length as u64));
+            assert_eq!(content.attributes, attributes_of(&file.metadata().unwrap()));
+        }
+    }
+    let pipe = dir.path().join("pipe");
+    mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();
+    let refused = Content::open(&pipe).await.unwrap_err().to_string();
+    assert!(refused.contains("not a regular file"), "{refused}");
+}
