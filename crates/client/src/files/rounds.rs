@@ -29,7 +29,7 @@ const MAX_DELAY: Duration = Duration::from_millis(50);
 /// within this time.
 const MAX_GAP: Duration = Duration::from_millis(1);
 
-/// A round is busy if so many of its files are too large for the MetaServers.
+/// A round is busy if at least this number of its files need a block on DataServers.
 const BUSY: usize = 8;
 
 /// The small files of one client.

@@ -38,7 +38,8 @@ pub(super) async fn list_objects(
     };
     let scan = |view: &StateView<'_>, records: usize| {
         let directory = directory_at(view, &reader, &target, at)?;
-        // The walk stays in the last directory of the prefix, so the right there is enough.
+        // The walk stays in the last directory of the prefix, so the right is needed there. The walk itself checks
+        // directories that have moved away.
         let below = request
             .prefix
             .rsplit_once('/')
