@@ -1,15 +1,13 @@
 //! The fuzz target for messages of peers and records of the log. See [`crate::fuzzing`].
 
-use std::fmt::Debug;
 use std::path::Path;
 
 use minfs_proto::raft as pb;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use prost::Message;
-use raft_log::codeq::{Decode, Encode};
 
 use super::convert::{FromProto, Span, ToProto, append_result, snapshot_from_meta};
-use super::log_codec::{DiskLogId, DiskPayload, DiskVote};
+use super::log_store::record::Record;
 use super::types::{LogId, StoredMembership, TypeConfig, Vote};
 
 /// Decodes `data` as a message of a peer or a record of the log. The first byte chooses the type.
@@ -44,9 +42,7 @@ pub fn peer_messages(data: &[u8]) {
             }
         }
         7 => append_response(message),
-        8 => record::<DiskLogId>(message),
-        9 => record::<DiskVote>(message),
-        _ => payload(message),
+        _ => record(message),
     }
 }
 
@@ -81,23 +77,13 @@ fn append_response(message: &[u8]) {
     }
 }
 
-fn record<T: Decode + Encode + PartialEq + Debug>(bytes: &[u8]) {
-    if let Ok(record) = T::decode(bytes) {
+/// The checksum is added here, because the fuzzer would not find it.
+fn record(bytes: &[u8]) {
+    let checksum = u64::from(crc_fast::crc32_iso_hdlc(bytes)).to_be_bytes();
+    if let Ok((record, _)) = Record::decode(&[bytes, &checksum].concat().into()) {
         let mut written = Vec::new();
-        record
-            .encode(&mut written)
-            .expect("writing to a vector cannot fail");
-        assert!(bytes.starts_with(&written), "{record:?} is encoded differently");
-    }
-}
-
-fn payload(bytes: &[u8]) {
-    if let Ok(payload) = DiskPayload::decode(bytes) {
-        let mut written = Vec::new();
-        payload
-            .encode(&mut written)
-            .expect("writing to a vector cannot fail");
-        assert!(bytes.starts_with(&written), "{payload:?} is encoded differently");
-        let _ = payload.into_openraft();
+        record.encode(&mut written);
+        let length = written.len();
+        assert_eq!(Record::decode(&written.into()), Ok((record, length)));
     }
 }

@@ -16,7 +16,7 @@ use std::{fmt, io};
 use minfs_daemon::durable;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::log_tail;
+use super::log_store::chunks;
 use super::types::NodeId;
 use crate::encoding::OtherFormat;
 
@@ -304,7 +304,7 @@ impl Identity {
 
 fn has_log(raft: &Path) -> io::Result<bool> {
     let dir = raft.join("log");
-    Ok(dir.is_dir() && !log_tail::chunks(&dir)?.is_empty())
+    Ok(dir.is_dir() && !chunks::list(&dir)?.is_empty())
 }
 
 fn invalid(path: &Path, why: &str) -> io::Error {

@@ -22,9 +22,7 @@ pub mod epoch;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod identity;
-mod log_codec;
 pub mod log_store;
-mod log_tail;
 pub mod network;
 mod pipeline;
 pub mod ports;

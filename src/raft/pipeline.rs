@@ -12,13 +12,14 @@
 //! request has one result, in order.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use minfs_proto::raft as pb;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
 
 use super::convert::{DecodeError, Span, ToProto, append_result};
@@ -63,6 +64,8 @@ pub(super) struct Pipeline<S> {
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
     responses: Streaming<pb::AppendResponse>,
     delayed: Option<DelayedCommit>,
+    /// When `delayed` is sent. To move a timer costs less than to make one for each entry.
+    delay: Pin<Box<Sleep>>,
     /// The requests that are sent and not answered, oldest first.
     under_way: VecDeque<UnderWay>,
     /// The results of the requests that were merged into the last answered one.
@@ -86,7 +89,6 @@ struct UnderWay {
 struct DelayedCommit {
     newest: AppendEntriesRequest<TypeConfig>,
     older: usize,
-    until: Instant,
 }
 
 /// Decides which requests tell the follower a commit index.
@@ -134,6 +136,7 @@ where
             requests: Some(requests),
             responses,
             delayed: None,
+            delay: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
             under_way: VecDeque::new(),
             results: VecDeque::new(),
             bytes_under_way: 0,
@@ -166,15 +169,12 @@ where
                 return Some(Ok(result));
             }
             let room = self.under_way.len() < MAX_REQUESTS && self.bytes_under_way < MAX_BYTES;
-            let delay_end = self
-                .delayed
-                .as_ref()
-                .map_or(self.waiting_since, |delayed| delayed.until);
+
             let event = tokio::select! {
                 biased;
                 response = self.responses.message() => Event::Response(response),
                 request = next_of(&mut self.input), if room && self.input.is_some() => Event::Request(request),
-                () = tokio::time::sleep_until(delay_end), if room && self.delayed.is_some() => Event::DelayEnded,
+                () = &mut self.delay, if room && self.delayed.is_some() => Event::DelayEnded,
                 () = tokio::time::sleep_until(self.waiting_since + self.timeout),
                     if self.input.is_none() || !self.under_way.is_empty() => Event::Timeout,
             };
@@ -227,10 +227,12 @@ where
         if !request.entries.is_empty() {
             return self.send(request, merged);
         }
+        if delayed.is_none() {
+            self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
+        }
         self.delayed = Some(DelayedCommit {
             newest: request,
             older: merged,
-            until: delayed.map_or_else(|| Instant::now() + COMMIT_DELAY, |delayed| delayed.until),
         });
         Ok(())
     }

@@ -34,7 +34,7 @@ async fn a_follower_is_down() -> (Cluster, usize, usize) {
         if count >= 60 {
             cluster.level().await;
             let files = log_files(cluster.data_dir(follower));
-            if files.len() > 2 && fs::metadata(files.last().unwrap()).unwrap().len() > 2000 {
+            if files.len() > 2 && records(files.last().unwrap()).len() > 2000 {
                 break;
             }
         }
@@ -49,6 +49,19 @@ fn log_files(data: &Path) -> Vec<PathBuf> {
     files.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     files.sort();
     files
+}
+
+/// A file of the log without the zeros at its end.
+fn records(file: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(file).unwrap();
+    let zeros = bytes
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last + 1);
+    // A record ends with four zeros and a checksum of four bytes. The checksum may end with zeros, too.
+    let end = (zeros.max(8)..zeros + 4).find(|end| bytes[end - 8..end - 4] == [0; 4]);
+    bytes.truncate(end.unwrap_or(zeros));
+    bytes
 }
 
 /// Starts a node that must end by itself. Returns what it logged.
@@ -84,7 +97,7 @@ async fn a_node_with_a_damaged_log_starts_only_after_its_data_were_moved_away() 
         panic!("the log has too few files: {files:?}");
     };
     for file in [older, newest] {
-        let middle = fs::metadata(file).unwrap().len() as usize / 2;
+        let middle = records(file).len() / 2;
         is_refused(&mut cluster, n, file, |bytes| bytes[middle] ^= 1).await;
         is_refused(&mut cluster, n, file, |bytes| bytes[middle..middle + 300].fill(0)).await;
     }
@@ -142,7 +155,8 @@ async fn an_unfinished_write_at_the_end_of_the_log_is_removed() {
     let data = cluster.data_dir(n).to_owned();
     let damages: [fn(&mut Vec<u8>); 4] = [
         |bytes| bytes.truncate(bytes.len() - 5),
-        |bytes| bytes.extend([0; 5000]),
+        // The first sectors of a write are missing.
+        |bytes| bytes.extend([0; 5000].iter().chain(&[7; 100])),
         // The first bytes of an entry, without the rest.
         |bytes| bytes.extend([0, 0, 0, 1, 0, 0, 0, 0, 0, 0]),
         |bytes| {
@@ -152,7 +166,7 @@ async fn an_unfinished_write_at_the_end_of_the_log_is_removed() {
     ];
     for (at, damage) in damages.into_iter().enumerate() {
         let newest = log_files(&data).pop().unwrap();
-        let mut bytes = fs::read(&newest).unwrap();
+        let mut bytes = records(&newest);
         damage(&mut bytes);
         fs::write(&newest, &bytes).unwrap();
         let cuts = cluster.log(n).matches("a write that was not finished").count();

@@ -49,10 +49,8 @@ const LIBRARY_LEVELS: &[(&str, LevelFilter)] = &[
     ("hyper_util", LevelFilter::Warn),
     ("tonic", LevelFilter::Warn),
     ("tower", LevelFilter::Warn),
-    ("raft_log", LevelFilter::Warn),
     // The spans of openraft.
     ("tracing", LevelFilter::Warn),
-    ("chunked_wal", LevelFilter::Warn),
 ];
 
 /// The environment variable that overrides `logging.level`.

@@ -8,9 +8,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
+use super::log_store::chunks;
 use super::{batch, log_id};
-use crate::raft::log_store::{LogLimits, LogStore};
-use crate::raft::log_tail::{chunks, remove_unfinished_write};
+use crate::raft::log_store::{self, LogLimits, LogStore};
 use crate::raft::types::{Entry, LeaderId, Vote};
 
 fn open(dir: &Path) -> LogStore {
@@ -31,8 +31,13 @@ fn refusal(dir: &Path) -> String {
     }
 }
 
+/// The bytes of records that a start would keep.
+fn kept(dir: &Path) -> std::io::Result<u64> {
+    log_store::chunks::load(dir).map(|index| index.end)
+}
+
 fn newest(dir: &Path) -> PathBuf {
-    chunks(dir).unwrap().pop().unwrap()
+    chunks(dir).pop().unwrap()
 }
 
 fn vote(term: u64) -> Vote {
@@ -80,13 +85,13 @@ async fn one_damaged_byte_never_removes_flushed_records() {
     assert!(good.len() as u64 > flushed);
     let mut refused = 0;
     for at in 0..good.len() {
-        for flip in [1, 0x80, 0xff] {
+        for (flip, zeros) in [(1, 0), (1, 1500), (0x80, 1500), (0xff, 0)] {
             let mut bad = good.clone();
             bad[at] ^= flip;
+            bad.resize(good.len() + zeros, 0);
             fs::write(&file, &bad).unwrap();
-            match remove_unfinished_write(dir.path()) {
-                Ok(()) => {
-                    let left = fs::metadata(&file).unwrap().len();
+            match kept(dir.path()) {
+                Ok(left) => {
                     assert!(
                         (flushed..good.len() as u64).contains(&left),
                         "byte {at} ^ {flip}: {left} bytes are left"
@@ -99,7 +104,7 @@ async fn one_damaged_byte_never_removes_flushed_records() {
             }
         }
     }
-    assert!(refused >= 3 * flushed as usize);
+    assert!(refused >= 4 * flushed as usize);
 }
 
 #[actix_rt::test]
@@ -107,7 +112,8 @@ async fn an_unfinished_record_at_the_end_is_removed() {
     let dir = TempDir::new().unwrap();
     write(&mut open(dir.path()), 0..3).await;
     let file = newest(dir.path());
-    let before = fs::metadata(&file).unwrap().len() as usize;
+    // The write begins with the commit index, which has 36 bytes.
+    let before = fs::metadata(&file).unwrap().len() as usize + 36;
     open(dir.path()).blocking_append([entry(3)]).await.unwrap();
     let good = fs::read(&file).unwrap();
     for left in before..good.len() {
@@ -119,21 +125,17 @@ async fn an_unfinished_record_at_the_end_is_removed() {
             // The checksum may end in zeros: then the record is complete without them.
             let whole = length >= good.len() && bytes[..good.len()] == good;
             let expected = if whole { good.len() } else { before };
-            match length < good.len() || left % 512 == 0 || length > good.len() || whole {
-                true => remove_unfinished_write(dir.path()).unwrap(),
-                // Zeros that begin inside a sector: no disk writes so. Both results are allowed.
-                false => {
-                    let _ = remove_unfinished_write(dir.path());
-                    continue;
-                }
+            match kept(dir.path()) {
+                Ok(kept) => assert_eq!(kept as usize, expected, "{left}, {length}"),
+                // A few zeros that begin inside a sector are damage: no disk writes so.
+                Err(error) => assert!(
+                    length > left && good.len() - left < 4 && left % 512 != 0,
+                    "{left}, {length}: {error}"
+                ),
             }
-            assert_eq!(
-                fs::metadata(&file).unwrap().len() as usize,
-                expected,
-                "{left}, {length}"
-            );
         }
     }
+    fs::write(&file, &good[..good.len() - 20]).unwrap();
     assert_eq!(entries(dir.path()).await, (0..3).map(entry).collect::<Vec<_>>());
 }
 
@@ -168,6 +170,7 @@ async fn an_unfinished_write_with_missing_sectors_is_removed() {
                 missing = true;
             }
         }
+        bytes.resize(length + seed as usize % 2 * 5000, 0);
         fs::write(&file, &bytes).unwrap();
         let left = entries(dir.path()).await;
         assert_eq!(
@@ -210,7 +213,7 @@ async fn a_missing_sector_before_flushed_records_is_refused() {
 async fn any_damage_in_an_older_file_is_refused() {
     let dir = TempDir::new().unwrap();
     write(&mut open(dir.path()), 0..60).await;
-    let file = chunks(dir.path()).unwrap().remove(1);
+    let file = chunks(dir.path()).remove(1);
     let good = fs::read(&file).unwrap();
     for change in [
         good[..good.len() - 3].to_vec(),
@@ -237,7 +240,7 @@ async fn a_missing_file_is_refused() {
         log.purge(log_id(1, 1, 30)).await.unwrap();
     }
     drop(open(dir.path()));
-    let files = chunks(dir.path()).unwrap();
+    let files = chunks(dir.path());
     for missing in [0, 1] {
         let aside = dir.path().join("aside");
         fs::rename(&files[missing], &aside).unwrap();
@@ -252,7 +255,7 @@ async fn a_missing_file_is_refused() {
 async fn the_newest_file_may_be_empty_or_incomplete() {
     let dir = TempDir::new().unwrap();
     let mut index = 0;
-    while chunks(dir.path()).unwrap().len() < 2 {
+    while chunks(dir.path()).len() < 2 {
         write(&mut open(dir.path()), index..index + 1).await;
         index += 1;
     }
@@ -269,4 +272,71 @@ async fn the_newest_file_may_be_empty_or_incomplete() {
     }
     write(&mut open(dir.path()), index..index + 2).await;
     assert_eq!(entries(dir.path()).await.len() as u64, index + 2);
+}
+
+#[actix_rt::test]
+async fn the_only_file_of_a_used_log_must_not_be_empty() {
+    let dir = TempDir::new().unwrap();
+    {
+        let mut log = open(dir.path());
+        write(&mut log, 0..30).await;
+        log.purge(log_id(1, 1, 28)).await.unwrap();
+    }
+    assert_eq!(chunks(dir.path()).len(), 1);
+    fs::write(newest(dir.path()), []).unwrap();
+    assert!(refusal(dir.path()).contains("move its data directory away"));
+}
+
+/// The last write begins at each byte of a sector, and each subset of its sectors reaches the disk.
+#[actix_rt::test]
+async fn zeros_behind_the_last_write_hide_no_damage_and_prevent_no_start() {
+    for shift in 0..512 {
+        let dir = TempDir::new().unwrap();
+        let mut log = open(dir.path());
+        log.blocking_append([batch(0, vec![1; shift])]).await.unwrap();
+        drop(log);
+        let flushed = kept(dir.path()).unwrap() as usize;
+        let mut log = open(dir.path());
+        log.save_committed(Some(log_id(1, 1, 0))).await.unwrap();
+        log.blocking_append([batch(1, vec![2; 600])]).await.unwrap();
+        drop(log);
+        let file = newest(dir.path());
+        let mut good = fs::read(&file).unwrap();
+        let end = good.len();
+        good.resize(4096, 0);
+        for missing in 0..8 {
+            let mut torn = good.clone();
+            for sector in (0..3)
+                .filter(|n| missing >> n & 1 == 1)
+                .map(|n| flushed / 512 + n)
+            {
+                torn[flushed.max(sector * 512)..(sector + 1) * 512].fill(0);
+            }
+            fs::write(&file, &torn).unwrap();
+            let left = kept(dir.path()).unwrap_or_else(|e| panic!("{shift}, {missing}: {e}")) as usize;
+            assert!(
+                left >= flushed && (left == end) == (torn == good),
+                "{shift}, {missing}: {left}"
+            );
+        }
+        good[end - 100] ^= 1;
+        fs::write(&file, &good).unwrap();
+        assert!(kept(dir.path()).is_err(), "{shift}: a flushed entry is removed");
+    }
+}
+
+/// A follower gets a new commit index only now and then.
+#[actix_rt::test]
+async fn a_missing_sector_is_refused_also_if_the_commit_index_has_not_changed_since() {
+    let dir = TempDir::new().unwrap();
+    let mut log = open(dir.path());
+    write(&mut log, 0..1).await;
+    for index in 1..12 {
+        log.blocking_append([entry(index)]).await.unwrap();
+    }
+    drop(log);
+    let mut bytes = fs::read(newest(dir.path())).unwrap();
+    bytes[512..1024].fill(0);
+    fs::write(newest(dir.path()), bytes).unwrap();
+    assert!(refusal(dir.path()).contains("move its data directory away"));
 }

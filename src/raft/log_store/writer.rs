@@ -1,0 +1,318 @@
+//! The thread that writes and flushes the log. The log store gives it jobs.
+//!
+//! Small writes go into space that was filled with zeros before. Then a flush changes neither the size of the file nor its
+//! blocks, and takes about half the time (`docs/decisions/0029-own-log.md`).
+//!
+//! Invariants, on which [`tail`](super::tail) relies: a write begins only after the one before it is flushed. Only zeros follow
+//! the last write. A file is cut to its records and flushed before the next one is made. After an error nothing is written or
+//! flushed again, and all jobs fail.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use minfs_daemon::durable;
+use minfs_daemon::metrics::Durations;
+use tokio::sync::watch;
+
+use super::{LogLimits, chunks, in_dir};
+
+/// The most bytes of zeros that are kept ready, and how many for each record that a file may have.
+const MAX_RESERVE: u64 = 2 << 20;
+const RESERVE_PER_RECORD: u64 = 256;
+
+/// The reserve is written in so many steps. A job waits for one step at most.
+const STEPS: u64 = 8;
+
+/// The reserve is filled up while no job comes for this time. So a burst of writes does not wait for zeros.
+const IDLE: Duration = Duration::from_millis(20);
+
+/// A longer write does not fill space. To write its bytes twice would cost more than it saves.
+const MAX_SMALL_WRITE: usize = 32 << 10;
+
+/// Zeros are written page by page. After a larger write, Linux caches them in larger units, which makes each flush slower.
+const PAGE: usize = 4096;
+
+/// A flush of the log that takes longer is reported in the server's log, because all changes wait for it.
+const SLOW_FLUSH: Duration = Duration::from_secs(1);
+
+/// Gets the result of a write, after its flush.
+pub type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// Records that share a flush.
+pub struct Write {
+    pub bytes: Vec<u8>,
+    pub callbacks: Vec<Callback>,
+    /// Whether it ends with entries. Then more entries may join it.
+    pub has_entries: bool,
+    begun: Instant,
+}
+
+impl Write {
+    pub fn new() -> Self {
+        Write {
+            bytes: Vec::new(),
+            callbacks: Vec::new(),
+            has_entries: false,
+            begun: Instant::now(),
+        }
+    }
+}
+
+/// What the thread does next.
+pub enum Job {
+    Write(Write),
+    /// Ends the newest file and makes the next one.
+    NextChunk,
+    /// Deletes the file that begins at this position.
+    Delete(u64),
+    Stop,
+}
+
+/// The jobs that have not begun. The log store limits their bytes.
+type Jobs = Mutex<VecDeque<Job>>;
+
+fn lock(jobs: &Jobs) -> MutexGuard<'_, VecDeque<Job>> {
+    jobs.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The owner of the thread. Its drop waits for all jobs.
+pub struct Writer {
+    jobs: Arc<Jobs>,
+    thread: Option<JoinHandle<()>>,
+    /// The position up to which the log is flushed. It is closed after an error.
+    pub flushed: watch::Receiver<u64>,
+}
+
+impl Writer {
+    /// Continues the log at the position `end`, in the file that begins at `chunk`. Removes what follows, and flushes the rest: a
+    /// killed process may leave records that are not flushed.
+    pub fn start(
+        dir: Arc<Path>,
+        chunk: u64,
+        end: u64,
+        limits: &LogLimits,
+        flushes: Durations,
+    ) -> io::Result<Writer> {
+        let reserve = (limits.chunk_records as u64)
+            .saturating_mul(RESERVE_PER_RECORD)
+            .min(MAX_RESERVE);
+        let newest = Newest::open(&dir, chunk, end - chunk, reserve)?;
+        let (progress, flushed) = watch::channel(end);
+        let jobs = Arc::<Jobs>::default();
+        let worker = Worker {
+            dir,
+            jobs: jobs.clone(),
+            flushes,
+        };
+        let thread = thread::Builder::new()
+            .name("raft-log".to_owned())
+            .spawn(move || worker.run(newest, progress))?;
+        Ok(Writer {
+            jobs,
+            thread: Some(thread),
+            flushed,
+        })
+    }
+
+    /// Adds a job, and wakes the thread.
+    pub fn push(&self, job: Job) {
+        lock(&self.jobs).push_back(job);
+        if let Some(thread) = &self.thread {
+            thread.thread().unpark();
+        }
+    }
+
+    /// Takes the last job back if it is a write that more entries may join.
+    pub fn take_open_write(&self) -> Option<Write> {
+        let mut jobs = lock(&self.jobs);
+        match jobs.pop_back()? {
+            Job::Write(write) if write.has_entries => Some(write),
+            other => {
+                jobs.push_back(other);
+                None
+            }
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.push(Job::Stop);
+        // A panic of the thread is in the server's log already.
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+struct Worker {
+    dir: Arc<Path>,
+    jobs: Arc<Jobs>,
+    flushes: Durations,
+}
+
+impl Worker {
+    fn run(self, mut newest: Newest, progress: watch::Sender<u64>) {
+        let Err(error) = self.work(&mut newest, progress) else {
+            // If this fails, the next start removes the zeros.
+            return drop(newest.cut());
+        };
+        log::error!("{}", in_dir(&self.dir, &error));
+        loop {
+            match self.next() {
+                Job::Write(write) => self.answer(write, Err(&error)),
+                Job::NextChunk | Job::Delete(_) => (),
+                Job::Stop => return,
+            }
+        }
+    }
+
+    /// Does jobs until one fails or the log is closed.
+    fn work(&self, newest: &mut Newest, progress: watch::Sender<u64>) -> io::Result<()> {
+        loop {
+            while newest.lacks_reserve() && self.stays_idle() && newest.fill()? {
+                newest.flush()?;
+            }
+            match self.next() {
+                Job::Write(write) => {
+                    let result = newest.write(&write.bytes);
+                    self.answer(write, result.as_ref().copied());
+                    result?;
+                    progress.send_replace(newest.end());
+                }
+                Job::NextChunk => {
+                    newest.cut()?;
+                    *newest = Newest::open(&self.dir, newest.end(), 0, newest.reserve)?;
+                }
+                Job::Delete(chunk) => chunks::delete(&self.dir, chunk)?,
+                Job::Stop => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits for a job for [`IDLE`]. Returns whether none came.
+    fn stays_idle(&self) -> bool {
+        let until = Instant::now() + IDLE;
+        while lock(&self.jobs).is_empty() {
+            match until.checked_duration_since(Instant::now()) {
+                Some(left) => thread::park_timeout(left),
+                None => return true,
+            }
+        }
+        false
+    }
+
+    fn next(&self) -> Job {
+        loop {
+            if let Some(job) = lock(&self.jobs).pop_front() {
+                return job;
+            }
+            thread::park();
+        }
+    }
+
+    fn answer(&self, write: Write, result: Result<(), &io::Error>) {
+        let took = write.begun.elapsed();
+        for callback in write.callbacks {
+            callback(result.map_err(|e| in_dir(&self.dir, e)));
+        }
+        self.flushes.observe(took);
+        if took >= SLOW_FLUSH {
+            let (dir, seconds) = (self.dir.display(), took.as_secs_f64());
+            log::info!("a write to the Raft log in {dir} took {seconds:.3} s");
+        }
+    }
+}
+
+/// The file that gets new records.
+struct Newest {
+    file: File,
+    /// The position at which it begins.
+    chunk: u64,
+    /// The bytes of its records.
+    length: u64,
+    /// Where its zeros end.
+    filled: u64,
+    /// How many bytes of zeros it should have.
+    reserve: u64,
+}
+
+impl Newest {
+    /// Opens or makes the file, and keeps `length` bytes.
+    fn open(dir: &Path, chunk: u64, length: u64, reserve: u64) -> io::Result<Newest> {
+        let path = chunks::path(dir, chunk);
+        let with_path = |e| durable::with_path(&path, &e);
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&path)
+            .map_err(with_path)?;
+        let newest = Newest {
+            file,
+            chunk,
+            length,
+            filled: length,
+            reserve,
+        };
+        newest.cut().map_err(with_path)?;
+        durable::sync_dir(dir)?;
+        Ok(newest)
+    }
+
+    fn lacks_reserve(&self) -> bool {
+        self.filled < self.length + self.reserve
+    }
+
+    fn end(&self) -> u64 {
+        self.chunk + self.length
+    }
+
+    /// Removes what follows the records, and flushes the file.
+    fn cut(&self) -> io::Result<()> {
+        self.file.set_len(self.length)?;
+        self.file.sync_all()
+    }
+
+    /// Adds records, and flushes them.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(bytes, self.length)?;
+        self.length += bytes.len() as u64;
+        if self.length > self.filled && bytes.len() <= MAX_SMALL_WRITE {
+            self.fill()?;
+        }
+        self.flush()
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        #[cfg(feature = "planted-bugs")]
+        if crate::planted::is_planted("skip-fsync") {
+            return Ok(());
+        }
+        self.file.sync_data()
+    }
+
+    /// Adds one step of zeros. Returns `false` if the disk is full: that is no error until a record does not fit.
+    fn fill(&mut self) -> io::Result<bool> {
+        self.filled = self.filled.max(self.length).next_multiple_of(PAGE as u64);
+        for _ in 0..self.reserve.div_ceil(STEPS * PAGE as u64) {
+            match self.file.write_all_at(&[0; PAGE], self.filled) {
+                Ok(()) => self.filled += PAGE as u64,
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+                    ) =>
+                {
+                    return Ok(false);
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(true)
+    }
+}
