@@ -231,13 +231,13 @@ pub struct Visible<'a> {
 
 impl Visible<'_> {
     /// How much of a child may be seen.
-    pub fn sight(&self, name: &str, child: &Entry) -> Option<Sight> {
+    pub fn sight(&self, name: &str, is_directory: bool) -> Option<Sight> {
         let Some(above) = &self.above else {
             return Some(Sight::Whole);
         };
         let path = format!("{}/{name}", above.trim_end_matches('/'));
         let sight = self.access.sight(&path);
-        sight.filter(|sight| *sight == Sight::Whole || child.is_directory())
+        sight.filter(|sight| *sight == Sight::Whole || is_directory)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::marker::PhantomData;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
@@ -53,8 +53,15 @@ impl<T: Message> Encoder for ContractEncoder<T> {
 
     fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
         // A buffer that grows step by step copies the blocks of a message several times.
-        buf.reserve(message.encoded_len());
-        message.encode_raw(buf);
+        let length = message.encoded_len();
+        buf.reserve(length);
+        // A slice takes single bytes much faster than `buf`, which calls `memcpy` for each.
+        // SAFETY: only initialized bytes are written to the slice.
+        let mut rest = unsafe { buf.chunk_mut()[..length].as_uninit_slice_mut() };
+        message.encode_raw(&mut rest);
+        let written = length - rest.len();
+        // SAFETY: so many bytes at the beginning of the slice are initialized now.
+        unsafe { buf.advance_mut(written) };
         Ok(())
     }
 }

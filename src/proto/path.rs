@@ -88,11 +88,17 @@ impl CleanPath {
 
     /// The path of the entry `name` in this directory. `name` must be a single clean part.
     pub fn child(&self, name: &str) -> CleanPath {
-        if self.is_root() {
-            CleanPath(format!("/{name}").into())
-        } else {
-            CleanPath(format!("{}/{name}", self.0).into())
-        }
+        CleanPath(self.child_text(name).into())
+    }
+
+    /// The same as a string.
+    pub fn child_text(&self, name: &str) -> String {
+        let parent = if self.is_root() { "" } else { self.as_str() };
+        let mut path = String::with_capacity(parent.len() + 1 + name.len());
+        path.push_str(parent);
+        path.push('/');
+        path.push_str(name);
+        path
     }
 }
 

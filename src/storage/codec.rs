@@ -15,7 +15,10 @@ use crate::encoding;
 mod names;
 mod users;
 
-pub use names::{decode_directory, decode_entry, decode_past, encode_directory, encode_entry, encode_past};
+pub use names::{
+    FileSummary, Listed, decode_directory, decode_entry, decode_listed, decode_past, encode_directory,
+    encode_entry, encode_past,
+};
 pub use users::{decode_user, encode_user};
 
 /// The block size that runs leave out.

@@ -18,9 +18,9 @@ use super::status::{Failure, success};
 use crate::domain::access::Sight;
 use crate::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
 use crate::domain::state::{Entry, EntryKind, Stamp};
-use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, find, with_totals};
 use crate::storage::tables::StateView;
+use crate::storage::tables::view::{FileSummary, Listed};
 
 /// Creates a file or a directory.
 pub(super) async fn create(
@@ -113,7 +113,7 @@ fn stat_with_replicas(
 ) -> Result<StatInfo, ScanError> {
     let entry = entry_at(view, look.demand(), path)?;
     let sight = look.access.sight_of(view, &entry)?;
-    let mut info = stat_info(path, &entry, sight.unwrap_or(Sight::Way));
+    let mut info = stat_info(path.to_string(), &entry, sight.unwrap_or(Sight::Way));
     let (blocks, _) = Locator::new(view).blocks_of_file(&entry, limit)?;
     for block in blocks {
         let id = block.block_id;
@@ -128,14 +128,14 @@ fn stat_with_replicas(
 }
 
 /// An entry's attributes, without its replicas.
-fn stat_info(path: &CleanPath, entry: &Entry, sight: Sight) -> StatInfo {
+fn stat_info(path: String, entry: &Entry, sight: Sight) -> StatInfo {
     let (kind, md5) = match &entry.kind {
         EntryKind::Directory => (FileType::Directory, String::new()),
         EntryKind::File { checksums, .. } => (FileType::File, checksums.md5.clone()),
         EntryKind::Symlink { .. } => (FileType::Unknown, String::new()),
     };
     StatInfo {
-        path: path.to_string(),
+        path,
         size: match sight {
             Sight::Whole => i64::try_from(entry.size).unwrap_or(i64::MAX),
             Sight::Way => 0,
@@ -157,28 +157,38 @@ fn children(
     if !directory.is_directory() {
         return Err(Refusal::failed_precondition(format!("not a directory: {path}")).into());
     }
-    let children = view.children(directory.inode, "", limit.saturating_add(1))?;
-    if children.len() > limit {
-        return Err(ScanError::TooManyRecords);
-    }
+
     let Some(visible) = look.access.visible_in(view, directory.inode)? else {
         return Err(look.demand().refusal(path).into());
     };
-    let mut nodes = Vec::with_capacity(children.len());
-    for (name, entry) in children {
-        let Some(sight) = visible.sight(&name, &entry) else {
+    let mut nodes = Vec::new();
+    for (read, child) in view.short_list(directory.inode)?.enumerate() {
+        if read >= limit {
+            return Err(ScanError::TooManyRecords);
+        }
+        let (name, child) = child?;
+        let is_directory = matches!(&child, Listed::Other(entry) if entry.is_directory());
+        let Some(sight) = visible.sight(name, is_directory) else {
             continue;
         };
-        let path = path.child(&name);
-        let shown = match entry.kind {
+        let info = |entry: Entry| stat_info(path.child_text(name), &entry, sight);
+        match child {
+            Listed::File(FileSummary { size, mtime_ms, md5 }) => nodes.push(StatInfo {
+                path: path.child_text(name),
+                size: i64::try_from(size).unwrap_or(i64::MAX),
+                mtime: mtime_ms,
+                r#type: FileType::File.into(),
+                replica_data: Vec::new(),
+                md5,
+            }),
+            Listed::Other(entry) if is_directory => nodes.push(info(with_totals(view, *entry)?)),
             // These clients know no links. One that points to nothing is left out: they could not read it.
-            EntryKind::Symlink { .. } => {
-                let target = path.clone().into();
-                find(view, look.demand(), &target, Stamp::PRESENT, LastLink::Follow)?.unwrap_or(None)
+            Listed::Other(_) => {
+                let target = path.child(name).into();
+                let found = find(view, look.demand(), &target, Stamp::PRESENT, LastLink::Follow)?;
+                nodes.extend(found.unwrap_or(None).map(info));
             }
-            EntryKind::Directory | EntryKind::File { .. } => Some(with_totals(view, entry)?),
-        };
-        nodes.extend(shown.map(|entry| stat_info(&path, &entry, sight)));
+        }
     }
     Ok(nodes)
 }

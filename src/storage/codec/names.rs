@@ -59,6 +59,43 @@ struct EntryRecord {
     crc32c: Option<u32>,
 }
 
+/// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
+#[derive(Clone, PartialEq, Message)]
+struct SummaryRecord {
+    #[prost(fixed64, tag = "2")]
+    since: u64,
+    #[prost(uint64, tag = "3")]
+    size: u64,
+    #[prost(uint32, tag = "4")]
+    kind: u32,
+    #[prost(bytes = "vec", tag = "5")]
+    md5: Vec<u8>,
+    #[prost(string, tag = "6")]
+    unusual_md5: String,
+    #[prost(int64, optional, tag = "10")]
+    mtime_ms: Option<i64>,
+}
+
+/// What a short list shows of a file. It is much faster to read than an [`Entry`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct FileSummary {
+    /// In bytes.
+    pub size: u64,
+    /// The time of the last change, in Unix milliseconds.
+    pub mtime_ms: i64,
+    /// As its writer gave it.
+    pub md5: String,
+}
+
+/// A child of a directory in a short list.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Listed {
+    /// A file.
+    File(FileSummary),
+    /// A directory or a link.
+    Other(Box<Entry>),
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct PastRecord {
     #[prost(message, optional, tag = "1")]
@@ -150,10 +187,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             pieces: pieces_from_record(&record)?,
             uneven: record.uneven,
             checksums: Checksums {
-                md5: match record.md5.as_slice() {
-                    [] => record.unusual_md5,
-                    packed => unpacked_md5(packed),
-                },
+                md5: md5_text(&record.md5, record.unusual_md5),
                 crc32c: record.crc32c,
             },
             open: record.open.into_iter().map(BlockId).collect(),
@@ -225,12 +259,19 @@ fn packed_md5(text: &str) -> Option<Vec<u8>> {
     (text.len() == 32).then(|| bytes.collect()).flatten()
 }
 
-/// The same as text again.
-fn unpacked_md5(bytes: &[u8]) -> String {
+/// The same as text again. Without `bytes` it is `unusual`.
+fn md5_text(bytes: &[u8], unusual: String) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    if bytes.is_empty() {
+        return unusual;
+    }
     let digit = |digit: u8| char::from(DIGITS[usize::from(digit)]);
-    let digits = bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]);
-    digits.collect()
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        text.push(digit(byte >> 4));
+        text.push(digit(byte & 15));
+    }
+    text
 }
 
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
@@ -239,6 +280,18 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, StorageError> {
     entry_from_record(decode("directory entry", bytes)?)
+}
+
+pub fn decode_listed(bytes: &[u8]) -> Result<Listed, StorageError> {
+    let record: SummaryRecord = decode("directory entry", bytes)?;
+    Ok(match record.kind {
+        0 => Listed::File(FileSummary {
+            size: record.size,
+            mtime_ms: record.mtime_ms.unwrap_or(Stamp(record.since).ms()),
+            md5: md5_text(&record.md5, record.unusual_md5),
+        }),
+        _ => Listed::Other(Box::new(decode_entry(bytes)?)),
+    })
 }
 
 pub fn encode_past(past: &PastEntry) -> Vec<u8> {

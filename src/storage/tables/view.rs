@@ -8,6 +8,7 @@ use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::state_hash::record_hash;
 
+pub use super::codec::{FileSummary, Listed};
 use super::hashed_txn::HASHES_KEPT;
 use super::{Layout, codec, entry_key, entry_name, progress};
 use crate::domain::state::{Entry, EntryKind};
@@ -70,6 +71,22 @@ impl<'e> StateView<'e> {
         Ok(contents.map(|item| {
             let (key, content) = item?;
             Ok((BlockId(codec::be_u64("content", key)?), content))
+        }))
+    }
+
+    /// The children of a directory, in byte order of their names. They are read one at a time.
+    ///
+    /// # Errors
+    /// Those of LMDB, and when a record does not decode.
+    pub fn short_list(
+        &self,
+        directory: InodeId,
+    ) -> Result<impl Iterator<Item = Result<(&str, Listed), StorageError>>, StorageError> {
+        let (start, end) = (directory.0.to_be_bytes(), (directory.0 + 1).to_be_bytes());
+        let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
+        Ok(self.layout.entries.range(&self.txn, &range)?.map(|item| {
+            let (key, value) = item?;
+            Ok((entry_name(key)?, codec::decode_listed(value)?))
         }))
     }
 

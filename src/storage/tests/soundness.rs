@@ -8,6 +8,7 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord};
 use crate::storage::codec;
+use crate::storage::tables::view::{FileSummary, Listed};
 
 /// A directory and a name in it.
 type Name = (u64, String);
@@ -77,12 +78,7 @@ pub fn decoded(dump: &Dump) -> Decoded {
     let meta = |name: &[u8]| table("meta").find(|(key, _)| key == name).map(|(_, value)| value);
     Decoded {
         entries: table("entries")
-            .map(|(key, value)| {
-                (
-                    (be(&key[..8]), text(&key[8..])),
-                    codec::decode_entry(value).unwrap(),
-                )
-            })
+            .map(|(key, value)| ((be(&key[..8]), text(&key[8..])), entry_of(value)))
             .collect(),
         past: past_of(&dump["past"]),
         expiry: table("expiry").map(|(key, _)| expiry_key(key)).collect(),
@@ -414,4 +410,19 @@ impl Decoded {
             .find(|directory| directory.deleted.is_some());
         assert_eq!(deleted, None);
     }
+}
+
+/// Decodes an entry. A short list must show the same.
+fn entry_of(record: &[u8]) -> Entry {
+    let entry = codec::decode_entry(record).unwrap();
+    let listed = match &entry.kind {
+        EntryKind::File { checksums, .. } => Listed::File(FileSummary {
+            size: entry.size,
+            mtime_ms: entry.mtime_ms,
+            md5: checksums.md5.clone(),
+        }),
+        EntryKind::Directory | EntryKind::Symlink { .. } => Listed::Other(Box::new(entry.clone())),
+    };
+    assert_eq!(codec::decode_listed(record).unwrap(), listed);
+    entry
 }

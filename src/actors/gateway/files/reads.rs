@@ -348,7 +348,7 @@ pub(super) async fn list(
         for (name, entry) in children {
             if !name.starts_with(&prefix) {
                 ended = true;
-            } else if let Some(sight) = visible.sight(&name, &entry) {
+            } else if let Some(sight) = visible.sight(&name, entry.is_directory()) {
                 nodes.push(node_in_sight(view, sight, name, entry, at)?);
             }
         }
