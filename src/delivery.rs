@@ -37,6 +37,10 @@ mod tests;
 /// The time between two deliveries. Files that are written meanwhile share the next one.
 const INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same after a delivery of at least [`BUSY`] blocks. Each delivery delays the clients that write.
+const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+const BUSY: usize = 16;
+
 /// The pause after a delivery that failed for some blocks.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -188,6 +192,7 @@ impl Deliveries {
                 position.next = first;
                 Ok(PAUSE)
             }
+            None if undelivered.len() >= BUSY => Ok(BUSY_INTERVAL),
             None => Ok(INTERVAL),
         }
     }

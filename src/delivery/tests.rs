@@ -107,7 +107,7 @@ async fn many_blocks_share_calls_and_one_command() {
     rig.put(0..40);
     assert_eq!(rig.waiting(), (40, 40));
     let mut position = Position::default();
-    rig.deliveries.next(&mut position).await.unwrap();
+    assert_eq!(rig.deliveries.next(&mut position).await.unwrap(), BUSY_INTERVAL);
     assert_eq!((rig.held(), rig.waiting()), (vec![40, 40, 0], (0, 40)));
     assert_eq!(rig.data[0].blocks()[&1], "0");
     assert!(rig.data[0].calls().len() < 4, "{:?}", rig.data[0].calls());
@@ -116,7 +116,7 @@ async fn many_blocks_share_calls_and_one_command() {
     rig.deliveries.next(&mut position).await.unwrap();
     assert_eq!(rig.raft.so_far().await.len(), 0, "there is nothing to do");
     rig.put(40..41);
-    rig.deliveries.next(&mut position).await.unwrap();
+    assert_eq!(rig.deliveries.next(&mut position).await.unwrap(), INTERVAL);
     assert_eq!((rig.held(), rig.waiting()), (vec![41, 41, 0], (0, 41)));
 
     // What DataServers have may go, the oldest first.

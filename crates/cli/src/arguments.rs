@@ -498,8 +498,8 @@ fn resolve_place(place: &mut OsString, resolve: &mut impl FnMut(&mut String)) {
 /// The number of concurrent block transfers.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct Blocks {
-    /// Maximum number of blocks in transfer at once (fewer for blocks larger than 64 MiB)
-    #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
+    /// Maximum number of blocks in transfer at once (fewer for blocks larger than 32 MiB)
+    #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
 }
 

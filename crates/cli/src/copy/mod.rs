@@ -65,7 +65,7 @@ pub(super) struct Cp {
 /// How much is in transfer at once.
 #[derive(Debug, Clone, Copy, Args)]
 struct AtOnce {
-    /// Maximum number of files, and of blocks, in transfer at once (default: 4, and 64 files of up to 256 KiB)
+    /// Maximum number of files, and of blocks, in transfer at once (default: 8, and 64 files of up to 256 KiB)
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
 }
@@ -73,7 +73,7 @@ struct AtOnce {
 impl AtOnce {
     /// Large files, and their blocks. They take the memory.
     fn large(self) -> usize {
-        self.jobs.unwrap_or(4).into()
+        self.jobs.unwrap_or(8).into()
     }
 
     /// All files. Small ones share requests and flushes, so many are much faster than few.

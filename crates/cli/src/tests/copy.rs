@@ -348,7 +348,7 @@ async fn a_copy_stops_when_the_meta_servers_do_not_answer() {
 
 #[tokio::test]
 async fn many_small_files_are_in_transfer_at_once_and_few_large_ones() {
-    for (bytes, at_once) in [(20_000, 64), (300_000, 4)] {
+    for (bytes, at_once) in [(20_000, 64), (300_000, 8)] {
         let scene = TestEnv::new();
         for i in 0..80 {
             scene.write(&format!("t/{i}"), &"x".repeat(bytes));

@@ -58,10 +58,10 @@ use super::Client;
 /// Limits of a transfer.
 #[derive(Debug, Clone)]
 pub struct TransferOptions {
-    /// The number of blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 4.
+    /// The number of blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 8.
     pub jobs: usize,
     /// Blocks with more bytes count more than once. So `jobs` times this is the most memory for blocks, if no block is
-    /// larger. Default: 64 MiB.
+    /// larger. Default: 32 MiB.
     pub job_bytes: u64,
     /// A DataServer has failed when it transfers no data for this time. Default: 20 s.
     pub stall: Duration,
@@ -75,8 +75,8 @@ pub struct TransferOptions {
 impl Default for TransferOptions {
     fn default() -> Self {
         Self {
-            jobs: 4,
-            job_bytes: 64 << 20,
+            jobs: 8,
+            job_bytes: 32 << 20,
             stall: Duration::from_secs(20),
             pause: Duration::from_millis(500),
             read_back: false,

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -28,6 +28,9 @@ const MAX_DELAY: Duration = Duration::from_millis(50);
 /// A program usually begins its next file when one is written. The next round waits for these files while they follow each other
 /// within this time.
 const MAX_GAP: Duration = Duration::from_millis(1);
+
+/// How long the digests of a round give way to other threads. Those of other programs may never rest.
+const MAX_YIELD: Duration = Duration::from_millis(8);
 
 /// A round is busy if at least this number of its files need a block on DataServers.
 const BUSY: usize = 8;
@@ -100,12 +103,26 @@ impl Rounds {
     /// The MD5 digest in hex. Another thread computes those of a round while the servers work. `None`: the runtime stops.
     pub(super) async fn md5(&self, data: Bytes) -> Option<String> {
         let compute = |all: Vec<Bytes>| {
-            let digests = move || all.iter().map(|data| hex(&Md5::digest(data))).collect();
-            spawn_blocking(digests).map(Result::unwrap_or_default).boxed()
+            spawn_blocking(move || digests(&all))
+                .map(Result::unwrap_or_default)
+                .boxed()
         };
         let bytes = data.len();
         self.digests.ask(data, bytes, compute).await
     }
+}
+
+/// The MD5 digests in hex. They are needed only at the end of the round, so other threads get the processor first.
+fn digests(all: &[Bytes]) -> Vec<String> {
+    let begun = Instant::now();
+    let mut digests = Vec::with_capacity(all.len());
+    for data in all {
+        if !digests.is_empty() && begun.elapsed() < MAX_YIELD {
+            std::thread::yield_now();
+        }
+        digests.push(hex(&Md5::digest(data)));
+    }
+    digests
 }
 
 /// Begins one round after the other, until the client is dropped.

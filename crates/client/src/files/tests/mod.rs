@@ -147,13 +147,13 @@ async fn the_servers_decide_the_block_size() {
 }
 
 #[tokio::test]
-async fn at_most_four_blocks_are_in_transfer_at_once() {
+async fn at_most_eight_blocks_are_in_transfer_at_once() {
     // Larger than those that share a call.
     const BLOCK: usize = 320 * KIB;
     let test = TestCluster::new(BLOCK).await;
     let content = bytes(24 * BLOCK);
-    // Every third block goes to each server first, so two of four concurrent blocks meet at the first server.
-    test.data[0].gate(2);
+    // Every third block goes to each server first, so three of eight concurrent blocks meet at the first server.
+    test.data[0].gate(3);
     let (moved, steps) = (AtomicI64::new(0), Mutex::new(0));
     let progress = |bytes| {
         moved.fetch_add(bytes, Ordering::Relaxed);
@@ -171,10 +171,10 @@ async fn at_most_four_blocks_are_in_transfer_at_once() {
     test.data[0].gate(2);
     assert!(test.get("/f").await.unwrap() == content);
     for server in &test.data {
-        assert!(server.max_concurrent() <= 4, "{}", server.max_concurrent());
+        assert!(server.max_concurrent() <= 8, "{}", server.max_concurrent());
         assert_eq!(server.read().len(), 8, "reads are spread over the replicas");
     }
-    assert_eq!(test.files.permits.available_permits(), 4);
+    assert_eq!(test.files.permits.available_permits(), 8);
 }
 
 #[tokio::test]
@@ -199,7 +199,11 @@ async fn an_overwrite_is_visible_only_when_it_is_complete() {
 
 #[tokio::test]
 async fn many_files_share_the_permits() {
-    let test = TestCluster::new(64 * KIB).await;
+    let options = TransferOptions {
+        jobs: 4,
+        ..TransferOptions::default()
+    };
+    let test = TestCluster::with(64 * KIB, options).await;
     let contents: Vec<_> = (1..20).map(|i| bytes(i * 30 * KIB)).collect();
     let paths: Vec<_> = (1..20).map(|i| format!("/f{i}")).collect();
     let put = contents
