@@ -15,7 +15,7 @@ use minfs::storage::{LogRecord, RecordContent, Storage, StorageOptions};
 use minfs_proto::dfs::{CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest};
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
-use minfs_proto::raft as pb;
+use minfs_proto::{raft as pb, v1};
 use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
@@ -251,7 +251,14 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
     load.goes_on(20).await;
     let full = others[0];
     disks[full].fill(0);
+    // The log has space in reserve. The entries of the load are too small to use it up on a slow machine.
+    let client = cluster.client(leader).await;
+    let large = v1::AttributeChange {
+        set_extended: [("user.large".to_owned(), vec![1; 60 << 10].into())].into(),
+        ..Default::default()
+    };
     let ended = until("its log cannot be written", EVENTUALLY, async || {
+        client.set_attributes("/load", large.clone()).await.unwrap();
         cluster.ended(full)
     })
     .await;
