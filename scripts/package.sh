@@ -3,7 +3,8 @@
 #
 #   scripts/package.sh [DIRECTORY]     writes minfs_VERSION_ARCHITECTURE.deb there [target/package]
 #
-# It builds with link-time optimization, which takes minutes. With MINFS_BIN_DIR it packs the programs in that directory.
+# It runs scripts/build-optimized.sh, which takes about forty minutes on two cores. With MINFS_BIN_DIR it packs the programs
+# in that directory instead.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
@@ -14,14 +15,10 @@ target="${CARGO_TARGET_DIR:-$root/target}"
 out="${1:-$target/package}"
 mkdir -p "$out"
 out="$(cd "$out" && pwd)"
-programs="${MINFS_BIN_DIR:-$target/dist}"
 
 cd "$root"
 command -v dpkg-deb >/dev/null || { echo "package.sh: dpkg-deb is missing: it makes packages on Debian only" >&2; exit 1; }
-if [[ -z "${MINFS_BIN_DIR:-}" ]]; then
-    scripts/setup.sh build
-    cargo build --locked --profile dist --bins
-fi
+programs="${MINFS_BIN_DIR:-$(scripts/build-optimized.sh)}"
 
 files="$(mktemp -d)"
 trap 'rm -rf "$files"' EXIT

@@ -4,33 +4,18 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 
 use super::seaweed::Seaweed;
 use super::support::blocks::content;
-use super::support::s3_gateway::{Gateway, KEY};
+use super::support::s3_gateway::{Gateway, KEY, client};
 use super::table::{self, Round, Rounds, Table, turns};
 use super::transfers::{System, TOP};
 
 const ROUNDS: usize = 5;
 /// Gets read objects of so many bytes together, some of them repeatedly. So all replicas of both systems fit into memory.
 const CACHED: usize = 1 << 30;
-/// The limit for one request. 64 large objects share the disk.
-const TIMEOUT: Duration = Duration::from_secs(600);
-
-fn client(endpoint: &str) -> AmazonS3 {
-    let options = ClientOptions::new().with_allow_http(true).with_timeout(TIMEOUT);
-    let builder = AmazonS3Builder::new()
-        .with_endpoint(endpoint)
-        .with_bucket_name(&TOP[1..])
-        .with_region("us-east-1")
-        .with_access_key_id(KEY[0])
-        .with_secret_access_key(KEY[1])
-        .with_client_options(options);
-    builder.build().unwrap()
-}
 
 /// Prints a table. `weed` is SeaweedFS's program. `count` is the number of small objects that 64 clients write, and that are
 /// listed.
@@ -42,8 +27,8 @@ pub async fn measure(weed: &str, count: usize) {
     let gateway = Gateway::start(&cluster.servers(), &[]);
     let mut seaweed = Seaweed::started(weed).await;
     let stores = [
-        client(&gateway.endpoint),
-        client(&seaweed.serve_s3(weed, &TOP[1..], KEY).await),
+        client(&gateway.endpoint, &TOP[1..]),
+        client(&seaweed.serve_s3(weed, &TOP[1..], KEY).await, &TOP[1..]),
     ];
     let seaweed = System::SeaweedFs(seaweed);
     let used: [&dyn Fn() -> Duration; 2] = [&|| minfs.used() + gateway.processor_time(), &|| seaweed.used()];

@@ -128,7 +128,7 @@ async fn large(dir: &Path, binary: &Path, settings: &Settings) -> Result<Site, S
 }
 
 fn binary(settings: &Settings) -> PathBuf {
-    let built = || env!("CARGO_BIN_EXE_metaserver").into();
+    let built = || support::process::program("metaserver");
     settings.binary.clone().unwrap_or_else(built)
 }
 

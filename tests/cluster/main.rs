@@ -51,5 +51,6 @@ mod start_order;
 mod state_hash;
 #[path = "../support/mod.rs"]
 mod support;
+mod training;
 mod upgrade;
 mod wiped_node;

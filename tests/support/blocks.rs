@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
 use super::memory::{Memory, memory};
-use super::process::processor_time;
+use super::process::{processor_time, program};
 use super::wait::until;
 
 /// A configuration with short timeouts: a DataServer is declared lost after seconds, not minutes. Without a past, so that the
@@ -54,7 +54,7 @@ impl DataServers {
         let servers = (0..count).map(|n| Server::new(dir.path(), n)).collect();
         DataServers {
             _dir: dir,
-            binary: env!("CARGO_BIN_EXE_dataserver").into(),
+            binary: program("dataserver"),
             metaservers,
             servers,
         }

@@ -29,7 +29,7 @@ use minfs_security::{Authority, Identity, Mode, Role as Who, Settings, Tls};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::process::{self, Signal, processor_time};
+use super::process::{self, Signal, processor_time, program};
 use super::wait::until;
 
 /// The time limit for facts that need no further action of the test. It is long because the machine may be busy.
@@ -788,7 +788,7 @@ impl Node {
         let grpc_addr = format!("{grpc_host}:{}", ports[0].number);
         Node {
             raft_addr: format!("{raft_host}:{}", ports[1].number),
-            binary: env!("CARGO_BIN_EXE_metaserver").into(),
+            binary: program("metaserver"),
             data: dir.join(&name),
             log: dir.join(format!("{name}.log")),
             channel: connect(&grpc_addr),

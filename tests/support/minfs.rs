@@ -5,13 +5,14 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
+use super::process::program;
 
 /// The time limit for one command.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The command `minfs` with these servers and arguments, without the test's own settings in the environment.
 pub fn minfs<A: AsRef<std::ffi::OsStr>>(servers: &str, arguments: &[A]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_minfs"));
+    let mut command = Command::new(program("minfs"));
     command.args(["--server", servers]).args(arguments);
     command
         .env_remove("MINFS_SERVER")

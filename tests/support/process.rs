@@ -1,11 +1,21 @@
-//! Signals to processes that a test started, and the processor time of processes.
+//! The programs that a test starts, signals to their processes, and the processor time of processes.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
+
+/// The program of this name in the directory `MINFS_BIN_DIR`, or else that of this build.
+pub fn program(name: &str) -> PathBuf {
+    match std::env::var_os("MINFS_BIN_DIR").filter(|dir| !dir.is_empty()) {
+        // Servers run in directories of their own.
+        Some(dir) => std::path::absolute(dir).unwrap().join(name),
+        None => Path::new(env!("CARGO_BIN_EXE_minfs")).with_file_name(name),
+    }
+}
 
 /// Sends `signal` to a process that nobody has waited for yet.
 pub fn signal(process: &Child, signal: Signal) {

@@ -2,12 +2,35 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use object_store::ClientOptions;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 
 use super::minfs::minfs;
 use super::process::Signal;
 
 /// The access key and its secret.
 pub const KEY: [&str; 2] = ["anna", "a-secret-of-anna"];
+
+/// The limit for one request. In a bench, 64 large objects share the disk.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A client for one bucket, with [`KEY`].
+pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
+    // Clients of HTTP need a provider also without TLS. An error means that there is one.
+    #[expect(deprecated)]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let options = ClientOptions::new().with_allow_http(true).with_timeout(TIMEOUT);
+    let builder = AmazonS3Builder::new()
+        .with_endpoint(endpoint)
+        .with_bucket_name(bucket)
+        .with_region("us-east-1")
+        .with_access_key_id(KEY[0])
+        .with_secret_access_key(KEY[1])
+        .with_client_options(options);
+    builder.build().unwrap()
+}
 
 /// A running gateway. It is killed when the test ends, also when the test fails.
 pub struct Gateway {
@@ -46,7 +69,7 @@ impl Gateway {
     }
 
     /// The processor time that it has used.
-    pub fn processor_time(&self) -> std::time::Duration {
+    pub fn processor_time(&self) -> Duration {
         super::process::processor_time(self.process.id())
     }
 
