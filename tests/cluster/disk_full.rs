@@ -254,7 +254,7 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
     // The log has space in reserve. The entries of the load are too small to use it up on a slow machine.
     let client = cluster.client(leader).await;
     let large = v1::AttributeChange {
-        set_extended: [("user.large".to_owned(), vec![1; 60 << 10].into())].into(),
+        set_extended: [("user.large".to_owned(), vec![1; 60 << 10])].into(),
         ..Default::default()
     };
     let ended = until("its log cannot be written", EVENTUALLY, async || {
