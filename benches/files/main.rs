@@ -10,8 +10,9 @@
 //!     scripts/bench-files.sh
 //!
 //! `MINFS_BENCH_MIB` (1,024) is the size of the file. `MINFS_BENCH_ROUNDS` (5) is the number of rounds; each round does
-//! every transfer once, and the medians are printed. Three MetaServers and four DataServers with the default settings
-//! run on this machine. A write counts as done when it is flushed. `MINFS_BENCH_SMALL` (5,000) is the number of small
+//! every transfer once, and the medians are printed. Three MetaServers and four DataServers run on this machine.
+//! The DataServers have the short intervals of the tests.
+//! A write counts as done when it is flushed. `MINFS_BENCH_SMALL` (5,000) is the number of small
 //! files. Their DataServers are simulated: they send heartbeats and store nothing. `MINFS_BENCH_BALANCED` (2,048) is the
 //! size of the files in MiB when the new DataServers come. `MINFS_BENCH_MANY` (3,000) is the number of files that are
 //! written and read. `MINFS_BENCH_OBJECTS` (100,000) is the number of objects that are written through S3 and listed. A part whose
