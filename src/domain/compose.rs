@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::refusals;
 
 use super::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
 use super::past::{Cause, check_readable};
@@ -121,16 +122,13 @@ pub(super) fn compose<T: Tables>(
             }
         }
         if slices.len() > most {
-            return Ok(Err(Refusal::failed_precondition(format!(
-                "a composed file can have at most {most} pieces: {target}"
-            ))));
+            return Ok(Err(refusals::too_many_pieces(most, target).into()));
         }
     }
     let sizes = slices.iter().map(|slice| slice.bytes);
     let size = sizes.fold(0, u64::saturating_add);
     if size > i64::MAX as u64 {
-        let why = format!("a file can have less than 2^63 bytes: {target}");
-        return Ok(Err(Refusal::failed_precondition(why)));
+        return Ok(Err(refusals::file_too_large(target).into()));
     }
     allowed!(check_growth(tables, &place, size)?);
     let old = place.entry.as_ref();
@@ -178,9 +176,7 @@ fn file_at<T: ReadTables>(
     let found = place_of(tables, cause.access.to(Right::Read), target, at, LastLink::Follow)?;
     let place = allowed!(found.map_err(|missing| missing.or_not_found(target)));
     Ok(match place.entry {
-        Some(entry) if entry.is_directory() => {
-            Err(Refusal::failed_precondition(format!("is a directory: {target}")))
-        }
+        Some(entry) if entry.is_directory() => Err(refusals::is_a_directory(target).into()),
         Some(entry) => Ok(entry),
         None => Err(Refusal::not_found(format!("not found: {target}"))),
     })

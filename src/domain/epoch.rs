@@ -18,7 +18,7 @@ pub(super) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::
     let mut counters = tables.counters()?;
     let next = |number: u64| number.checked_add(skip).filter(|next| *next < ID_LIMIT);
     let (Some(inode), Some(block)) = (next(counters.next_inode), next(counters.next_block)) else {
-        return Ok(Err(Refusal::failed_precondition(
+        return Ok(Err(Refusal::about_servers(
             "there are no numbers left for another epoch",
         )));
     };

@@ -10,6 +10,7 @@
 //! [`Counters::horizon`]: super::state::Counters::horizon
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::command::{Applied, Outcome, Refusal};
 use super::past::{Cause, check_readable};
@@ -233,9 +234,7 @@ pub(super) fn create_snapshot<T: Tables>(
         ))));
     }
     if snapshots.len() >= MAX_SNAPSHOTS {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "there are {MAX_SNAPSHOTS} snapshots: delete one before {name} is created"
-        ))));
+        return Ok(Err(refusals::too_many_snapshots(MAX_SNAPSHOTS, name).into()));
     }
     tables.put_snapshot(&Snapshot {
         name: name.to_owned(),

@@ -4,6 +4,7 @@
 //! not keep what is forgotten.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::command::{Applied, Outcome, Refusal, Target};
 use super::past::Cause;
@@ -43,8 +44,7 @@ pub(super) fn forget_change<T: Tables>(
     }
     let mut involved = older.iter().map(|older| &older.entry).chain(begun);
     if involved.any(Entry::is_directory) {
-        let why = format!("a change of a directory cannot be forgotten: {target}");
-        return Ok(Err(Refusal::failed_precondition(why)));
+        return Ok(Err(refusals::directory_change_forgotten(target).into()));
     }
     let place = (directory, name.as_str());
     match (newer, present) {

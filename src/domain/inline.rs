@@ -9,6 +9,7 @@
 //! - Content is removed earlier only if DataServers have the block.
 
 use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
+use minfs_proto::refusals;
 
 use super::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use super::past::Cause;
@@ -50,7 +51,7 @@ pub(super) fn put<T: Tables>(
     allowed!(check_condition(target, &place, new.condition));
     allowed!(check_growth(tables, &place, size)?);
     if tables.counters()?.next_block >= ID_LIMIT {
-        return Ok(Err(Refusal::failed_precondition("block numbers are used up")));
+        return Ok(Err(refusals::no_block_numbers().into()));
     }
     let old = place.entry.as_ref();
     let mut entry = allowed!(next_version(

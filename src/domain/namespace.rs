@@ -3,6 +3,7 @@
 //! Each rule changes one or two directories, whatever is below them.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::access::Demand;
 use super::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replace, Target};
@@ -52,9 +53,7 @@ pub(super) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> 
         .map(|(name, value)| name.len() + value.len())
         .sum();
     if extended.len() > MAX_EXTENDED || bytes > MAX_EXTENDED_BYTES {
-        return Err(Refusal::failed_precondition(format!(
-            "at most {MAX_EXTENDED} extended attributes of {MAX_EXTENDED_BYTES} bytes together are possible"
-        )));
+        return Err(refusals::attributes_too_large(MAX_EXTENDED, MAX_EXTENDED_BYTES).into());
     }
     Ok(())
 }
@@ -149,9 +148,7 @@ pub(super) fn require<T: Tables>(
     let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
     Ok(match entry.since == version {
         true => Ok(Outcome::Changed),
-        false => Err(Refusal::failed_precondition(format!(
-            "changed since the required version: {target}"
-        ))),
+        false => Err(refusals::other_version_required(target).into()),
     })
 }
 
@@ -166,9 +163,7 @@ pub(super) fn delete<T: Tables>(
         return Ok(Err(Refusal::invalid_argument("the root cannot be deleted: /")));
     }
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "directory not empty: {target}"
-        ))));
+        return Ok(Err(refusals::not_empty(target).into()));
     }
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
@@ -239,9 +234,7 @@ pub(super) fn rename<T: Tables>(
     let above_source = with_those_above(tables, directory)?;
     let above_place = with_those_above(tables, place.directory)?;
     if above_place.contains(&source.inode) {
-        return Ok(Err(Refusal::invalid_argument(format!(
-            "a directory cannot be moved into itself: {from} to {to}"
-        ))));
+        return Ok(Err(refusals::moved_into_itself(from, to).into()));
     }
     let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
     allowed!(replacement);
@@ -283,19 +276,18 @@ fn check_replacement<T: ReadTables>(
     to: &Target,
     mode: Replace,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    let refused = |why: &str| Ok(Err(Refusal::failed_precondition(format!("{why}: {to}"))));
     match (&place.entry, mode) {
         (None, Replace::No | Replace::Yes) => {}
         (None, Replace::Exchange) => return Ok(Err(not_found(to))),
         (Some(_), Replace::No) => return Ok(Err(already_exists(to))),
         (Some(old), Replace::Exchange) if above_source.contains(&old.inode) => {
-            return refused("a directory cannot be moved into itself");
+            return Ok(Err(refusals::exchanged_into_itself(to).into()));
         }
         (Some(_), Replace::Exchange) => {}
         (Some(old), Replace::Yes) => match (source.is_directory(), old.is_directory()) {
-            (true, false) => return refused("not a directory"),
-            (false, true) => return refused("is a directory"),
-            (true, true) if !is_empty(tables, old.inode)? => return refused("directory not empty"),
+            (true, false) => return Ok(Err(refusals::not_a_directory(to).into())),
+            (false, true) => return Ok(Err(refusals::is_a_directory(to).into())),
+            (true, true) if !is_empty(tables, old.inode)? => return Ok(Err(refusals::not_empty(to).into())),
             (true, true) | (false, false) => {}
         },
     }
@@ -370,9 +362,7 @@ pub(super) fn set_rules<T: Tables>(
     let demand = cause.access.to(Right::Administer);
     let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
     let Some(mut record) = tables.directory(entry.inode)? else {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "not a directory: {target}"
-        ))));
+        return Ok(Err(refusals::not_a_directory(target).into()));
     };
     record.quota = quota.unwrap_or(record.quota);
     record.keeps_versions = keeps_versions.unwrap_or(record.keeps_versions);

@@ -10,6 +10,7 @@
 //! - A version that is not kept leaves no gap: the version before it or behind it takes its time.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::access::{Access, Demand};
 use super::command::Refusal;
@@ -170,9 +171,7 @@ pub fn check_readable<T: ReadTables>(tables: &T, at: Stamp) -> Result<Result<(),
     if at >= horizon || tables.snapshot_in(at, Stamp(at.0.saturating_add(1)))? {
         return Ok(Ok(()));
     }
-    Ok(Err(Refusal::failed_precondition(format!(
-        "the past is kept from {horizon} on; {at} is earlier"
-    ))))
+    Ok(Err(refusals::past_expired(horizon, at).into()))
 }
 
 /// A part of a directory's children.

@@ -11,6 +11,7 @@
 //! number, and FSCK adds the missing replicas later.
 
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::refusals;
 
 use super::command::{AllocationPlan, Refusal};
 use super::spread::{Place, arrange};
@@ -54,12 +55,9 @@ pub fn plan(
 /// space.
 pub fn too_few(replicas: Replicas, have: usize, full: usize) -> Refusal {
     let need = replicas.at_least;
-    Refusal::failed_precondition(match full {
-        0 => format!("need {need} healthy DataServers, have {have}"),
-        full => format!(
-            "need {need} healthy DataServers with free space, have {have}: {} are healthy, {full} of them full",
-            have + full
-        ),
+    Refusal::from(match full {
+        0 => refusals::too_few_healthy(need, have),
+        full => refusals::too_few_with_space(need, have, have + full, full),
     })
 }
 

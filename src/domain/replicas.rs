@@ -62,7 +62,7 @@ pub(super) fn add_replica<T: Tables>(
         Err(refusal) => return Ok(Err(refusal)),
     };
     if replicas.len() >= run.replication as usize {
-        return Ok(Err(Refusal::failed_precondition(format!(
+        return Ok(Err(Refusal::about_servers(format!(
             "block {block} has all its {} replicas",
             replicas.len()
         ))));
@@ -84,7 +84,7 @@ pub(super) fn move_replica<T: Tables>(
         Err(refusal) => return Ok(Err(refusal)),
     };
     let Some(replica) = replicas.iter_mut().find(|replica| **replica == from) else {
-        return Ok(Err(Refusal::failed_precondition(format!(
+        return Ok(Err(Refusal::about_servers(format!(
             "block {block} has no replica on DataServer {from}"
         ))));
     };

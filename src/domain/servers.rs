@@ -93,7 +93,7 @@ pub(super) fn set_mode<T: Tables>(
 ) -> Result<Applied, T::Error> {
     change(tables, server, |record| {
         if mode == ServerMode::Forgotten && record.status != ServerStatus::Down {
-            return Err(Refusal::failed_precondition(format!(
+            return Err(Refusal::about_servers(format!(
                 "DataServer {} is not down",
                 record.id
             )));
@@ -135,7 +135,7 @@ pub(super) fn admit<T: Tables>(
         ))));
     };
     if record.own_from.is_some() {
-        return Ok(Err(Refusal::failed_precondition(format!(
+        return Ok(Err(Refusal::about_servers(format!(
             "DataServer {} takes blocks already",
             record.id
         ))));

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::path::MAX_NAME_BYTES;
+use minfs_proto::refusals;
 
 use super::access::{Demand, real_path};
 use super::command::{Refusal, Target};
@@ -77,11 +78,9 @@ impl Missing {
 impl From<Missing> for Refusal {
     fn from(missing: Missing) -> Self {
         match missing {
-            Missing::NoSuchEntry(path) => Refusal::not_found(format!("parent directory not found: {path}")),
-            Missing::NotADirectory(path) => Refusal::failed_precondition(format!("not a directory: {path}")),
-            Missing::TooManyLinks(path) => {
-                Refusal::failed_precondition(format!("too many symbolic links: {path}"))
-            }
+            Missing::NoSuchEntry(path) => refusals::parent_not_found(path).into(),
+            Missing::NotADirectory(path) => refusals::not_a_directory(path).into(),
+            Missing::TooManyLinks(path) => refusals::too_many_links(path).into(),
             Missing::Denied(refusal) => refusal,
         }
     }
@@ -436,9 +435,7 @@ pub(super) fn check_quotas<T: ReadTables>(
             .directory(InodeId::ROOT)?
             .map_or(0, |root| root.totals.bytes);
         if all.saturating_add_signed(growth.bytes) > i64::MAX as u64 {
-            return Ok(Err(Refusal::failed_precondition(
-                "all files together would have more than 2^63 bytes",
-            )));
+            return Ok(Err(refusals::too_many_bytes().into()));
         }
     }
     if !tables.counters()?.quotas {
@@ -454,9 +451,7 @@ pub(super) fn check_quotas<T: ReadTables>(
             exceeded.or_else(|| over(files, record.totals.files, growth.files).map(|limit| (limit, "files")));
         if let Some((limit, what)) = exceeded.filter(|_| !except.contains(&directory)) {
             let path = path_of(tables, directory)?;
-            return Ok(Err(Refusal::failed_precondition(format!(
-                "quota exceeded: {path} may have {limit} {what}"
-            ))));
+            return Ok(Err(refusals::quota_exceeded(path, limit, what).into()));
         }
         directory = record.parent;
     }
@@ -507,7 +502,7 @@ pub(super) fn assign_inode<T: Tables>(tables: &mut T) -> Result<Result<InodeId, 
     let mut counters = tables.counters()?;
     let inode = counters.next_inode;
     if inode >= ID_LIMIT {
-        return Ok(Err(Refusal::failed_precondition("inode numbers are used up")));
+        return Ok(Err(refusals::no_inode_numbers().into()));
     }
     counters.next_inode += 1;
     tables.put_counters(counters)?;

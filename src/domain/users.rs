@@ -3,6 +3,7 @@
 //! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::access::ADMIN).
 
 use minfs_proto::path::CleanPath;
+use minfs_proto::refusals;
 
 use super::access::{Access, first_user, user};
 use super::command::{Applied, Outcome, Refusal, UserChange, UserOp};
@@ -44,9 +45,7 @@ pub(super) fn change<T: Tables>(
         return Ok(Err(Refusal::not_found(format!("there is no user {name}"))));
     };
     if administers(&user) && !is_kept(&user, change) && !others_administer(tables, name)? {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "{name} is the last user who may administer /: give this right to another one first"
-        ))));
+        return Ok(Err(refusals::last_administrator(name).into()));
     }
     if *change == UserChange::Delete {
         tables.remove_user(name)?;
@@ -126,11 +125,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
 
 fn edit(user: &mut User, now_ms: i64, change: &UserChange) -> Result<(), Refusal> {
     let name = &user.name;
-    let too_many = |most: usize, what: &str| {
-        Err(Refusal::failed_precondition(format!(
-            "a user can have at most {most} {what}: {name}"
-        )))
-    };
+    let too_many = |most: usize, what: &str| Err(refusals::too_many_of_user(most, what, name).into());
     match change {
         UserChange::Add { .. } | UserChange::Delete => {}
         UserChange::Grant { path, right } => {

@@ -13,6 +13,7 @@
 //! [`WriteState::Written`].
 
 use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
+use minfs_proto::refusals;
 
 use super::command::{
     AllocationPlan, Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target,
@@ -45,7 +46,7 @@ pub(super) struct Content<'a> {
 }
 
 fn is_directory(target: &Target) -> Applied {
-    Err(Refusal::failed_precondition(format!("is a directory: {target}")))
+    Err(refusals::is_a_directory(target).into())
 }
 
 /// The place of a file that shall get new content. The file may be missing.
@@ -92,15 +93,13 @@ pub(super) fn allocate<T: Tables>(
             }));
         }
         if open.len() >= OPEN_MAX {
-            return Ok(Err(Refusal::failed_precondition(format!(
-                "{OPEN_MAX} writes of other sizes are not finalized: {target}"
-            ))));
+            return Ok(Err(refusals::too_many_open_writes(OPEN_MAX, target).into()));
         }
     }
     let count = blocks_in(size, plan.block_size);
     let first = tables.counters()?.next_block;
     if count >= ID_LIMIT - first {
-        return Ok(Err(Refusal::failed_precondition("block numbers are used up")));
+        return Ok(Err(refusals::no_block_numbers().into()));
     }
     let run = BlockRun {
         first: BlockId(first),
@@ -279,9 +278,7 @@ pub(super) fn check_condition(target: &Target, place: &Place, condition: Conditi
         (Condition::Any, _) | (Condition::Missing, None) => Ok(()),
         (Condition::Missing, Some(_)) => Err(Refusal::already_exists(format!("already exists: {target}"))),
         (Condition::Version(wanted), Some(file)) if file.since == wanted => Ok(()),
-        (Condition::Version(_), _) => Err(Refusal::failed_precondition(format!(
-            "the file has changed since the version that the write builds on: {target}"
-        ))),
+        (Condition::Version(_), _) => Err(refusals::other_version_written(target).into()),
     }
 }
 
@@ -338,10 +335,9 @@ fn plain_run<T: Tables>(
         return Ok(Err(Refusal::not_found(format!("not found: {target}"))));
     };
     if file.inode != content.inode {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "{target} is inode {} now, not {}",
-            file.inode, content.inode
-        ))));
+        return Ok(Err(
+            refusals::other_inode(target, file.inode, content.inode).into()
+        ));
     }
     let size = content.size;
     // `max_by_key` returns the last of equal elements, which is the newest.
@@ -366,15 +362,17 @@ pub(super) fn staged_run<T: ReadTables>(
         WriteState::Open(_) | WriteState::Written { .. } => None,
     });
     let Some((used, open)) = found else {
-        return Ok(Err(Refusal::not_found(format!(
-            "no staged write of inode {inode} begins with block {first}: {target}"
-        ))));
+        return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
     };
     if (open.parent, &open.name) != (place.directory, &place.name) {
-        return Ok(Err(Refusal::failed_precondition(format!(
-            "block {first} was staged for {} in directory {}, not for {target} in directory {}",
-            open.name, open.parent, place.directory
-        ))));
+        let staged_for = format!("{} in directory {}", open.name, open.parent);
+        return Ok(Err(refusals::staged_for_other_file(
+            first,
+            staged_for,
+            target,
+            place.directory,
+        )
+        .into()));
     }
     Ok(Ok(used.clone()))
 }
@@ -384,9 +382,7 @@ pub(super) fn check_room(target: &Target, size: u64, run: &BlockRun) -> Result<(
     let room = run.count.saturating_mul(run.block_size);
     match size <= room {
         true => Ok(()),
-        false => Err(Refusal::failed_precondition(format!(
-            "size {size} is beyond the {room} bytes allocated: {target}"
-        ))),
+        false => Err(refusals::beyond_allocation(size, room, target).into()),
     }
 }
 
@@ -395,9 +391,7 @@ fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(
     let has = file.map_or(0, |file| file.size);
     match size == has {
         true => Ok(()),
-        false => Err(Refusal::failed_precondition(format!(
-            "no write is open, and the file has {has} bytes, not {size}: {target}"
-        ))),
+        false => Err(refusals::no_open_write(has, size, target).into()),
     }
 }
 

@@ -41,6 +41,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // The encoding must be the same on every node, so maps are sorted by key.
         .btree_map(".minfs.raft.Membership")
         .btree_map(".minfs.v1")
+        // Later releases add reasons.
+        .enum_attribute(".minfs.v1.Reason", "#[non_exhaustive]")
         .bytes(".minfs.v1.Block.ticket")
         .bytes(".minfs.v1.Block.content")
         .bytes(".minfs.v1.Put.content")

@@ -6,6 +6,7 @@
 //! - [`admin`]: the service for operators
 //! - [`raft`]: messages between MetaServers, and the entries of the Raft log
 //! - [`address`], [`channel`], [`metadata`]: connections and request metadata, for every client and server
+//! - [`refusals`]: the reason and the wording of each refusal
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`etcd`]: the registrations in etcd
 //! - [`object_keys`]: the paths of S3 objects
@@ -25,6 +26,7 @@ pub mod metadata;
 pub mod object_keys;
 pub mod old_servers;
 pub mod path;
+pub mod refusals;
 pub mod state_hash;
 mod timeout;
 

@@ -16,6 +16,9 @@ pub const PROCESS: &str = "minfs-process";
 /// To a client, in a trailer: the gRPC address of the leader.
 pub const LEADER: &str = "minfs-leader";
 
+/// To a client, in a trailer: why the call was refused, as [`Reason::word`](crate::v1::Reason::word) gives it.
+pub const REASON: &str = "minfs-reason";
+
 /// Between MetaServers: the name of the node that forwarded the request.
 pub const FORWARDED: &str = "minfs-forwarded";
 

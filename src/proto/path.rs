@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use crate::refusals;
+use crate::v1::Refusal;
+
 /// A path is invalid. The message contains the path and the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -31,6 +34,7 @@ impl CleanPath {
     /// than [`MAX_NAME_BYTES`].
     pub fn parse(raw: &str) -> Result<Self, InvalidPath> {
         let invalid = |why: &str| Err(InvalidPath(format!("{why}: {}", abbreviated(raw))));
+        let too_long = |refusal: Refusal| Err(InvalidPath(refusal.message));
         if raw.is_empty() {
             return Err(InvalidPath("path is empty: \"\"".to_owned()));
         }
@@ -38,7 +42,7 @@ impl CleanPath {
             return invalid("path is not absolute");
         }
         if raw.len() > MAX_PATH_BYTES {
-            return invalid("path is longer than 4096 bytes");
+            return too_long(refusals::path_too_long(abbreviated(raw)));
         }
         if raw.contains('\0') {
             return invalid("path contains a NUL");
@@ -50,7 +54,9 @@ impl CleanPath {
                 ".." => {
                     parts.pop();
                 }
-                name if name.len() > MAX_NAME_BYTES => return invalid("path has a part over 255 bytes"),
+                name if name.len() > MAX_NAME_BYTES => {
+                    return too_long(refusals::name_too_long(abbreviated(raw)));
+                }
                 name => parts.push(name),
             }
         }

@@ -429,6 +429,7 @@ async fn each_mistake_gets_its_answer() {
     ] {
         let refused = files.change(operation.clone()).await;
         assert_eq!(refused, Err((code, message.to_owned())), "{operation:?}");
+        assert_ne!(Reason::of(code, message), Some(Reason::Other), "{message}");
     }
     assert_eq!(
         files.group(Vec::new(), false).await.unwrap_err().0,
@@ -509,4 +510,75 @@ async fn a_watch_sees_every_change_below_its_directory_also_at_another_node() {
     let mut restarted = FileSystemClient::new(cluster.channel(others[1]));
     let refused = restarted.watch(request(begun.stamp)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_refusal_has_its_reason_on_the_wire_also_when_it_is_repeated() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup::default()).await;
+    let leader = cluster.leader().await;
+    let mut files = Files(FileSystemClient::new(cluster.channel(cluster.others(leader)[0])));
+    // A name that reads like another refusal.
+    let file = "/d/quota exceeded: f is inode 1 now, not 2";
+    let link = Op::Create(Create {
+        target: target("/loop"),
+        kind: Kind::Symlink.into(),
+        link_to: "loop".to_owned(),
+        attributes: None,
+    });
+    let tree = vec![create("/d", Kind::Directory), create(file, Kind::File), link];
+    files.group(tree, true).await.unwrap();
+    let remove_directory = Op::Delete(Delete {
+        target: target("/d"),
+        recursive: false,
+    });
+    let require = Op::Require(Require {
+        target: target(file),
+        version: 1,
+    });
+    let cases = [
+        (create("/d", Kind::File), Reason::AlreadyExists),
+        (delete("/x"), Reason::NotFound),
+        (create("/x/y", Kind::File), Reason::ParentNotFound),
+        (create(&format!("{file}/y"), Kind::File), Reason::NotADirectory),
+        (create("/loop/y", Kind::File), Reason::TooManyLinks),
+        (rename(file, "/d", Replace::Yes), Reason::IsADirectory),
+        (rename("/d", "/d/e", Replace::No), Reason::IntoItself),
+        (remove_directory, Reason::NotEmpty),
+        (require, Reason::ConditionFailed),
+    ];
+    let trailer = |status: tonic::Status| {
+        let word = status.metadata().get("minfs-reason").unwrap();
+        word.to_str().unwrap().to_owned()
+    };
+    for (operation, reason) in &cases {
+        // The second answer is the stored one.
+        for _ in 0..2 {
+            let mut request = tonic::Request::new(ChangeRequest {
+                operations: vec![Operation {
+                    operation: Some(operation.clone()),
+                }],
+                atomic: false,
+            });
+            let id = reason.word().parse().unwrap();
+            request.metadata_mut().insert("minfs-request-id", id);
+            assert_eq!(trailer(files.0.change(request).await.unwrap_err()), reason.word());
+        }
+    }
+    let (operations, reasons): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
+    let results = files.group(operations, false).await.unwrap();
+    let given = results.iter().map(|result| match result {
+        Done::Refusal(refusal) => refusal.reason(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(given.collect::<Vec<_>>(), reasons);
+
+    let too_long = format!("/{}", "x".repeat(256));
+    for (path, word) in [("/d", "is_a_directory"), (&too_long, "name_too_long")] {
+        let request = LocateRequest {
+            target: target(path),
+            ..LocateRequest::default()
+        };
+        assert_eq!(trailer(files.0.locate(request).await.unwrap_err()), word);
+    }
 }

@@ -49,8 +49,9 @@ Exit codes:
   130, 143  interrupted, terminated; the last request may have been executed
 
 With --json, every command prints one JSON document on stdout; an error is
-{\"error\":{\"kind\":…,\"message\":…}} with the kinds not_found, already_exists, invalid_argument,
+{\"error\":{\"kind\":…,\"reason\":…,\"message\":…}} with the kinds not_found, already_exists, invalid_argument,
 failed_precondition, permission_denied, unavailable, outcome_unknown, local_io, damaged, server, usage.
+A refusal has a reason, such as not_a_directory, not_empty or quota_exceeded; else it is null.
 
 put and cp replace a file in one step: the old content can be read until the new content is complete.
 A failed transfer leaves no partial file, neither locally nor in the cluster.";

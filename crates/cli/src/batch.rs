@@ -15,6 +15,7 @@ pub(super) const MAX_CHANGES: usize = 400;
 pub(super) struct Problem {
     pub(super) path: String,
     pub(super) kind: &'static str,
+    reason: Option<String>,
     pub(super) message: String,
 }
 
@@ -23,6 +24,7 @@ impl Problem {
         Self {
             path,
             kind: failure.kind(),
+            reason: failure.reason(),
             message: failure.to_string(),
         }
     }

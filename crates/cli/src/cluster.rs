@@ -111,7 +111,7 @@ pub(super) async fn cluster(client: &Client, out: &mut Output) -> Result<Exit, F
             "notices": notices,
         });
         if let Err(error) = &info {
-            document["error"] = json!({"kind": error.kind(), "message": error.to_string()});
+            document["error"] = Failure::from(error.clone()).document();
         }
         out.document(&document);
         return Ok(exit);

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use minfs_client::{Client, Error, Kind as RemoteKind};
+use minfs_client::{Client, Kind as RemoteKind};
 use serde::Serialize;
 use serde_json::json;
 
@@ -153,7 +153,7 @@ async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(Str
     };
     let nodes = match client.list(&directory).await {
         // The directory was deleted after its parent was listed.
-        Err(Error::NotFound(_) | Error::FailedPrecondition(_)) if !path.is_empty() => Vec::new(),
+        Err(error) if super::glob::leads_nowhere(&error) && !path.is_empty() => Vec::new(),
         nodes => nodes?,
     };
     let mut nodes: Vec<_> = nodes

@@ -4,7 +4,7 @@
 //! next character an ordinary one, and a pattern that matches nothing stands for itself. One rule is added: if a path
 //! exists exactly as it is written, it is not a pattern. So a name with a star can be given to every command.
 
-use minfs_client::{Client, Error, Kind};
+use minfs_client::{Client, Error, Kind, Reason};
 
 use super::Failure;
 use super::output::join;
@@ -52,10 +52,18 @@ async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
     Ok(found)
 }
 
+/// Whether the error says that nothing is at a path. That a moment has expired does not say so.
+pub(super) fn leads_nowhere(error: &Error) -> bool {
+    matches!(
+        error.reason(),
+        Some(Reason::NotFound | Reason::ParentNotFound | Reason::NotADirectory | Reason::TooManyLinks)
+    )
+}
+
 async fn exists(client: &Client, path: &str) -> Result<bool, Error> {
     match client.stat_link(path).await {
         Ok(_) => Ok(true),
-        Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => Ok(false),
+        Err(error) if leads_nowhere(&error) => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -72,7 +80,8 @@ async fn children(
     loop {
         let nodes = match pages.next().await {
             Ok(Some(nodes)) => nodes,
-            Ok(None) | Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => return Ok(found),
+            Ok(None) => return Ok(found),
+            Err(error) if leads_nowhere(&error) => return Ok(found),
             Err(error) => return Err(error),
         };
         let fits = nodes

@@ -149,6 +149,19 @@ impl Failure {
         }
     }
 
+    /// Why the cluster refused the request, as one word for scripts.
+    fn reason(&self) -> Option<String> {
+        match self {
+            Failure::Client(error) => error.reason().map(client::Reason::word),
+            Failure::Local { .. } | Failure::Usage(_) | Failure::NotMoved(_) | Failure::Damaged(_) => None,
+        }
+    }
+
+    /// The failure as `--json` prints it.
+    fn document(&self) -> serde_json::Value {
+        json!({"kind": self.kind(), "reason": self.reason(), "message": self.to_string()})
+    }
+
     /// The exit code of this failure.
     pub fn exit(&self) -> Exit {
         match self {
@@ -263,7 +276,7 @@ fn handle_argument_error(error: &clap::Error, out: &mut Output) -> Exit {
     if json && !help_requested {
         let text = error.render().to_string();
         let message = text.trim().trim_start_matches("error: ");
-        out.document(&json!({"error": {"kind": "usage", "message": message}}));
+        out.document(&json!({"error": Failure::Usage(message.to_string()).document()}));
     } else {
         // A closed pipe is not an error here.
         let _ = error.print();
@@ -285,8 +298,7 @@ fn print_failure(done: Result<Exit, Failure>, out: &mut Output) -> Exit {
         Err(failure) => failure,
     };
     if out.json() {
-        let (kind, message) = (failure.kind(), failure.to_string());
-        out.document(&json!({"error": {"kind": kind, "message": message}}));
+        out.document(&json!({"error": failure.document()}));
     } else if let Failure::Usage(message) = &failure {
         // The messages of clap have several lines.
         let lines: Vec<String> = message.lines().map(output::printable).collect();

@@ -5,7 +5,7 @@
 use std::ops::ControlFlow;
 
 use clap::Args;
-use minfs_client::{Client, Error, Kind, Moment, Pages, Version};
+use minfs_client::{Client, Error, Kind, Moment, Pages, Reason, Version};
 use serde_json::json;
 
 use super::accounts::Accounts;
@@ -130,7 +130,7 @@ async fn begin(client: &Client, path: &str) -> Result<Begun, Error> {
             let entries = nodes.into_iter().map(|node| Entry::child(path, node));
             Ok((entries.collect(), Some(pages)))
         }
-        Err(not_a_directory @ Error::FailedPrecondition(_)) => {
+        Err(not_a_directory) if not_a_directory.reason() == Some(Reason::NotADirectory) => {
             let node = client.stat(path).await?;
             match node.kind() {
                 Kind::Directory => Err(not_a_directory),
@@ -184,7 +184,7 @@ async fn list_json(out: &mut Output, path: &str, mut entries: Vec<Entry>, mut pa
         entries = match next(&mut pages, path).await {
             Ok(entries) => entries,
             Err(error) => {
-                let error_document = json!({"kind": error.kind(), "message": error.to_string()});
+                let error_document = Failure::from(error.clone()).document();
                 out.line(format!("],\"error\":{error_document}}}"));
                 return exit_of(&error);
             }

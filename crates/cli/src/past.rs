@@ -5,6 +5,7 @@ use minfs_client::proto::v1::Change;
 use minfs_client::{Client, Error, Kind, Moment, Version};
 use serde_json::json;
 
+use super::batch::Problem;
 use super::copy::copy_tree;
 use super::moment::{At, is_time};
 use super::nodes::target;
@@ -140,7 +141,7 @@ impl Restore {
                 if exit == Exit::Ok {
                     exit = failure.exit();
                 }
-                failed.push(json!({"path": path, "kind": failure.kind(), "message": failure.to_string()}));
+                failed.push(Problem::new(path.clone(), &failure));
                 if !out.json() {
                     print_error(&printable(&format!("{path}: {failure}")));
                 }

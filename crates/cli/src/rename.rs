@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use clap::Args;
+use minfs_client::proto::refusals;
 use minfs_client::proto::v1::Rename;
 use minfs_client::{Client, Error, Kind, Operation, Replace};
 
@@ -54,7 +55,7 @@ impl Mv {
         for from in sources {
             // With a slash at the end, the new name must be that of a directory.
             if !into && to.ends_with('/') && client.stat_link(&from).await?.kind() != Kind::Directory {
-                return Err(Error::FailedPrecondition(format!("not a directory: {to}")).into());
+                return Err(Error::from(refusals::not_a_directory(to)).into());
             }
             let place = match into {
                 true => join(to, name_of(&clean(&from)?)),

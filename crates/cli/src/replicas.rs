@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use futures::{StreamExt, TryStreamExt};
 use minfs_client::proto::v1::SetReplicas;
-use minfs_client::{Client, Error, Kind, Operation};
+use minfs_client::{Client, Error, Kind, Operation, Reason};
 use minfs_proto::dfs::{BlockReplicationInfo, GetReplicationInfoResponse, ReplicationStatus};
 use serde_json::{Value, json};
 
@@ -25,7 +25,9 @@ pub(super) async fn replicas(
 ) -> Result<Exit, Failure> {
     let info = match client.replication_info(path.unwrap_or_default()).await {
         // The servers answer for one file or for all files, but not for a directory.
-        Err(Error::FailedPrecondition(_)) => below(client, path.unwrap_or_default()).await?,
+        Err(error) if error.reason() == Some(Reason::IsADirectory) => {
+            below(client, path.unwrap_or_default()).await?
+        }
         info => info?,
     };
     let blocks = blocks || path.is_some() && info.files.len() == 1;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use minfs_client::files::{Content, Files, Stored, TransferError, TransferOptions};
+use minfs_client::proto::refusals;
 use minfs_client::proto::v1::Condition;
 use minfs_client::{Client, Error, Kind};
 use serde_json::{Value, json};
@@ -69,7 +70,7 @@ impl Put {
         };
         let (path, there) = target_path(client, local, remote, self.parents).await?;
         if there == Some(Kind::Directory) {
-            return Err(Error::FailedPrecondition(format!("a directory is there: {path}")).into());
+            return Err(Error::from(refusals::directory_is_there(path)).into());
         }
         if self.no_clobber {
             refuse_existing(there.is_some(), &path)?;
@@ -136,7 +137,7 @@ async fn target_path(
     let directory_meant = remote.ends_with('/');
     match is_directory {
         Some(false) if directory_meant => {
-            return Err(Error::FailedPrecondition(format!("not a directory: {remote}")).into());
+            return Err(Error::from(refusals::not_a_directory(remote)).into());
         }
         Some(false) => return Ok((remote.to_string(), there)),
         Some(true) => (),

@@ -1,6 +1,7 @@
 //! `du`, `df`, `quota`: how much space files take, and how much there is.
 
 use clap::{ArgAction, Args};
+use minfs_client::proto::refusals;
 use minfs_client::{Client, Error, Kind, Moment, Quota};
 use serde_json::json;
 
@@ -252,7 +253,7 @@ impl QuotaOfDirectory {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let node = client.stat(&self.path).await?;
         if node.kind() != Kind::Directory {
-            return Err(Error::FailedPrecondition(format!("not a directory: {}", self.path)).into());
+            return Err(Error::from(refusals::not_a_directory(&self.path)).into());
         }
         let mut quota = node.quota.unwrap_or_default();
         if self.clear || self.bytes.is_some() || self.files.is_some() {

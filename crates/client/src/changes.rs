@@ -7,10 +7,9 @@ use minfs_proto::path::CleanPath;
 use minfs_proto::v1::{
     Allocate, Allocated, AttributeChange, ChangeRequest, ChangeResponse, Compose, Copy, Create,
     CreateSnapshot, Delete, DeleteForever, DeleteSnapshot, FilePart, Finalize, Kind,
-    Operation as OperationMessage, OperationResult, Part, Put, Quota, Refusal, Rename, Replace, Restore,
-    Restored, SetAttributes, SetReplicas, SetRules, Target, part,
+    Operation as OperationMessage, OperationResult, Part, Put, Quota, Rename, Replace, Restore, Restored,
+    SetAttributes, SetReplicas, SetRules, Target, part,
 };
-use tonic::{Code, Status};
 
 use super::client::{Client, missing_content};
 use super::moment::Moment;
@@ -439,15 +438,9 @@ pub(super) fn checked(target: impl Into<Target>) -> Result<Target> {
     Ok(target)
 }
 
-/// The error for a part of a request that was refused.
-pub(super) fn refused(refusal: Refusal) -> Error {
-    let code = i32::try_from(refusal.code).map_or(Code::Unknown, Code::from_i32);
-    Error::answer(&Status::new(code, refusal.message))
-}
-
 fn result_of(result: OperationResult) -> Result<Outcome> {
     match result.result {
-        Some(Outcome::Refusal(refusal)) => Err(refused(refusal)),
+        Some(Outcome::Refusal(refusal)) => Err(refusal.into()),
         Some(outcome) => Ok(outcome),
         None => Err(missing_content("Change")),
     }

@@ -9,6 +9,7 @@
 use tonic::{Code, Status};
 
 use minfs_proto::address::InvalidAddress;
+use minfs_proto::v1::{Reason, Refusal};
 
 /// Why an operation failed. See the [crate documentation](crate#errors) for what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +50,12 @@ pub enum Error {
     Address(#[from] InvalidAddress),
 }
 
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Error::answer(&refusal.into())
+    }
+}
+
 impl Error {
     /// Converts a final answer of a server.
     pub(super) fn answer(status: &Status) -> Self {
@@ -80,6 +87,34 @@ impl Error {
             Error::OutcomeUnknown(_) => "outcome_unknown",
             Error::Server { .. } => "server",
             Error::Address(_) => "usage",
+        }
+    }
+
+    /// Why the request was refused. `None` if it was not refused: see [`Self::is_user_mistake`].
+    ///
+    /// Servers of earlier releases give the same reasons. Later releases add reasons; this client gives the general one
+    /// of the variant for them, and [`Reason::Other`] for [`Error::FailedPrecondition`].
+    ///
+    /// ```
+    /// # use minfs_client::{Client, Reason};
+    /// # async fn example(client: Client) -> minfs_client::Result<()> {
+    /// match client.delete("/reports", false).await {
+    ///     Err(error) if error.reason() == Some(Reason::NotEmpty) => println!("still in use"),
+    ///     deleted => deleted?,
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Error::NotFound(message) => Reason::of(Code::NotFound, message),
+            Error::AlreadyExists(message) => Reason::of(Code::AlreadyExists, message),
+            Error::InvalidArgument(message) => Reason::of(Code::InvalidArgument, message),
+            Error::FailedPrecondition(message) => Reason::of(Code::FailedPrecondition, message),
+            Error::Denied(message) => Reason::of(Code::PermissionDenied, message),
+            Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Server { .. } | Error::Address(_) => {
+                None
+            }
         }
     }
 

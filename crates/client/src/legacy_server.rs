@@ -5,11 +5,12 @@ use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
     BlockLocations, FileType, GetBlockLocationsRequest, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
 };
+use minfs_proto::refusals;
 use minfs_proto::v1::{Block, Kind, LocateResponse, Node};
 
+use super::Result;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
-use super::{Error, Result};
 
 /// The size of a block in bytes. All clients of these servers use it.
 const BLOCK_SIZE: u64 = 4 << 20;
@@ -40,7 +41,7 @@ pub(super) async fn list(client: &Client, path: &str) -> Result<Vec<Node>> {
 pub(super) async fn locate(client: &Client, path: &str) -> Result<LocateResponse> {
     let node = stat(client, path).await?;
     if node.kind() == Kind::Directory {
-        return Err(Error::FailedPrecondition(format!("is a directory: {path}")));
+        return Err(refusals::is_a_directory(path).into());
     }
     let mut located = LocateResponse {
         block_size: BLOCK_SIZE,

@@ -49,6 +49,9 @@
 //! | [`Error::Server`] | a server has a fault | read the server's log |
 //! | [`Error::Address`] | an address is not `host:port` | correct the address |
 //!
+//! [`Error::reason`] says why a request was refused: not a directory, not empty, a quota, a condition, and so on. Do not
+//! match the text of an error.
+//!
 //! Transfers return a [`TransferError`](files::TransferError), which adds local errors and damaged data.
 //!
 //! # Modules
@@ -88,7 +91,7 @@ mod users;
 pub use minfs_proto as proto;
 pub use minfs_proto::v1::operation::Operation;
 pub use minfs_proto::v1::operation_result::Result as Outcome;
-pub use minfs_proto::v1::{AttributeChange, Kind, Node, Quota, Replace, Target, Version};
+pub use minfs_proto::v1::{AttributeChange, Kind, Node, Quota, Reason, Replace, Target, Version};
 /// Proves who the user is, see [`Options::token`].
 pub use minfs_security::{Token, TokenLimit};
 

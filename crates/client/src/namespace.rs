@@ -12,7 +12,7 @@ use minfs_proto::v1::{
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::changes::{checked, refused};
+use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
 use super::servers::Server;
@@ -192,7 +192,7 @@ impl Client {
                 Some(locate_result::Result::Located(located)) => {
                     Ok(self.with_file(located, Some(file.clone())))
                 }
-                Some(locate_result::Result::Refusal(refusal)) => Err(refused(refusal)),
+                Some(locate_result::Result::Refusal(refusal)) => Err(refusal.into()),
                 None => Err(missing_content("LocateEach")),
             });
         Ok(results.collect())

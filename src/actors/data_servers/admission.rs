@@ -96,7 +96,7 @@ pub fn check_unique(
     if view.conflicts.record(&conflict, now, timeouts.heartbeat_timeout) {
         log::error!("{conflict}");
     }
-    Err(Refusal::failed_precondition(conflict))
+    Err(Refusal::about_servers(conflict))
 }
 
 /// The [`DataServer::own_from`] of a new DataServer, by its first block report.
@@ -128,9 +128,7 @@ pub fn own_from(
 pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) -> Result<UpkeepOp, Refusal> {
     let refuse = |why: &str| {
         let DataServer { id, addr, .. } = known;
-        Err(Refusal::failed_precondition(format!(
-            "DataServer {id} at {addr} {why}"
-        )))
+        Err(Refusal::about_servers(format!("DataServer {id} at {addr} {why}")))
     };
     if known.own_from.is_some() {
         return refuse("takes blocks already");

@@ -18,6 +18,7 @@ use std::time::Instant;
 
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::ids::ServerId;
+use minfs_proto::refusals;
 use tokio::sync::watch;
 
 use super::health::{LastHeartbeat, Space};
@@ -167,16 +168,12 @@ impl AllocationPlanner {
     pub fn check_inline(&self, plan: &AllocationPlan) -> Result<(), Refusal> {
         let have = plan.servers.len();
         if have < QUORUM.min(plan.replication as usize) {
-            return Err(Refusal::failed_precondition(format!(
-                "{QUORUM} DataServers must store a block, and {have} can"
-            )));
+            return Err(refusals::too_few_for_inline(QUORUM, have).into());
         }
         let bytes = self.state.read(|view| view.content_bytes());
         match bytes.is_ok_and(|bytes| bytes <= inline::MAX_BYTES) {
             true => Ok(()),
-            false => Err(Refusal::failed_precondition(
-                "the MetaServers have too much content that DataServers lack: write to DataServers",
-            )),
+            false => Err(refusals::too_much_inline().into()),
         }
     }
 
@@ -188,7 +185,7 @@ impl AllocationPlanner {
     pub fn plan(&mut self, size: u64, term: u64, now: Instant) -> Result<AllocationPlan, Refusal> {
         let servers = records(&self.state).map_err(|error| {
             log::error!("cannot read the DataServers: {error}");
-            Refusal::failed_precondition(format!("the DataServers cannot be read: {error}"))
+            Refusal::from(refusals::data_servers_unknown(error))
         })?;
         let targets = self
             .contacts

@@ -161,7 +161,7 @@ impl Backend {
     pub fn secrets(&self) -> Result<&Secrets, Refusal> {
         let missing = || {
             let why = "is missing in `security.dir` of this MetaServer, so it knows no keys: copy it from another one";
-            Refusal::failed_precondition(format!("{} {why}", Secrets::FILE))
+            Refusal::about_servers(format!("{} {why}", Secrets::FILE))
         };
         self.settings.security.secrets.as_deref().ok_or_else(missing)
     }

@@ -10,6 +10,7 @@ use minfs_proto::dfs::{
     BlockLocations, FinalizeWriteRequest, GetBlockLocationsRequest, GetBlockLocationsResponse, SimpleResponse,
 };
 use minfs_proto::path::CleanPath;
+use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::Operation;
 use tokio::time::timeout;
@@ -96,9 +97,7 @@ fn allowed_size(size: i64, max: u64, path: &CleanPath) -> Result<u64, Refusal> {
 pub(super) fn check_size(size: u64, max: u64, file: &impl Display) -> Result<(), Refusal> {
     match size <= max {
         true => Ok(()),
-        false => Err(Refusal::invalid_argument(format!(
-            "size {size} is beyond the largest file, {max} bytes: {file}"
-        ))),
+        false => Err(refusals::beyond_largest_file(size, max, file).into()),
     }
 }
 
@@ -170,14 +169,13 @@ fn blocks_of_size(
         None if size == 0 => return Err(Refusal::not_found(format!("not found: {path}")).into()),
         None => return Ok(None),
         Some(entry) if entry.is_directory() => {
-            return Err(Refusal::failed_precondition(format!("is a directory: {path}")).into());
+            return Err(refusals::is_a_directory(path).into());
         }
         Some(entry) if size == 0 || size == entry.size => entry,
         Some(_) => return Ok(None),
     };
     if let EntryKind::File { uneven: true, .. } = entry.kind {
-        let why = "its blocks have different sizes until a DataServer has written it anew";
-        return Err(Refusal::failed_precondition(format!("{why}: {path}")).into());
+        return Err(refusals::uneven_blocks(path).into());
     }
     // The client will ask DataServers.
     if runs_of_file(view, &entry)?.iter().any(UsedRun::is_undelivered) {

@@ -153,7 +153,7 @@ fn is_of_cluster(request: &HeartbeatRequest, cluster_id: &str) -> Result<bool, R
     match theirs.is_empty() || cluster_id.is_empty() {
         true => Ok(false),
         false if theirs == cluster_id || is_later_epoch(cluster_id, theirs) => Ok(true),
-        false => Err(Refusal::failed_precondition(format!(
+        false => Err(Refusal::about_servers(format!(
             "the blocks of DataServer {} belong to cluster {theirs}, these MetaServers to cluster {cluster_id}: have \
              the MetaServers lost their data, or the wrong data directory?",
             request.data_server_id

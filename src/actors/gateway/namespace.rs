@@ -8,6 +8,7 @@ use minfs_proto::dfs::{
     ListDirectoryRequest, ListDirectoryResponse, ReplicaData, SimpleResponse, StatInfo,
 };
 use minfs_proto::path::CleanPath;
+use minfs_proto::refusals;
 
 use super::backend::Backend;
 use super::call::Call;
@@ -155,7 +156,7 @@ fn children(
 ) -> Result<Vec<StatInfo>, ScanError> {
     let directory = entry_at(view, look.demand(), path)?;
     if !directory.is_directory() {
-        return Err(Refusal::failed_precondition(format!("not a directory: {path}")).into());
+        return Err(refusals::not_a_directory(path).into());
     }
 
     let Some(visible) = look.access.visible_in(view, directory.inode)? else {

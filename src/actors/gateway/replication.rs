@@ -16,6 +16,7 @@ use minfs_proto::dfs::{
 };
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
+use minfs_proto::refusals;
 
 use super::backend::Backend;
 use super::call::Call;
@@ -23,7 +24,6 @@ use super::locator::Locator;
 use super::scanner::{ScanError, entry_at};
 use super::status::Failure;
 use crate::domain::access::Demand;
-use crate::domain::command::Refusal;
 use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::{Health, ReplicaMap};
 use crate::domain::state::{Entry, Right, UsedRun, WriteState};
@@ -88,7 +88,7 @@ impl Inspector<'_, '_> {
     fn one(mut self, demand: Demand<'_>, path: &CleanPath) -> Result<GetReplicationInfoResponse, ScanError> {
         let entry = entry_at(self.view, demand, path)?;
         if entry.is_directory() {
-            return Err(Refusal::failed_precondition(format!("not a file: {path}")).into());
+            return Err(refusals::not_a_file(path).into());
         }
         let mut answer = GetReplicationInfoResponse::default();
         let file = self.file(path, &entry)?;

@@ -52,6 +52,12 @@ pub(super) enum ScanError {
     Storage(StorageError),
 }
 
+impl From<minfs_proto::v1::Refusal> for ScanError {
+    fn from(refusal: minfs_proto::v1::Refusal) -> Self {
+        Refusal::from(refusal).into()
+    }
+}
+
 impl From<Refusal> for ScanError {
     fn from(refusal: Refusal) -> Self {
         ScanError::Refused(refusal)

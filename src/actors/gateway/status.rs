@@ -3,7 +3,7 @@
 //! Old clients repeat a request once, after they have looked for the leader, on `UNAVAILABLE`, `DEADLINE_EXCEEDED`,
 //! `ABORTED` and `INTERNAL`. So:
 //!
-//! - a client's own mistake never has one of these codes;
+//! - a client's own mistake never has one of these codes; the trailer [`metadata::REASON`] says which mistake it is;
 //! - `UNAVAILABLE` means that nothing has changed and that the request may succeed later or elsewhere; the trailer
 //!   [`metadata::LEADER`] has the leader's address when it is known;
 //! - `DEADLINE_EXCEEDED` means that the change may have happened.
@@ -12,8 +12,8 @@ use std::fmt;
 use std::time::Duration;
 
 use minfs_proto::dfs::SimpleResponse;
-use minfs_proto::metadata;
 use minfs_proto::path::InvalidPath;
+use minfs_proto::{metadata, v1};
 use minfs_security::SecretsError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -99,6 +99,12 @@ impl From<Refusal> for Failure {
     }
 }
 
+impl From<v1::Refusal> for Failure {
+    fn from(refusal: v1::Refusal) -> Self {
+        Failure::Refused(refusal.into())
+    }
+}
+
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
         Failure::Storage(error)
@@ -156,7 +162,7 @@ pub(super) fn success() -> SimpleResponse {
 /// takes precedence.
 pub(super) fn status_of(failure: Failure, leader: Option<&str>) -> Status {
     let (code, message) = describe(&failure);
-    let mut status = Status::new(code, shortened(&message));
+    let mut status = Status::from(v1::Refusal::new(code, shortened(&message)));
     // `NotReady` comes from the leader itself: to ask it again at once does not help.
     if code == Code::Unavailable && !matches!(failure, Failure::NotReady(_)) {
         let address = failure.leader_addr().or(leader);

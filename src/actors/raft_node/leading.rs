@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use actix::prelude::*;
 
+use minfs_proto::refusals;
+
 use super::consensus::{ReadIndexError, WriteError};
 use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
@@ -56,9 +58,7 @@ impl SharedPlan {
 fn check_format(command: &Command, readable: u32) -> Result<(), Refusal> {
     match format_of(command) <= readable {
         true => Ok(()),
-        false => Err(Refusal::failed_precondition(
-            "not every MetaServer has a release that knows this command: upgrade the others first, see `minfs node list`",
-        )),
+        false => Err(refusals::format_not_raised().into()),
     }
 }
 

@@ -466,7 +466,7 @@ async fn a_follower_returns_the_leaders_refusal() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(allocate("/a"));
-    let refusal = Refusal::failed_precondition("need 3 healthy DataServers, have 2");
+    let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(3, 2));
     let forward = next_forward(&mut fixture).await;
     forward
         .result
@@ -504,7 +504,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
 async fn the_leader_plans_an_allocation_or_refuses_it() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
-    let refusal = Refusal::failed_precondition("need 1 healthy DataServers, have 0");
+    let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(1, 0));
     assert_eq!(
         fixture.propose(allocate("/a")).await,
         Err(ProposeError::Refused(refusal))

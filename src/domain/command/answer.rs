@@ -2,6 +2,8 @@
 
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::InvalidPath;
+use minfs_proto::v1;
+use tonic::Code;
 
 use crate::domain::state::{BlockRun, Stamp};
 
@@ -112,6 +114,21 @@ impl From<InvalidPath> for Refusal {
     }
 }
 
+impl From<v1::Refusal> for Refusal {
+    /// One of [`minfs_proto::refusals`]. Its reason is not stored: it follows from the kind and the message.
+    fn from(refusal: v1::Refusal) -> Self {
+        let kind = match refusal.status_code() {
+            Code::InvalidArgument => RefusalKind::InvalidArgument,
+            Code::NotFound => RefusalKind::NotFound,
+            Code::AlreadyExists => RefusalKind::AlreadyExists,
+            Code::PermissionDenied => RefusalKind::PermissionDenied,
+            _ => RefusalKind::FailedPrecondition,
+        };
+        let message = refusal.message;
+        Refusal { kind, message }
+    }
+}
+
 impl Refusal {
     /// A refusal of kind [`RefusalKind::InvalidArgument`].
     pub fn invalid_argument(message: impl Into<String>) -> Self {
@@ -137,8 +154,9 @@ impl Refusal {
         }
     }
 
-    /// A refusal of kind [`RefusalKind::FailedPrecondition`].
-    pub fn failed_precondition(message: impl Into<String>) -> Self {
+    /// A refusal of kind [`RefusalKind::FailedPrecondition`] about servers or replicas. Only people read it: its reason is
+    /// `OTHER`. Every other refusal of this kind needs a reason, and comes from [`minfs_proto::refusals`].
+    pub fn about_servers(message: impl Into<String>) -> Self {
         Refusal {
             kind: RefusalKind::FailedPrecondition,
             message: message.into(),

@@ -49,7 +49,7 @@ fn enum_numbers_do_not_change() {
         (Refusal::invalid_argument(""), 1),
         (Refusal::not_found(""), 2),
         (Refusal::already_exists(""), 3),
-        (Refusal::failed_precondition(""), 4),
+        (Refusal::about_servers(""), 4),
         (Refusal::permission_denied(""), 5),
     ] {
         assert_eq!(encoding::refusal_to_proto(&refusal).kind, number);

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use clap::{CommandFactory, FromArgMatches};
+use minfs_client::proto::refusals;
 use minfs_client::{Error, Kind};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
@@ -238,7 +239,7 @@ async fn run_line(
                 path => path.to_string(),
             };
             if session.client.stat(&path).await?.kind() != Kind::Directory {
-                return Err(Error::FailedPrecondition(format!("not a directory: {path}")).into());
+                return Err(Error::from(refusals::not_a_directory(path)).into());
             }
             *directory.lock().unwrap_or_else(PoisonError::into_inner) = path;
         }

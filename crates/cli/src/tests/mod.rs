@@ -220,6 +220,24 @@ async fn control_characters_in_names_are_escaped() {
 // --- Exit codes ---
 
 #[tokio::test]
+async fn a_refusal_has_its_reason() {
+    let cluster = Cluster::default();
+    let server = cluster.serve();
+    cluster.put("/d", Kind::Directory);
+    cluster.put("/d/f", Kind::File);
+    for (arguments, reason) in [
+        (&["mkdir", "/x/y"][..], Some("parent_not_found")),
+        (&["mkdir", "/d/f/g"], Some("not_a_directory")),
+        (&["rm", "/d"], Some("not_empty")),
+        (&["get", "/d", "/dev/null"], Some("is_a_directory")),
+        (&["--server", "nonsense", "ls"], None),
+    ] {
+        let (_, document) = json(&server, arguments).await;
+        assert_eq!(document["error"]["reason"].as_str(), reason, "{document}");
+    }
+}
+
+#[tokio::test]
 async fn every_error_has_its_exit_code_and_kind() {
     let cluster = Cluster::default();
     let server = cluster.serve();

@@ -10,7 +10,7 @@ use super::content::{Content, Source};
 use super::get::{Located, read_block};
 use super::write::Written;
 use super::{Files, Progress, TransferError};
-use crate::Error;
+use crate::{Error, Reason};
 
 impl Files {
     /// Adds `content` to the end of the file at `path`. Creates the file if it is missing.
@@ -132,12 +132,9 @@ impl Files {
         };
         match self.client.compose(path, compose).await {
             Ok(_) => Ok(node.size - (replaced.end - replaced.start) + written.size - kept),
-            Err(error @ Error::FailedPrecondition(_)) => match self.client.stat(path).await {
-                Ok(now) if now.version == node.version => Err(error.into()),
-                Ok(_) | Err(_) => Err(TransferError::Changed(format!(
-                    "somebody else changed it: {path}"
-                ))),
-            },
+            Err(error) if error.reason() == Some(Reason::ConditionFailed) => Err(TransferError::Changed(
+                format!("somebody else changed it: {path}"),
+            )),
             Err(error) => Err(error.into()),
         }
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::Error;
+use crate::{Error, Reason};
 
 /// Why a transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +31,16 @@ pub enum TransferError {
 }
 
 impl TransferError {
+    /// Why the transfer was refused, as [`Error::reason`] says it. [`TransferError::Changed`] is
+    /// [`Reason::ConditionFailed`].
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            TransferError::Meta(error) => error.reason(),
+            TransferError::Changed(_) => Some(Reason::ConditionFailed),
+            TransferError::Local { .. } | TransferError::DataServers(_) | TransferError::Damaged(_) => None,
+        }
+    }
+
     pub(super) fn local(path: &Path) -> impl FnOnce(io::Error) -> Self {
         |source| TransferError::Local {
             path: path.to_path_buf(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use minfs_proto::refusals;
 use minfs_proto::v1::{Block as BlockMessage, Kind, LocateResponse, Node};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -201,7 +202,7 @@ impl Files {
         let node = self.client.stat(path).await?;
         match node.kind() {
             Kind::File | Kind::Symlink => Ok(node),
-            Kind::Directory => Err(Error::FailedPrecondition(format!("is a directory: {path}"))),
+            Kind::Directory => Err(refusals::is_a_directory(path).into()),
         }
     }
 

@@ -14,7 +14,7 @@ use super::hash::ContentHash;
 use super::reader::{ContentReader, Payload};
 use super::write::Written;
 use super::{Files, Progress, TransferError, hex, joined};
-use crate::Error;
+use crate::{Error, Reason};
 
 /// Up to so many bytes, a file is small.
 const SMALL: u64 = MAX_BLOCK_BYTES as u64;
@@ -165,8 +165,7 @@ impl Files {
             ..Put::default()
         };
         match self.requests.put(&self.client, path, put).await {
-            // Perhaps the servers do not take contents, or not now. If the request is wrong, the other way says so, too.
-            Err(Error::InvalidArgument(_) | Error::FailedPrecondition(_)) => (),
+            Err(error) if takes_no_content(&error) => (),
             put => return Ok((put?, 0)),
         }
         let written = self.write_small(path, written).await?;
@@ -225,4 +224,13 @@ impl Files {
             ))),
         }
     }
+}
+
+/// Whether the MetaServers refuse only to take the content themselves, so that DataServers may still take it.
+fn takes_no_content(error: &Error) -> bool {
+    // To a server of the release 0.2.0, `put` is an invalid argument. If the request is wrong, the other way says so, too.
+    matches!(
+        error.reason(),
+        Some(Reason::InlineRefused | Reason::FormatNotRaised | Reason::InvalidArgument | Reason::Other)
+    )
 }

@@ -3,6 +3,7 @@
 
 use minfs_proto::dfs::meta_server_service_server::MetaServerService;
 use minfs_proto::dfs::*;
+use minfs_proto::refusals;
 use minfs_proto::v1::{Kind, Node};
 use tonic::{Request, Response, Status};
 
@@ -109,7 +110,7 @@ impl MetaServerService for Handler {
         let (state, path) = (self.cluster.state(), &request.get_ref().path);
         let found = state.entries.get(path.trim_end_matches('/'));
         if found.is_some_and(|found| found.node.kind() == Kind::Directory) {
-            return Err(Status::failed_precondition(format!("not a file: {path}")));
+            return Err(refusals::not_a_file(path).into());
         }
         Ok(Response::new(state.replication_info.clone()))
     }

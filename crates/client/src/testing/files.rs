@@ -1,6 +1,7 @@
 //! The test MetaServers' service for files and directories, `minfs.v1`.
 
 use futures::stream::{self, BoxStream, StreamExt};
+use minfs_proto::refusals;
 use minfs_proto::v1::file_system_server::FileSystem;
 use minfs_proto::v1::operation::Operation;
 use minfs_proto::v1::operation_result::Result as Outcome;
@@ -72,7 +73,7 @@ impl Handler {
         let state = self.cluster.state();
         let (path, entry) = state.find(&asked.target.clone().unwrap_or_default(), asked.at, true)?;
         if entry.node.kind() == Kind::Directory {
-            return Err(Status::failed_precondition(format!("is a directory: {path}")));
+            return Err(refusals::is_a_directory(path).into());
         }
         Ok(LocateResponse {
             node: Some(entry.node),
@@ -85,10 +86,7 @@ impl Handler {
 }
 
 fn refusal(status: &Status) -> Refusal {
-    Refusal {
-        code: status.code() as u32,
-        message: status.message().to_owned(),
-    }
+    Refusal::new(status.code(), status.message().to_owned())
 }
 
 #[tonic::async_trait]
@@ -132,7 +130,7 @@ impl FileSystem for Handler {
             true => Err(unknown_outcome()),
             false => answer
                 .map(Response::new)
-                .map_err(|(code, message)| Status::new(code, message)),
+                .map_err(|(code, message)| Refusal::new(code, message).into()),
         }
     }
 

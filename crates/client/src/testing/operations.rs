@@ -1,5 +1,6 @@
 //! The changes of the test MetaServers' tree. The rules are those of the real servers, as far as clients notice.
 
+use minfs_proto::refusals;
 use minfs_proto::v1::operation::Operation;
 use minfs_proto::v1::operation_result::Result as Outcome;
 use minfs_proto::v1::*;
@@ -31,7 +32,7 @@ impl State {
             }
             Operation::SetReplicas(set) => match self.find(&target(&set.target)?, 0, true)? {
                 (path, entry) if entry.node.kind() == Kind::Directory => {
-                    Err(Status::failed_precondition(format!("is a directory: {path}")))
+                    Err(refusals::is_a_directory(path).into())
                 }
                 _ => Ok(Outcome::Done(Done {})),
             },
@@ -93,9 +94,7 @@ impl State {
             return Err(Status::invalid_argument("the root cannot be deleted: /"));
         }
         if !delete.recursive && !self.below(&path).is_empty() {
-            return Err(Status::failed_precondition(format!(
-                "directory not empty: {path}"
-            )));
+            return Err(refusals::not_empty(path).into());
         }
         self.remove(&path, Change::Deleted, caller);
         Ok(Outcome::Done(Done {}))
@@ -108,22 +107,19 @@ impl State {
             return Ok(Outcome::Done(Done {}));
         }
         if to.starts_with(&format!("{from}/")) {
-            return Err(Status::invalid_argument(format!(
-                "a directory cannot be moved into itself: {from} to {to}"
-            )));
+            return Err(refusals::moved_into_itself(from, to).into());
         }
         self.check_parent(&to)?;
         let replaced = self.entries.get(&to).map(|entry| entry.node.kind());
-        let refused = |why: &str| Err(Status::failed_precondition(format!("{why}: {to}")));
         let is_directory = |kind| kind == Kind::Directory;
         match (replaced, rename.replace()) {
             (None, Replace::Exchange) => return Err(Status::not_found(format!("not found: {to}"))),
             (None, Replace::No | Replace::Yes) | (Some(_), Replace::Exchange) => (),
             (Some(_), Replace::No) => return Err(Status::already_exists(format!("already exists: {to}"))),
             (Some(old), Replace::Yes) => match (is_directory(source.node.kind()), is_directory(old)) {
-                (true, false) => return refused("not a directory"),
-                (false, true) => return refused("is a directory"),
-                (true, true) if !self.below(&to).is_empty() => return refused("directory not empty"),
+                (true, false) => return Err(refusals::not_a_directory(to).into()),
+                (false, true) => return Err(refusals::is_a_directory(to).into()),
+                (true, true) if !self.below(&to).is_empty() => return Err(refusals::not_empty(to).into()),
                 (true, true) | (false, false) => (),
             },
         }
@@ -215,7 +211,7 @@ impl State {
             .get(&path)
             .is_some_and(|entry| entry.node.kind() == Kind::Directory)
         {
-            return Err(Status::failed_precondition(format!("is a directory: {path}")));
+            return Err(refusals::is_a_directory(path).into());
         }
         self.check_parent(&path)?;
         if allocate.size == 0 || allocate.before + allocate.size > self.max_file_size {
@@ -224,9 +220,7 @@ impl State {
         let have = self.data_servers.len();
         let least = self.min_write_replicas.min(self.replication);
         if have < least {
-            return Err(Status::failed_precondition(format!(
-                "need {least} healthy DataServers, have {have}"
-            )));
+            return Err(refusals::too_few_healthy(least, have).into());
         }
         let count = allocate.size.div_ceil(self.block_size as u64);
         let first = self.next_block;
@@ -306,7 +300,7 @@ impl State {
         let path = self.real_path(&target(&compose.target)?, 0, true)?;
         let old = self.entries.get(&path).map(|entry| entry.node.clone());
         if old.as_ref().is_some_and(|old| old.kind() == Kind::Directory) {
-            return Err(Status::failed_precondition(format!("is a directory: {path}")));
+            return Err(refusals::is_a_directory(path).into());
         }
         match (&compose.condition, &old) {
             (Some(Condition { version: 0 }), Some(_)) => {
@@ -315,9 +309,7 @@ impl State {
             (Some(Condition { version }), old)
                 if *version != 0 && old.as_ref().is_none_or(|old| old.version != *version) =>
             {
-                return Err(Status::failed_precondition(format!(
-                    "the file has changed: {path}"
-                )));
+                return Err(refusals::other_version_written(path).into());
             }
             _ => (),
         }
@@ -352,7 +344,8 @@ impl State {
             Some(part::Part::Write(part)) => {
                 let write = self.writes.remove(&part.first_block);
                 let write = write.filter(|write| write.path == path && write.inode == part.inode);
-                let write = write.ok_or_else(|| Status::not_found(format!("no such write: {path}")))?;
+                let write =
+                    write.ok_or_else(|| refusals::no_staged_write(part.inode, part.first_block, path))?;
                 let mut left = part.size;
                 let blocks = write.blocks.into_iter().map(|mut block| {
                     block.size = block.size.min(left);

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use minfs_proto::admin::*;
 use minfs_proto::dfs::{ClusterInfo, GetReplicationInfoResponse, MetaServerMsg};
+use minfs_proto::refusals;
 use minfs_proto::v1::{Block, Change, ChangeResponse, Kind, Node, Target, Version};
 use tonic::{Code, Status};
 
@@ -225,9 +226,9 @@ impl State {
     pub(super) fn check_parent(&self, path: &str) -> Result<(), Status> {
         let above = parent(path);
         match self.entries.get(above) {
-            None => Err(Status::not_found(format!("parent directory not found: {above}"))),
+            None => Err(refusals::parent_not_found(above).into()),
             Some(entry) if entry.node.kind() != Kind::Directory => {
-                Err(Status::failed_precondition(format!("not a directory: {above}")))
+                Err(refusals::not_a_directory(above).into())
             }
             Some(_) => Ok(()),
         }
@@ -292,7 +293,7 @@ impl State {
     /// The path without links. The last part is followed only if `follow`.
     pub(super) fn real_path(&self, target: &Target, at: u64, follow: bool) -> Result<String, Status> {
         if at != 0 && at < self.horizon && !self.snapshots.values().any(|kept| *kept == at) {
-            return Err(Status::failed_precondition("the past is not kept so long"));
+            return Err(refusals::past_expired(self.horizon, at).into());
         }
         let mut real = match target.directory {
             0 | 1 => String::new(),
@@ -324,10 +325,7 @@ impl State {
             match link.filter(|to| !to.is_empty() && (follow || !rest.is_empty())) {
                 None => real = next,
                 Some(_) if links == 40 => {
-                    return Err(Status::failed_precondition(format!(
-                        "too many symbolic links: {}",
-                        target.path
-                    )));
+                    return Err(refusals::too_many_links(&target.path).into());
                 }
                 Some(to) => {
                     links += 1;
@@ -363,7 +361,7 @@ impl State {
     pub(super) fn list(&self, target: &Target, at: u64) -> Result<Vec<Node>, Status> {
         let (path, directory) = self.find(target, at, true)?;
         if directory.node.kind() != Kind::Directory {
-            return Err(Status::failed_precondition(format!("not a directory: {path}")));
+            return Err(refusals::not_a_directory(path).into());
         }
         let mut children: Vec<String> = self.below(&path);
         if at != 0 {

@@ -35,10 +35,7 @@ impl From<DecodeError> for Failure {
 
 /// The refusal of a part of a request, for the client.
 fn refused(refusal: command::Refusal) -> Refusal {
-    Refusal {
-        code: code_of(refusal.kind) as u32,
-        message: refusal.message,
-    }
+    Refusal::new(code_of(refusal.kind), refusal.message)
 }
 
 #[tonic::async_trait]

@@ -9,6 +9,7 @@ use futures::stream::{self, StreamExt};
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
 use tonic::codegen::BoxStream;
@@ -140,7 +141,7 @@ async fn locate_now(
         let look = reader.look(view)?;
         let (name, entry) = existing(view, look.demand(), &target, at, LastLink::Follow)?;
         if entry.is_directory() {
-            return Err(Refusal::failed_precondition(format!("is a directory: {target}")).into());
+            return Err(refusals::is_a_directory(&target).into());
         }
         let mut located = v1::LocateResponse {
             needs_rewrite: entry.needs_rewrite(),
@@ -540,7 +541,7 @@ pub(super) fn directory_at(
     let (_, entry) = existing(view, look.demand(), target, at, LastLink::Follow)?;
     match entry.is_directory() {
         true => Ok(entry.inode),
-        false => Err(Refusal::failed_precondition(format!("not a directory: {target}")).into()),
+        false => Err(refusals::not_a_directory(target).into()),
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 use minfs_proto::v1;
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
@@ -17,7 +18,7 @@ use crate::actors::gateway::call::Call;
 use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::{ScanError, answer};
 use crate::actors::gateway::status::{Failure, status_of};
-use crate::domain::command::{Refusal, Target};
+use crate::domain::command::Target;
 use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
 use crate::encoding::target_from_proto;
@@ -95,8 +96,7 @@ impl Follower {
         let after = self.after;
         let changed = self.changes.borrow_and_update().after(after);
         let Some(changed) = changed else {
-            let why = format!("changes after {after} are not known any more: list the directory again");
-            return Err(Refusal::failed_precondition(why).into());
+            return Err(refusals::changes_expired(after).into());
         };
         let Some(last) = changed.last() else {
             return Ok(None);

@@ -101,7 +101,7 @@ fn check_drain(
 ) -> Result<(), Failure> {
     let refuse = |why: String| {
         let why = format!("{} cannot be drained: {why}", server.id);
-        Err(Refusal::failed_precondition(why).into())
+        Err(Refusal::about_servers(why).into())
     };
     if !server.alive {
         return refuse(
@@ -150,10 +150,10 @@ fn check_maintenance(server: &DataServerReport, ms: u64) -> Result<(), Refusal> 
         ));
     }
     if server.mode == ServerMode::Draining {
-        return Err(Refusal::failed_precondition(format!("{id} is being drained")));
+        return Err(Refusal::about_servers(format!("{id} is being drained")));
     }
     if server.status == ServerStatus::Down {
-        return Err(Refusal::failed_precondition(format!(
+        return Err(Refusal::about_servers(format!(
             "{id} is down: its blocks are copied to others already"
         )));
     }
@@ -163,7 +163,7 @@ fn check_maintenance(server: &DataServerReport, ms: u64) -> Result<(), Refusal> 
 /// Refuses to forget a DataServer that may come back, or that has the last replicas of blocks.
 fn check_forget(server: &DataServerReport, upkeep: &UpkeepStatus, with_blocks: bool) -> Result<(), Failure> {
     let id = &server.id;
-    let refuse = |why: String| Err(Refusal::failed_precondition(why).into());
+    let refuse = |why: String| Err(Refusal::about_servers(why).into());
     if server.alive {
         return refuse(format!("{id} is alive: drain it and stop it first"));
     }

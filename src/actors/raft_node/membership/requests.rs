@@ -108,7 +108,7 @@ impl Membership {
 
     /// The node that answers at `address`.
     async fn introduced(&self, address: &str) -> Result<FoundPeer, ProposeError> {
-        let refuse = |why| ProposeError::Refused(Refusal::failed_precondition(why));
+        let refuse = |why| ProposeError::Refused(Refusal::about_servers(why));
         let answer = self.peers.identify_at(address, NEW_NODE_TIMEOUT).await;
         let answer = answer.map_err(|error| {
             refuse(format!(
@@ -173,7 +173,7 @@ pub(super) fn check_addition(
     (cluster, format): (ClusterId, u32),
     new: &FoundPeer,
 ) -> Result<(), Refusal> {
-    let refuse = |why: String| Err(Refusal::failed_precondition(why));
+    let refuse = |why: String| Err(Refusal::about_servers(why));
     let Peer {
         id: name,
         raft_addr,
@@ -238,7 +238,7 @@ pub(super) fn check_stop(
     let left = others.into_iter().filter(answers).count();
     match stopped.is_empty() || left * 2 > voters.len() {
         true => Ok(()),
-        false => Err(Refusal::failed_precondition(format!(
+        false => Err(Refusal::about_servers(format!(
             "{left} of {} MetaServers would be left, which is no majority: nothing could be read or written",
             voters.len()
         ))),
@@ -266,7 +266,7 @@ pub(super) fn removal(
     let others: BTreeSet<_> = membership.voter_ids().filter(stays).collect();
     let voted = membership.voter_ids().any(|id| records.contains_key(&id));
     if others.is_empty() {
-        return Err(Refusal::failed_precondition(format!(
+        return Err(Refusal::about_servers(format!(
             "{name} is the only MetaServer that votes: add another one first"
         )));
     }
@@ -278,7 +278,7 @@ pub(super) fn removal(
             .filter_map(|id| membership.get_node(id))
             .map(ToString::to_string)
             .collect();
-        return Err(Refusal::failed_precondition(format!(
+        return Err(Refusal::about_servers(format!(
             "without {name}, {} MetaServers are left, and no majority of them answers: start {} first, or remove it first",
             others.len(),
             silent.join(" and "),

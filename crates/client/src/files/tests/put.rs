@@ -297,10 +297,9 @@ async fn a_write_can_name_the_version_that_it_replaces() {
     ));
     let version = test.cluster.node("/f").version;
     put(Condition { version }).await.unwrap();
-    assert!(matches!(
-        put(Condition { version }).await,
-        Err(TransferError::Meta(Error::FailedPrecondition(_)))
-    ));
+    let lost = put(Condition { version }).await.unwrap_err();
+    assert!(matches!(lost, TransferError::Meta(Error::FailedPrecondition(_))));
+    assert_eq!(lost.reason(), Some(crate::Reason::ConditionFailed));
 }
 
 #[cfg(target_os = "linux")]

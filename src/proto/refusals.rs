@@ -1,0 +1,250 @@
+//! The refusals that programs tell apart: each with its status code, its [`Reason`] and its wording.
+//!
+//! Servers build these refusals here, and [`Reason::of`] finds the reason of a message again. So a refusal that was stored
+//! with a request id, and one from a server of the release 0.3.0, have a reason although they are only a code and a text.
+//!
+//! **Never change a wording.** The text of a refusal is part of the hashed state, and clients know it. Add a new one.
+//!
+//! `{path}` and `{text}` stand for anything, also for what a user chose. Every other placeholder stands for one word. A
+//! message is compared only up to the first `{path}` or `{text}`, so a name cannot pass for another refusal.
+
+use std::fmt::Display;
+
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+use crate::metadata;
+use crate::v1::{Reason, Refusal};
+
+/// Defines a function for each wording, and the table of all.
+macro_rules! wordings {
+    ($($code:ident { $($reason:ident: $name:ident($($value:ident),*) = $wording:literal;)* })*) => {
+        $($(
+            #[doc = concat!("`", $wording, "`")]
+            pub fn $name($($value: impl Display),*) -> Refusal {
+                Refusal {
+                    code: Code::$code as u32,
+                    message: format!($wording, $($value = $value),*),
+                    reason: Reason::$reason.into(),
+                }
+            }
+        )*)*
+
+        const WORDINGS: &[(Code, Reason, &str)] = &[$($((Code::$code, Reason::$reason, $wording),)*)*];
+    };
+}
+
+wordings! {
+    NotFound {
+        ParentNotFound: parent_not_found(path) = "parent directory not found: {path}";
+        WriteNotOpen: no_staged_write(inode, block, path) =
+            "no staged write of inode {inode} begins with block {block}: {path}";
+    }
+    InvalidArgument {
+        NameTooLong: path_too_long(path) = "path is longer than 4096 bytes: {path}";
+        NameTooLong: name_too_long(path) = "path has a part over 255 bytes: {path}";
+        IntoItself: moved_into_itself(path, text) = "a directory cannot be moved into itself: {path} to {text}";
+        FileTooLarge: beyond_largest_file(size, most, path) =
+            "size {size} is beyond the largest file, {most} bytes: {path}";
+    }
+    FailedPrecondition {
+        NotADirectory: not_a_directory(path) = "not a directory: {path}";
+        IsADirectory: is_a_directory(path) = "is a directory: {path}";
+        IsADirectory: not_a_file(path) = "not a file: {path}";
+        IsADirectory: directory_change_forgotten(path) = "a change of a directory cannot be forgotten: {path}";
+        IsADirectory: directory_is_there(path) = "a directory is there: {path}";
+        IsADirectory: needs_recursion(path) = "a directory needs -r: {path}";
+        NotEmpty: not_empty(path) = "directory not empty: {path}";
+        IntoItself: exchanged_into_itself(path) = "a directory cannot be moved into itself: {path}";
+        TooManyLinks: too_many_links(path) = "too many symbolic links: {path}";
+        QuotaExceeded: quota_exceeded(path, limit, unit) = "quota exceeded: {path} may have {limit} {unit}";
+        ConditionFailed: other_version_required(path) = "changed since the required version: {path}";
+        ConditionFailed: other_version_written(path) =
+            "the file has changed since the version that the write builds on: {path}";
+        PastExpired: past_expired(horizon, at) = "the past is kept from {horizon} on; {at} is earlier";
+        ChangesExpired: changes_expired(after) =
+            "changes after {after} are not known any more: list the directory again";
+        TooManyPieces: too_many_pieces(most, path) = "a composed file can have at most {most} pieces: {path}";
+        FileTooLarge: file_too_large(path) = "a file can have less than 2^63 bytes: {path}";
+        AttributesTooLarge: attributes_too_large(most, bytes) =
+            "at most {most} extended attributes of {bytes} bytes together are possible";
+
+        // Only the older service finalizes by inode. Its paths are absolute, and no other wording begins with a slash.
+        WriteMismatch: other_inode(path, now, inode) = "{path} is inode {now} now, not {inode}";
+        WriteMismatch: staged_for_other_file(block, text, path, directory) =
+            "block {block} was staged for {text}, not for {path} in directory {directory}";
+        WriteMismatch: beyond_allocation(size, room, path) =
+            "size {size} is beyond the {room} bytes allocated: {path}";
+        WriteNotOpen: no_open_write(has, size, path) =
+            "no write is open, and the file has {has} bytes, not {size}: {path}";
+        NeedsRewrite: uneven_blocks(path) =
+            "its blocks have different sizes until a DataServer has written it anew: {path}";
+
+        TooFewDataServers: too_few_healthy(need, have) = "need {need} healthy DataServers, have {have}";
+        TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
+        NoSpace: too_few_with_space(need, have, healthy, full) =
+            "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
+        InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
+        InlineRefused: too_much_inline() =
+            "the MetaServers have too much content that DataServers lack: write to DataServers";
+        FormatNotRaised: format_not_raised() =
+            "not every MetaServer has a release that knows this command: upgrade the others first, see `minfs node list`";
+
+        LimitReached: too_many_open_writes(most, path) = "{most} writes of other sizes are not finalized: {path}";
+        LimitReached: too_many_snapshots(most, text) =
+            "there are {most} snapshots: delete one before {text} is created";
+        LimitReached: too_many_of_user(most, what, text) = "a user can have at most {most} {what}: {text}";
+        LimitReached: too_many_bytes() = "all files together would have more than 2^63 bytes";
+        LimitReached: no_inode_numbers() = "inode numbers are used up";
+        LimitReached: no_block_numbers() = "block numbers are used up";
+        LastAdministrator: last_administrator(user) =
+            "{user} is the last user who may administer /: give this right to another one first";
+    }
+}
+
+impl Reason {
+    /// The reason of a refusal with this code and message. `None`: the code is not that of a refusal.
+    pub fn of(code: Code, message: &str) -> Option<Self> {
+        let general = match code {
+            Code::NotFound => Reason::NotFound,
+            Code::AlreadyExists => Reason::AlreadyExists,
+            Code::InvalidArgument => Reason::InvalidArgument,
+            Code::PermissionDenied | Code::Unauthenticated => Reason::PermissionDenied,
+            Code::FailedPrecondition => Reason::Other,
+            _ => return None,
+        };
+        let mut wordings = WORDINGS.iter();
+        let found = wordings.find(|(of, _, wording)| *of == code && fits(message, wording).is_some());
+        Some(found.map_or(general, |(_, reason, _)| *reason))
+    }
+
+    /// The reason as one word for scripts and for the trailer [`metadata::REASON`]: `not_a_directory`.
+    pub fn word(self) -> String {
+        self.as_str_name()
+            .trim_start_matches("REASON_")
+            .to_ascii_lowercase()
+    }
+}
+
+/// `Some` if the message has the wording, up to the first placeholder that stands for anything.
+fn fits(mut message: &str, mut wording: &str) -> Option<()> {
+    if wording.starts_with("{path}") {
+        return message.starts_with('/').then_some(());
+    }
+    while let Some((fixed, rest)) = wording.split_once('{') {
+        message = message.strip_prefix(fixed)?;
+        let (placeholder, rest) = rest.split_once('}')?;
+        if matches!(placeholder, "path" | "text") {
+            return Some(());
+        }
+        // A word ends at a space, or at the punctuation that follows it in the wording.
+        let end = rest.chars().next().unwrap_or(' ');
+        message = message.trim_start_matches(|c| c != ' ' && c != end);
+        wording = rest;
+    }
+    (message == wording).then_some(())
+}
+
+impl Refusal {
+    /// A refusal with the reason that its code and message have.
+    pub fn new(code: Code, message: String) -> Self {
+        Refusal {
+            code: code as u32,
+            reason: Reason::of(code, &message).unwrap_or_default().into(),
+            message,
+        }
+    }
+
+    /// The status code.
+    pub fn status_code(&self) -> Code {
+        i32::try_from(self.code).map_or(Code::Unknown, Code::from_i32)
+    }
+}
+
+impl From<Refusal> for Status {
+    /// The status of a call that is refused as a whole. The reason is in its trailer [`metadata::REASON`].
+    fn from(refusal: Refusal) -> Self {
+        let (code, reason) = (refusal.status_code(), refusal.reason());
+        let mut status = Status::new(code, refusal.message);
+        if reason != Reason::Unspecified
+            && let Ok(word) = MetadataValue::try_from(reason.word())
+        {
+            status.metadata_mut().insert(metadata::REASON, word);
+        }
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The wording with `word` for each word and `anything` for the other placeholders.
+    fn filled(wording: &str, word: &str, anything: &str) -> String {
+        let value = |placeholder| match placeholder {
+            "path" if wording.starts_with("{path}") => format!("/{anything}"),
+            "path" | "text" => anything.to_owned(),
+            _ => word.to_owned(),
+        };
+        let parts = wording.split(['{', '}']).enumerate();
+        parts
+            .map(|(index, part)| match index % 2 {
+                0 => part.to_owned(),
+                _ => value(part),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn no_name_makes_one_refusal_pass_for_another() {
+        // Users choose paths freely, and their own names are words.
+        let messages = WORDINGS.iter().map(|(_, _, wording)| filled(wording, "7", "a"));
+        let messages: Vec<String> = messages.collect();
+        let words = messages
+            .iter()
+            .filter_map(|message| message.split([' ', '/']).next());
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        for (code, reason, wording) in WORDINGS {
+            let paths = messages.iter().map(|path| filled(wording, "7", path));
+            for message in paths.chain(words.iter().map(|word| filled(wording, word, ""))) {
+                assert_eq!(Reason::of(*code, &message), Some(*reason), "{message}");
+            }
+        }
+        for path in &messages {
+            let message = format!("not found: {path}");
+            assert_eq!(Reason::of(Code::NotFound, &message), Some(Reason::NotFound));
+        }
+    }
+
+    #[test]
+    fn a_message_keeps_its_reason_when_its_path_is_cut_off() {
+        let reason = Reason::of(Code::FailedPrecondition, "quota exceeded: /aaa… (4000 bytes)");
+        assert_eq!(reason, Some(Reason::QuotaExceeded));
+    }
+
+    #[test]
+    fn an_unknown_wording_has_the_reason_of_its_code() {
+        let message = "need 3 new things";
+        assert_eq!(Reason::of(Code::FailedPrecondition, message), Some(Reason::Other));
+        assert_eq!(
+            Reason::of(Code::AlreadyExists, message),
+            Some(Reason::AlreadyExists)
+        );
+        assert_eq!(Reason::of(Code::Unavailable, "not a directory: /a"), None);
+    }
+
+    #[test]
+    fn a_status_has_the_reason_in_a_trailer() {
+        let status = Status::from(past_expired(
+            "2026-01-02T03:04:05.000Z",
+            "2025-01-02T03:04:05.000Z",
+        ));
+        assert_eq!(status.metadata().get(metadata::REASON).unwrap(), "past_expired");
+        assert_eq!(
+            Reason::of(status.code(), status.message()),
+            Some(Reason::PastExpired)
+        );
+        let unavailable = Status::from(Refusal::new(Code::Unavailable, "no leader".to_owned()));
+        assert!(unavailable.metadata().is_empty());
+    }
+}
