@@ -1,0 +1,142 @@
+//! Creates, lists and deletes buckets, and switches their versioning.
+
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+
+use crate::handlers::call::Call;
+use crate::handlers::errors::not_implemented;
+use crate::handlers::fields::{owner, time_of_change};
+use crate::settings::DEFAULT_REGION;
+use crate::store::buckets::{self, is_bucket_name};
+use crate::store::settings::Versioning;
+
+pub(crate) async fn list_buckets(
+    call: &Call,
+    request: S3Request<ListBucketsInput>,
+) -> S3Result<S3Response<ListBucketsOutput>> {
+    let input = request.input;
+    let most = usize::try_from(input.max_buckets.unwrap_or(10_000)).unwrap_or(10_000);
+    let (prefix, after) = (input.prefix.clone().unwrap_or_default(), input.continuation_token);
+    let nodes = buckets::all_buckets(&call.session).await?;
+    let buckets = nodes.into_iter().filter(|node| {
+        is_bucket_name(&node.name)
+            && node.name.starts_with(&prefix)
+            && after.as_ref().is_none_or(|after| node.name > *after)
+    });
+    let mut buckets: Vec<Bucket> = buckets
+        .take(most + 1)
+        .map(|node| Bucket {
+            creation_date: Some(time_of_change(node.version)),
+            name: Some(node.name),
+            bucket_region: None,
+        })
+        .collect();
+    let has_more = buckets.len() > most;
+    buckets.truncate(most);
+    let last = buckets.last().and_then(|last| last.name.clone());
+    Ok(S3Response::new(ListBucketsOutput {
+        buckets: Some(buckets),
+        continuation_token: last.filter(|_| has_more),
+        owner: Some(owner()),
+        prefix: input.prefix,
+    }))
+}
+
+pub(crate) async fn create_bucket(
+    call: &Call,
+    request: S3Request<CreateBucketInput>,
+) -> S3Result<S3Response<CreateBucketOutput>> {
+    let input = request.input;
+    let bucket = input.bucket.as_str();
+    // Each part of the name must be able to stand in a host name.
+    if !s3s::path::check_bucket_name(bucket) || bucket.contains(".-") || bucket.contains("-.") {
+        return Err(s3_error!(
+            InvalidBucketName,
+            "not a valid name for a new bucket: {bucket}"
+        ));
+    }
+    if input.object_lock_enabled_for_bucket == Some(true) {
+        return Err(not_implemented("object lock"));
+    }
+    buckets::create_bucket(&call.session, bucket).await?;
+    Ok(S3Response::new(CreateBucketOutput {
+        location: Some(format!("/{bucket}")),
+    }))
+}
+
+pub(crate) async fn head_bucket(
+    call: &Call,
+    request: S3Request<HeadBucketInput>,
+) -> S3Result<S3Response<HeadBucketOutput>> {
+    call.session.bucket_node(&request.input.bucket).await?;
+    Ok(S3Response::new(HeadBucketOutput {
+        bucket_region: Some(call.settings.region.clone()),
+        ..HeadBucketOutput::default()
+    }))
+}
+
+pub(crate) async fn delete_bucket(
+    call: &Call,
+    request: S3Request<DeleteBucketInput>,
+) -> S3Result<S3Response<DeleteBucketOutput>> {
+    buckets::delete_bucket(&call.session, &request.input.bucket).await?;
+    Ok(S3Response::with_status(
+        DeleteBucketOutput {},
+        http::StatusCode::NO_CONTENT,
+    ))
+}
+
+pub(crate) async fn get_bucket_versioning(
+    call: &Call,
+    request: S3Request<GetBucketVersioningInput>,
+) -> S3Result<S3Response<GetBucketVersioningOutput>> {
+    let status = match buckets::settings_of(&call.session, &request.input.bucket)
+        .await?
+        .versioning
+    {
+        Versioning::Never => None,
+        Versioning::Enabled => Some(BucketVersioningStatus::ENABLED),
+        Versioning::Suspended => Some(BucketVersioningStatus::SUSPENDED),
+    };
+    Ok(S3Response::new(GetBucketVersioningOutput {
+        status: status.map(BucketVersioningStatus::from_static),
+        mfa_delete: None,
+    }))
+}
+
+pub(crate) async fn put_bucket_versioning(
+    call: &Call,
+    request: S3Request<PutBucketVersioningInput>,
+) -> S3Result<S3Response<PutBucketVersioningOutput>> {
+    let PutBucketVersioningInput {
+        bucket,
+        versioning_configuration: wanted,
+        ..
+    } = request.input;
+
+    let status = wanted.status.as_ref().map(|status| status.as_str());
+    let status = match status {
+        Some(status @ (BucketVersioningStatus::ENABLED | BucketVersioningStatus::SUSPENDED)) => status,
+        Some(_) | None => {
+            return Err(s3_error!(
+                IllegalVersioningConfigurationException,
+                "the status must be Enabled or Suspended"
+            ));
+        }
+    };
+    buckets::set_versioning(&call.session, &bucket, status == BucketVersioningStatus::ENABLED).await?;
+    Ok(S3Response::new(PutBucketVersioningOutput {}))
+}
+
+pub(crate) async fn get_bucket_location(
+    call: &Call,
+    request: S3Request<GetBucketLocationInput>,
+) -> S3Result<S3Response<GetBucketLocationOutput>> {
+    call.session.bucket_node(&request.input.bucket).await?;
+    let region = call.settings.region.clone();
+    // AWS answers with nothing for this region.
+    let region = Some(region).filter(|region| region != DEFAULT_REGION);
+    Ok(S3Response::new(GetBucketLocationOutput {
+        location_constraint: region.map(BucketLocationConstraint::from),
+    }))
+}

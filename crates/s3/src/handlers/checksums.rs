@@ -1,0 +1,87 @@
+//! Checksums in headers and in XML.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use s3s::dto::{Checksum, ChecksumType};
+
+use crate::store::checksums::{StoredChecksum, algorithm_named};
+
+/// The algorithm whose header this is.
+pub(crate) fn algorithm_of(header: &str) -> Option<&'static str> {
+    algorithm_named(
+        header
+            .trim()
+            .to_ascii_lowercase()
+            .strip_prefix("x-amz-checksum-")?,
+    )
+}
+
+/// The checksums in an input with the usual fields.
+macro_rules! sent_checksums {
+    ($input:expr) => {{
+        let fields = [
+            ("CRC32", &$input.checksum_crc32),
+            ("CRC32C", &$input.checksum_crc32c),
+            ("CRC64NVME", &$input.checksum_crc64nvme),
+            ("SHA1", &$input.checksum_sha1),
+            ("SHA256", &$input.checksum_sha256),
+        ];
+        let sent = fields.into_iter().filter_map(|(algorithm, value)| {
+            let (algorithm, value) = (algorithm.to_owned(), value.clone()?);
+            Some($crate::store::checksums::StoredChecksum { algorithm, value })
+        });
+        sent.collect::<Vec<_>>()
+    }};
+}
+pub(crate) use sent_checksums;
+
+fn kind_of(checksum: &StoredChecksum) -> &'static str {
+    match checksum.is_composite() {
+        true => ChecksumType::COMPOSITE,
+        false => ChecksumType::FULL_OBJECT,
+    }
+}
+
+/// The headers of an answer with a checksum.
+pub(crate) fn checksum_headers(checksum: Option<StoredChecksum>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if let Some(checksum) = checksum
+        && let Ok(name) = HeaderName::try_from(format!("x-amz-checksum-{}", checksum.algorithm))
+        && let Ok(value) = HeaderValue::from_str(&checksum.value)
+    {
+        headers.insert(name, value);
+        headers.insert(
+            "x-amz-checksum-type",
+            HeaderValue::from_static(kind_of(&checksum)),
+        );
+    }
+    headers
+}
+
+/// The fields of an answer in XML. s3s knows only five algorithms.
+pub(crate) fn checksum_fields(checksum: Option<StoredChecksum>) -> Checksum {
+    let mut sums = Checksum::default();
+    let Some(checksum) = checksum else {
+        return sums;
+    };
+    sums.checksum_type = Some(ChecksumType::from_static(kind_of(&checksum)));
+    let field = match checksum.algorithm.as_str() {
+        "CRC32" => &mut sums.checksum_crc32,
+        "CRC32C" => &mut sums.checksum_crc32c,
+        "CRC64NVME" => &mut sums.checksum_crc64nvme,
+        "SHA1" => &mut sums.checksum_sha1,
+        "SHA256" => &mut sums.checksum_sha256,
+        _ => return sums,
+    };
+    *field = Some(checksum.value);
+    sums
+}
+
+/// The same for `GetObjectAttributes`, where the value has no number of parts.
+pub(crate) fn checksum_attribute(checksum: StoredChecksum) -> Checksum {
+    let checksum_type = Some(ChecksumType::from_static(kind_of(&checksum)));
+    let value = checksum.value.split('-').next().unwrap_or_default().to_owned();
+    Checksum {
+        checksum_type,
+        ..checksum_fields(Some(StoredChecksum { value, ..checksum }))
+    }
+}

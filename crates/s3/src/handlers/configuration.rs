@@ -1,0 +1,176 @@
+//! The CORS rules and the lifecycle rules of buckets, and the settings that no bucket has.
+
+use std::collections::BTreeSet;
+
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::handlers::call::Call;
+use crate::handlers::errors::custom_error;
+use crate::store::buckets;
+use crate::store::clock::new_id;
+use crate::store::rules::RawRules;
+use crate::store::settings::{Cors, bucket_attributes};
+
+/// The rules of one configuration, as in AWS.
+const MAX_RULES: usize = 1000;
+
+const MAX_CORS_RULES: usize = 100;
+
+/// Turns a configuration of s3s into that of the store, or back. Their fields have the same names.
+fn translated<T: DeserializeOwned>(from: impl Serialize) -> S3Result<T> {
+    let translated = serde_json::to_value(from).and_then(serde_json::from_value);
+    translated.map_err(|why| s3_error!(MalformedXML, "the configuration is not understood: {why}"))
+}
+
+/// Settings that no bucket has. Programs ask for them before they begin, and take these errors of AWS for an answer.
+macro_rules! never_set {
+    ($($name:ident: $input:ident => $output:ident, $code:literal;)*) => {
+        $(
+            pub(crate) async fn $name(call: &Call, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                call.session.bucket_node(&request.input.bucket).await?;
+                Err(custom_error($code, http::StatusCode::NOT_FOUND, "MinFS has no such setting of a bucket"))
+            }
+        )*
+    };
+}
+
+never_set! {
+    get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput,
+        "ServerSideEncryptionConfigurationNotFoundError";
+    get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput,
+        "OwnershipControlsNotFoundError";
+    get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput, "NoSuchBucketPolicy";
+    get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput,
+        "ReplicationConfigurationNotFoundError";
+    get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput, "NoSuchWebsiteConfiguration";
+    get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput,
+        "ObjectLockConfigurationNotFoundError";
+    get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput,
+        "NoSuchPublicAccessBlockConfiguration";
+}
+
+pub(crate) async fn get_bucket_cors(
+    call: &Call,
+    request: S3Request<GetBucketCorsInput>,
+) -> S3Result<S3Response<GetBucketCorsOutput>> {
+    let cors = buckets::settings_of(&call.session, &request.input.bucket)
+        .await?
+        .cors;
+    let cors = cors.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules"))?;
+    Ok(S3Response::new(GetBucketCorsOutput {
+        cors_rules: Some(translated(cors.cors_rules)?),
+    }))
+}
+
+pub(crate) async fn put_bucket_cors(
+    call: &Call,
+    request: S3Request<PutBucketCorsInput>,
+) -> S3Result<S3Response<PutBucketCorsOutput>> {
+    let PutBucketCorsInput {
+        bucket,
+        cors_configuration,
+        ..
+    } = request.input;
+    let rules = &cors_configuration.cors_rules;
+    if rules.is_empty() || rules.len() > MAX_CORS_RULES {
+        return Err(s3_error!(
+            MalformedXML,
+            "there can be 1 to {MAX_CORS_RULES} CORS rules"
+        ));
+    }
+    for method in rules.iter().flat_map(|rule| &rule.allowed_methods) {
+        if !["GET", "PUT", "HEAD", "POST", "DELETE"].contains(&method.as_str()) {
+            return Err(s3_error!(
+                InvalidRequest,
+                "a CORS rule cannot allow this method: {method}"
+            ));
+        }
+    }
+    let cors: Cors = translated(cors_configuration)?;
+    buckets::set_bucket(&call.session, &bucket, bucket_attributes::CORS, Some(&cors)).await?;
+    Ok(S3Response::new(PutBucketCorsOutput {}))
+}
+
+pub(crate) async fn delete_bucket_cors(
+    call: &Call,
+    request: S3Request<DeleteBucketCorsInput>,
+) -> S3Result<S3Response<DeleteBucketCorsOutput>> {
+    buckets::set_bucket::<()>(
+        &call.session,
+        &request.input.bucket,
+        bucket_attributes::CORS,
+        None,
+    )
+    .await?;
+    Ok(S3Response::with_status(
+        DeleteBucketCorsOutput {},
+        http::StatusCode::NO_CONTENT,
+    ))
+}
+
+pub(crate) async fn get_bucket_lifecycle_configuration(
+    call: &Call,
+    request: S3Request<GetBucketLifecycleConfigurationInput>,
+) -> S3Result<S3Response<GetBucketLifecycleConfigurationOutput>> {
+    let lifecycle = buckets::settings_of(&call.session, &request.input.bucket)
+        .await?
+        .lifecycle;
+    let missing = || s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules");
+    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
+        rules: Some(translated(lifecycle.ok_or_else(missing)?.rules)?),
+        transition_default_minimum_object_size: None,
+    }))
+}
+
+pub(crate) async fn put_bucket_lifecycle_configuration(
+    call: &Call,
+    request: S3Request<PutBucketLifecycleConfigurationInput>,
+) -> S3Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
+    let input = request.input;
+    let mut lifecycle: RawRules = translated(input.lifecycle_configuration.unwrap_or_default())?;
+    if lifecycle.rules.is_empty() || lifecycle.rules.len() > MAX_RULES {
+        return Err(s3_error!(
+            MalformedXML,
+            "there can be 1 to {MAX_RULES} lifecycle rules"
+        ));
+    }
+    let mut ids = BTreeSet::new();
+    for rule in &mut lifecycle.rules {
+        rule.checked()?;
+        let id = rule.id.get_or_insert_with(new_id);
+        if id.len() > 255 || !ids.insert(id.clone()) {
+            return Err(s3_error!(
+                InvalidArgument,
+                "each rule has an id of its own, of up to 255 characters: {id}"
+            ));
+        }
+    }
+    buckets::set_bucket(
+        &call.session,
+        &input.bucket,
+        bucket_attributes::LIFECYCLE,
+        Some(&lifecycle),
+    )
+    .await?;
+    Ok(S3Response::new(PutBucketLifecycleConfigurationOutput::default()))
+}
+
+pub(crate) async fn delete_bucket_lifecycle(
+    call: &Call,
+    request: S3Request<DeleteBucketLifecycleInput>,
+) -> S3Result<S3Response<DeleteBucketLifecycleOutput>> {
+    buckets::set_bucket::<()>(
+        &call.session,
+        &request.input.bucket,
+        bucket_attributes::LIFECYCLE,
+        None,
+    )
+    .await?;
+    Ok(S3Response::with_status(
+        DeleteBucketLifecycleOutput {},
+        http::StatusCode::NO_CONTENT,
+    ))
+}

@@ -1,0 +1,252 @@
+//! Content that a client sends: its length, its time limit and its checksums.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use futures::Stream;
+use minfs_client::files::{Files, Written};
+use s3s::dto::StreamingBlob;
+use s3s::stream::ByteStream;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders, s3_error};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::handlers::call::Call;
+use crate::handlers::checksums::algorithm_of;
+use crate::handlers::errors::{Failed, error};
+use crate::store::checksums::{StoredChecksum, Summing};
+use crate::store::write::{Content, MAX_PUT};
+
+/// What the client says about the content, in headers before or behind it.
+#[derive(Default)]
+pub(crate) struct Announced {
+    /// In Base64.
+    md5: Option<String>,
+    /// Each with its value, if that comes before the content.
+    checksums: Vec<(Summing, Option<String>)>,
+    /// What comes behind the content.
+    trailer: Option<TrailingHeaders>,
+}
+
+impl Announced {
+    /// `fields`: checksums that are not in headers, because the request is a form.
+    pub(crate) fn new<T>(request: &S3Request<T>, md5: Option<String>, fields: Vec<StoredChecksum>) -> Self {
+        let mut checksums: Vec<(Summing, Option<String>)> = Vec::new();
+        // Some clients name the algorithm, and send the value as well.
+        let mut add = |algorithm: &str, value: Option<String>| {
+            let is_known = |(known, _): &&mut (Summing, _)| known.algorithm().eq_ignore_ascii_case(algorithm);
+            match checksums.iter_mut().find(is_known) {
+                Some((_, known)) => *known = known.take().or(value),
+                None => checksums.extend(Summing::new(algorithm).map(|summing| (summing, value))),
+            }
+        };
+        for StoredChecksum { algorithm, value } in fields {
+            add(&algorithm, Some(value));
+        }
+        for (name, value) in &request.headers {
+            let value = value.to_str().unwrap_or_default();
+            match (name.as_str(), algorithm_of(name.as_str())) {
+                (_, Some(algorithm)) => add(algorithm, Some(value.to_owned())),
+                ("x-amz-checksum-algorithm" | "x-amz-sdk-checksum-algorithm", None) => add(value, None),
+                ("x-amz-trailer", None) => {
+                    value
+                        .split(',')
+                        .filter_map(algorithm_of)
+                        .for_each(|algorithm| add(algorithm, None));
+                }
+                _ => (),
+            }
+        }
+        Self {
+            md5,
+            checksums,
+            trailer: request.trailing_headers.clone(),
+        }
+    }
+}
+
+/// The length of the content, when all transfer encodings are removed. `announced`: the header `Content-Length`, which programs
+/// leave out when they send content in chunks.
+///
+/// # Errors
+/// `MissingContentLength`
+fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>) -> S3Result<u64> {
+    let of_chunks = || content.map_or(Some(0), |content| content.remaining_length().exact());
+    let length = match announced {
+        Some(length) => u64::try_from(length).ok(),
+        None => of_chunks().map(|length| length as u64),
+    };
+    length.ok_or_else(|| s3_error!(MissingContentLength, "the length of the content is missing"))
+}
+
+/// So many bytes count as progress.
+const PROGRESS: usize = 64 << 10;
+
+/// The time for progress has so many steps. While memory is short, a client has only one.
+const STEPS: u32 = 6;
+
+/// Content that arrives from a client. It ends with an error when the client makes no progress for `stall`. It holds memory
+/// for a whole block, so it ends earlier if others wait for memory.
+pub(crate) struct Arriving {
+    blob: StreamingBlob,
+    /// In bytes.
+    size: u64,
+    announced: Announced,
+    stall: Duration,
+    files: Arc<Files>,
+    /// Since the last progress: the bytes that came, and how long the gateway has waited for them.
+    arrived: usize,
+    waited: Duration,
+    /// Since when the gateway waits, and when it checks again.
+    waiting: Option<(Instant, Pin<Box<Sleep>>)>,
+}
+
+impl Arriving {
+    /// `length`: the header `Content-Length`.
+    ///
+    /// # Errors
+    /// `MissingContentLength`, `EntityTooLarge`.
+    pub(crate) fn new(
+        call: &Call,
+        blob: Option<StreamingBlob>,
+        length: Option<i64>,
+        announced: Announced,
+    ) -> S3Result<Self> {
+        let size = length_of(length, blob.as_ref())?;
+        if size > MAX_PUT {
+            return Err(s3_error!(
+                EntityTooLarge,
+                "one request can have {MAX_PUT} bytes of content: use more parts"
+            ));
+        }
+        Ok(Self {
+            blob: blob.unwrap_or_else(|| s3s::Body::empty().into()),
+            size,
+            announced,
+            stall: call.settings.stall,
+            files: call.session.files.clone(),
+            arrived: 0,
+            waited: Duration::ZERO,
+            waiting: None,
+        })
+    }
+
+    /// Waits for the client. Is ready when the client is too slow.
+    fn poll_too_slow(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let step = self.stall / STEPS;
+        while self.waited < self.stall && (self.waited < step || !self.files.is_short_of_memory()) {
+            let (_, timer) = self
+                .waiting
+                .get_or_insert_with(|| (Instant::now(), Box::pin(sleep(step))));
+            std::task::ready!(timer.as_mut().poll(context));
+            self.stop_waiting();
+        }
+        Poll::Ready(())
+    }
+
+    fn stop_waiting(&mut self) {
+        if let Some((since, _)) = self.waiting.take() {
+            self.waited += since.elapsed();
+        }
+    }
+
+    /// Compares the checksums of what has arrived with those that the client sent. Returns the one to keep.
+    fn verified(self, written: &Written) -> S3Result<Option<StoredChecksum>> {
+        let Announced {
+            md5,
+            checksums,
+            trailer,
+        } = self.announced;
+        if let Some(md5) = md5 {
+            let digest = BASE64_STANDARD.decode(&md5).unwrap_or_default();
+            if digest.len() != 16 {
+                return Err(s3_error!(InvalidDigest, "Content-MD5 is not valid: {md5}"));
+            }
+            let sent: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+            if sent != written.md5() {
+                let why = "the content has another MD5 than Content-MD5 says";
+                return Err(error(S3ErrorCode::BadDigest, why));
+            }
+        }
+        let behind = |algorithm: &str| {
+            let name = format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase());
+            let read = |headers: &http::HeaderMap| Some(headers.get(name)?.to_str().ok()?.to_owned());
+            trailer.as_ref()?.read(read)?
+        };
+        let mut kept = None;
+        for (summing, sent) in checksums {
+            let sent = sent.or_else(|| behind(summing.algorithm()));
+            let checksum = summing.end();
+            let StoredChecksum { algorithm, value } = &checksum;
+            if let Some(sent) = sent.filter(|sent| sent != value) {
+                return Err(s3_error!(
+                    BadDigest,
+                    "the content has the {algorithm} {value}, not {sent}"
+                ));
+            }
+            kept = Some(checksum);
+        }
+        Ok(kept)
+    }
+}
+
+impl Content for Arriving {
+    type Error = Failed;
+
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn verify(self, written: &Written) -> Result<Option<StoredChecksum>, Failed> {
+        self.verified(written).map_err(Failed)
+    }
+}
+
+impl Stream for Arriving {
+    type Item = Result<Bytes, Failed>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Poll::Ready(next) = Pin::new(&mut self.blob).poll_next(context) else {
+            std::task::ready!(self.poll_too_slow(context));
+            let why = format!(
+                "only {} bytes of content arrived in {:.0?}",
+                self.arrived, self.waited
+            );
+            return Poll::Ready(Some(Err(Failed(error(S3ErrorCode::RequestTimeout, why)))));
+        };
+        self.stop_waiting();
+        if let Some(Ok(bytes)) = &next {
+            for (summing, _) in &mut self.announced.checksums {
+                summing.add(bytes);
+            }
+            self.arrived += bytes.len();
+            if self.arrived >= PROGRESS {
+                (self.arrived, self.waited) = (0, Duration::ZERO);
+            }
+        }
+        Poll::Ready(next.map(|bytes| bytes.map_err(|failure| Failed(of_body(&failure)))))
+    }
+}
+
+/// What is wrong with a body. s3s keeps these errors to itself, except for their texts.
+fn of_body(failure: &StdError) -> S3Error {
+    let why = failure.to_string();
+    if why.contains("Sha256Mismatch") {
+        let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
+        let mut mismatch = error(
+            code,
+            "the content has another SHA-256 than x-amz-content-sha256 says",
+        );
+        mismatch.set_status_code(http::StatusCode::BAD_REQUEST);
+        return mismatch;
+    }
+    let code = match why.contains("SignatureMismatch") {
+        true => S3ErrorCode::SignatureDoesNotMatch,
+        false => S3ErrorCode::IncompleteBody,
+    };
+    error(code, format!("the content cannot be read: {why}"))
+}

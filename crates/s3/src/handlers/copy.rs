@@ -1,0 +1,200 @@
+//! Copies objects, and ranges of them into parts.
+
+use std::time::SystemTime;
+
+use http::HeaderMap;
+use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use s3s::dto::*;
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+
+use crate::handlers::acl::check_promises;
+use crate::handlers::call::Call;
+use crate::handlers::checksums::checksum_fields;
+use crate::handlers::conditions::{Conditions, expected_by};
+use crate::handlers::errors::not_implemented;
+use crate::handlers::properties::{check_class, headers, metadata_of};
+use crate::handlers::tags::tags_of_header;
+use crate::store::attributes::Attributes;
+use crate::store::error::StoreError;
+use crate::store::objects::{Find, Object};
+use crate::store::{copy, copy_part, versions};
+
+/// The bucket, the key and the version that a copy is made from.
+fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
+    match source {
+        CopySource::Bucket {
+            bucket,
+            key,
+            version_id,
+        } => Ok((bucket, key, version_id.as_deref())),
+        _ => Err(not_implemented("access points")),
+    }
+}
+
+/// A condition for what the copy replaces. s3s reads only those for the source.
+fn condition_in(headers: &HeaderMap, name: HeaderName) -> S3Result<Option<ETagCondition>> {
+    let Some(value) = headers.get(&name) else {
+        return Ok(None);
+    };
+    let condition = ETagCondition::parse_http_header(value.as_bytes());
+    condition
+        .map(Some)
+        .map_err(|_| s3_error!(InvalidArgument, "{name} must have an ETag or *"))
+}
+
+/// Finds the source of a copy, and checks the conditions for it.
+async fn source(call: &Call, source: &CopySource, conditions: Conditions, what: Find) -> S3Result<Object> {
+    let (bucket, key, version) = source_of(source)?;
+    call.session.bucket(bucket).await?;
+    let object = versions::existing(&call.session, bucket, key, version, what).await?;
+    match conditions.check(&object) {
+        // For a copy, this is an error as well.
+        Err(failure) if *failure.code() == S3ErrorCode::NotModified => {
+            Err(StoreError::ConditionFailed.into())
+        }
+        checked => checked.map(|()| object),
+    }
+}
+
+/// Whether a directive says that the copy gets what the request has, not what the source has.
+fn is_replaced(what: &str, directive: Option<&str>) -> S3Result<bool> {
+    match directive {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(other) => Err(s3_error!(InvalidArgument, "unknown {what} directive: {other}")),
+    }
+}
+
+/// The headers, the metadata and the tags of a copy.
+fn attributes_of(input: &CopyObjectInput, source: &Object) -> S3Result<Attributes> {
+    let has_new_metadata = is_replaced(
+        "metadata",
+        input.metadata_directive.as_ref().map(MetadataDirective::as_str),
+    )?;
+    let has_new_tags = is_replaced(
+        "tagging",
+        input.tagging_directive.as_ref().map(TaggingDirective::as_str),
+    )?;
+    let is_same = source_of(&input.copy_source)? == (&input.bucket, &input.key, None);
+    if is_same && !has_new_metadata && !has_new_tags && input.storage_class.is_none() {
+        return Err(s3_error!(
+            InvalidRequest,
+            "an object can only be copied to itself with new metadata, tags or another storage class"
+        ));
+    }
+    let mut attributes = source.attributes.clone();
+    if has_new_metadata {
+        attributes.headers = headers!(input);
+        attributes.metadata = metadata_of(input.metadata.clone())?;
+    } else if let Some(class) = &input.storage_class {
+        let class = class.as_str().to_owned();
+        attributes.headers.insert("x-amz-storage-class".to_owned(), class);
+    }
+    if has_new_tags {
+        attributes.tags = tags_of_header(input.tagging.as_deref())?;
+    }
+    check_class(&attributes.headers)?;
+    Ok(attributes)
+}
+
+pub(crate) async fn copy_object(
+    call: &Call,
+    request: S3Request<CopyObjectInput>,
+) -> S3Result<S3Response<CopyObjectOutput>> {
+    let if_match = condition_in(&request.headers, IF_MATCH)?;
+    let if_none_match = condition_in(&request.headers, IF_NONE_MATCH)?;
+    let input = request.input;
+    check_promises!(input);
+    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    call.session.bucket(bucket).await?;
+    let conditions = Conditions {
+        if_match: input.copy_source_if_match.clone(),
+        if_none_match: input.copy_source_if_none_match.clone(),
+        if_modified_since: input.copy_source_if_modified_since.clone(),
+        if_unmodified_since: input.copy_source_if_unmodified_since.clone(),
+    };
+    let source = source(call, &input.copy_source, conditions, Find::Attributes).await?;
+    let expected = expected_by(if_match.as_ref(), if_none_match.as_ref())?;
+    let (_, _, from_version) = source_of(&input.copy_source)?;
+    let attributes = attributes_of(&input, &source)?;
+    let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
+    let stored = copy::copy(
+        &call.session,
+        &source,
+        (bucket, key),
+        attributes,
+        &expected,
+        algorithm,
+    )
+    .await?;
+    let sums = checksum_fields(stored.checksum);
+    let copied = CopyObjectResult {
+        checksum_crc32: sums.checksum_crc32,
+        checksum_crc32c: sums.checksum_crc32c,
+        checksum_crc64nvme: sums.checksum_crc64nvme,
+        checksum_sha1: sums.checksum_sha1,
+        checksum_sha256: sums.checksum_sha256,
+        checksum_type: sums.checksum_type,
+        e_tag: Some(ETag::Strong(stored.etag)),
+        last_modified: Some(SystemTime::now().into()),
+    };
+    Ok(S3Response::new(CopyObjectOutput {
+        copy_object_result: Some(copied),
+        copy_source_version_id: from_version.map(str::to_owned),
+        version_id: stored.version,
+        ..CopyObjectOutput::default()
+    }))
+}
+
+pub(crate) async fn upload_part_copy(
+    call: &Call,
+    request: S3Request<UploadPartCopyInput>,
+) -> S3Result<S3Response<UploadPartCopyOutput>> {
+    let input = request.input;
+
+    let conditions = Conditions {
+        if_match: input.copy_source_if_match.clone(),
+        if_none_match: input.copy_source_if_none_match.clone(),
+        if_modified_since: input.copy_source_if_modified_since.clone(),
+        if_unmodified_since: input.copy_source_if_unmodified_since.clone(),
+    };
+    let source = source(call, &input.copy_source, conditions, Find::Content).await?;
+    let size = source.size();
+    let range = match &input.copy_source_range {
+        None => 0..size,
+        Some(range) => {
+            let invalid = || {
+                s3_error!(
+                    InvalidArgument,
+                    "not a range of the source, which has {size} bytes: {range}"
+                )
+            };
+            let parsed = Range::parse(range).map_err(|_| invalid())?;
+            match parsed {
+                Range::Int {
+                    first,
+                    last: Some(last),
+                } if last < size => first..last + 1,
+                _ => return Err(invalid()),
+            }
+        }
+    };
+    let etag = copy_part::copy_part(
+        &call.session,
+        (&source, range),
+        (&input.bucket, &input.key),
+        &input.upload_id,
+        input.part_number,
+    )
+    .await?;
+    let (_, _, version) = source_of(&input.copy_source)?;
+    Ok(S3Response::new(UploadPartCopyOutput {
+        copy_part_result: Some(CopyPartResult {
+            e_tag: Some(ETag::Strong(etag)),
+            last_modified: Some(SystemTime::now().into()),
+            ..CopyPartResult::default()
+        }),
+        copy_source_version_id: version.map(str::to_owned),
+        ..UploadPartCopyOutput::default()
+    }))
+}

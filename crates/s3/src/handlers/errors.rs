@@ -1,0 +1,119 @@
+//! Errors as S3 programs expect them. Their libraries decide by the code whether they try again.
+
+use std::fmt::Display;
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use minfs_client::Error;
+use minfs_client::files::TransferError;
+use s3s::{S3Error, S3ErrorCode, s3_error};
+
+use crate::store::error::StoreError;
+
+/// An error with a message for people.
+pub(crate) fn error(code: S3ErrorCode, message: impl Display) -> S3Error {
+    S3Error::with_message(code, message.to_string())
+}
+
+/// An error of AWS that s3s does not know.
+pub(crate) fn custom_error(code: &'static str, status: StatusCode, message: impl Display) -> S3Error {
+    let mut custom = error(S3ErrorCode::Custom(code.into()), message);
+    custom.set_status_code(status);
+    custom
+}
+
+/// What S3 has and this gateway has not. `docs/s3.md` has the reasons.
+pub(crate) fn not_implemented(what: &str) -> S3Error {
+    s3_error!(NotImplemented, "MinFS has no {what}")
+}
+
+impl From<StoreError> for S3Error {
+    fn from(failure: StoreError) -> Self {
+        let code = match failure {
+            StoreError::NoSuchBucket(_) => S3ErrorCode::NoSuchBucket,
+            StoreError::BucketExists(_) => S3ErrorCode::BucketAlreadyOwnedByYou,
+            StoreError::BucketNotEmpty(_) => S3ErrorCode::BucketNotEmpty,
+            StoreError::NoSuchKey { .. } => S3ErrorCode::NoSuchKey,
+            StoreError::NoSuchVersion { .. } => S3ErrorCode::NoSuchVersion,
+            StoreError::IsDeleteMarker { .. } => S3ErrorCode::MethodNotAllowed,
+            StoreError::NoSuchUpload(_) => S3ErrorCode::NoSuchUpload,
+            StoreError::ConditionFailed => S3ErrorCode::PreconditionFailed,
+            StoreError::InvalidPartOrder => S3ErrorCode::InvalidPartOrder,
+            StoreError::InvalidPart(_) => S3ErrorCode::InvalidPart,
+            StoreError::BadDigest(_) => S3ErrorCode::BadDigest,
+            StoreError::Malformed(_) => S3ErrorCode::MalformedXML,
+            StoreError::InvalidArgument(_) => S3ErrorCode::InvalidArgument,
+            StoreError::InvalidRequest(_) => S3ErrorCode::InvalidRequest,
+            StoreError::Unsupported(_) => S3ErrorCode::NotImplemented,
+            StoreError::Contended(_) => S3ErrorCode::ServiceUnavailable,
+            StoreError::Cluster(failure) => return of_client(failure),
+            StoreError::Transfer(failure) => return of_transfer(failure),
+        };
+        let mut answer = error(code, &failure);
+        if let StoreError::NoSuchKey { marker: Some(id), .. } | StoreError::IsDeleteMarker { id, .. } =
+            &failure
+        {
+            answer.set_headers(headers_of_marker(id));
+        }
+        answer
+    }
+}
+
+/// What an answer says of a delete marker that is there instead of an object.
+fn headers_of_marker(id: &str) -> HeaderMap {
+    let headers = [("x-amz-delete-marker", "true"), ("x-amz-version-id", id)];
+    let headers = headers.into_iter().filter_map(|(name, value)| {
+        let value = HeaderValue::from_str(value).ok()?;
+        Some((HeaderName::from_static(name), value))
+    });
+    headers.collect()
+}
+
+/// An answer of the MetaServers that the caller did not expect.
+pub(crate) fn of_client(failure: Error) -> S3Error {
+    let code = match &failure {
+        Error::Denied(_) => S3ErrorCode::AccessDenied,
+        Error::NotFound(_) => S3ErrorCode::NoSuchKey,
+        Error::AlreadyExists(_) => S3ErrorCode::PreconditionFailed,
+        Error::InvalidArgument(_) | Error::Address(_) => S3ErrorCode::InvalidArgument,
+        Error::FailedPrecondition(why) if why.starts_with("quota exceeded") => {
+            return custom_error("QuotaExceeded", StatusCode::FORBIDDEN, why);
+        }
+        // Too few DataServers, for example. That may be over soon.
+        Error::FailedPrecondition(_) | Error::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
+        Error::Unavailable(_) => S3ErrorCode::SlowDown,
+        Error::Server { code, .. } => match code {
+            tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => S3ErrorCode::AccessDenied,
+            tonic::Code::ResourceExhausted => S3ErrorCode::SlowDown,
+            _ => S3ErrorCode::InternalError,
+        },
+    };
+    error(code, failure)
+}
+
+/// Why content could not be read or written.
+pub(crate) fn of_transfer(failure: TransferError) -> S3Error {
+    match failure {
+        TransferError::Meta(failure) => of_client(failure),
+        TransferError::Damaged(why) => error(S3ErrorCode::IncompleteBody, why),
+        TransferError::DataServers(why) | TransferError::Changed(why) => {
+            error(S3ErrorCode::ServiceUnavailable, why)
+        }
+        failure @ TransferError::Local { .. } => error(S3ErrorCode::InternalError, failure),
+    }
+}
+
+/// The error of a transfer, and of the content that arrives for it.
+#[derive(Debug)]
+pub(crate) struct Failed(pub(crate) S3Error);
+
+impl From<TransferError> for Failed {
+    fn from(failure: TransferError) -> Self {
+        Failed(of_transfer(failure))
+    }
+}
+
+impl From<StoreError> for Failed {
+    fn from(failure: StoreError) -> Self {
+        Failed(failure.into())
+    }
+}

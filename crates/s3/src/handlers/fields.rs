@@ -1,0 +1,77 @@
+//! Fields that many requests and answers have.
+
+use minfs_client::files::time_of;
+use minfs_client::{Moment, Node};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use s3s::dto::{EncodingType, Owner, Timestamp};
+use s3s::{S3Result, s3_error};
+
+use crate::store::objects::last_modified_ms;
+
+/// The most objects of one answer, as in AWS.
+const MAX_KEYS: i32 = 1000;
+
+/// What `encoding-type=url` leaves as it is.
+const ENCODED: AsciiSet = NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'/');
+
+/// The number of objects that a request wants.
+///
+/// # Errors
+/// `InvalidArgument` for a negative number.
+pub(crate) fn limit(wanted: Option<i32>) -> S3Result<i32> {
+    match wanted.unwrap_or(MAX_KEYS) {
+        ..0 => Err(s3_error!(
+            InvalidArgument,
+            "the number of keys must not be negative"
+        )),
+        wanted => Ok(wanted.min(MAX_KEYS)),
+    }
+}
+
+/// A key as it is in a URL.
+pub(crate) fn url_encoded(text: &str) -> String {
+    utf8_percent_encode(text, &ENCODED).to_string()
+}
+
+/// Texts as the client wants them.
+#[derive(Clone, Copy)]
+pub(crate) struct Encoding(bool);
+
+impl Encoding {
+    pub(crate) fn new(wanted: Option<&EncodingType>) -> S3Result<Self> {
+        match wanted.map(EncodingType::as_str) {
+            None => Ok(Self(false)),
+            Some(EncodingType::URL) => Ok(Self(true)),
+            Some(other) => Err(s3_error!(InvalidArgument, "unknown encoding type: {other}")),
+        }
+    }
+
+    pub(crate) fn of(self, text: String) -> String {
+        match self.0 {
+            true => url_encoded(&text),
+            false => text,
+        }
+    }
+}
+
+pub(crate) fn owner() -> Owner {
+    Owner {
+        display_name: Some("minfs".to_owned()),
+        id: Some("minfs".to_owned()),
+    }
+}
+
+/// When an object, a version or a part was stored.
+pub(crate) fn last_modified(node: &Node) -> Timestamp {
+    time_of(last_modified_ms(node)).into()
+}
+
+/// When the change with this stamp was made.
+pub(crate) fn time_of_change(stamp: u64) -> Timestamp {
+    time_of(Moment::of_change(stamp).unix_ms()).into()
+}

@@ -1,0 +1,171 @@
+//! Lists objects.
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use minfs_client::proto::v1::{FoundObject, Position};
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+
+use crate::handlers::call::Call;
+use crate::handlers::fields::{Encoding, last_modified, limit, owner};
+use crate::store::attributes::{Attributes, etag_of};
+use crate::store::list::{self, Wanted};
+use crate::store::objects::size_of_object;
+
+fn token_of(position: &Position) -> String {
+    let mark = if position.whole_prefix { 'p' } else { 'k' };
+    BASE64_URL_SAFE_NO_PAD.encode(format!("{mark}{}", position.key))
+}
+
+fn position_of(token: &str) -> S3Result<Position> {
+    let decoded = BASE64_URL_SAFE_NO_PAD.decode(token).ok();
+    let decoded = decoded.and_then(|token| String::from_utf8(token).ok());
+    let parts = decoded.as_ref().and_then(|token| token.split_at_checked(1));
+    match parts {
+        Some((mark @ ("k" | "p"), key)) => Ok(Position {
+            key: key.to_owned(),
+            whole_prefix: mark == "p",
+            version: 0,
+        }),
+        _ => Err(s3_error!(
+            InvalidArgument,
+            "the continuation token is not one of this gateway"
+        )),
+    }
+}
+
+/// Objects and common prefixes.
+struct Listed {
+    objects: Vec<Object>,
+    prefixes: Vec<CommonPrefix>,
+    next: Option<Position>,
+}
+
+async fn listed(
+    call: &Call,
+    bucket: &str,
+    wanted: &Wanted,
+    encoding: Encoding,
+    with_owner: bool,
+) -> S3Result<Listed> {
+    let (found, next) = list::list(&call.session, bucket, wanted).await?;
+    let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
+    for FoundObject { key, node, .. } in found {
+        let key = Some(encoding.of(key));
+        let Some(node) = node else {
+            prefixes.push(CommonPrefix { prefix: key });
+            continue;
+        };
+        let attributes = Attributes::of(&node);
+        let size = size_of_object(&node);
+        let class = attributes.header("x-amz-storage-class");
+        objects.push(Object {
+            e_tag: Some(ETag::Strong(etag_of(&node, &attributes))),
+            key,
+            last_modified: Some(last_modified(&node)),
+            owner: with_owner.then(owner),
+            size: i64::try_from(size).ok(),
+            storage_class: Some(class.map_or_else(
+                || ObjectStorageClass::from_static(ObjectStorageClass::STANDARD),
+                ObjectStorageClass::from,
+            )),
+            ..Object::default()
+        });
+    }
+    Ok(Listed {
+        objects,
+        prefixes,
+        next,
+    })
+}
+
+pub(crate) async fn list_objects(
+    call: &Call,
+    request: S3Request<ListObjectsInput>,
+) -> S3Result<S3Response<ListObjectsOutput>> {
+    let input = request.input;
+    let encoding = Encoding::new(input.encoding_type.as_ref())?;
+    let mut wanted = Wanted {
+        prefix: input.prefix.clone().unwrap_or_default(),
+        delimiter: input.delimiter.clone().unwrap_or_default(),
+        limit: limit(input.max_keys)?,
+        ..Wanted::default()
+    };
+    wanted.begin_behind(input.marker.as_ref());
+    let listed = listed(call, &input.bucket, &wanted, encoding, true).await?;
+    Ok(S3Response::new(ListObjectsOutput {
+        name: Some(input.bucket),
+        prefix: Some(encoding.of(wanted.prefix)),
+        marker: Some(encoding.of(input.marker.unwrap_or_default())),
+        max_keys: Some(wanted.limit),
+        is_truncated: Some(listed.next.is_some()),
+        contents: Some(listed.objects),
+        common_prefixes: Some(listed.prefixes),
+        delimiter: input
+            .delimiter
+            .filter(|text| !text.is_empty())
+            .map(|text| encoding.of(text)),
+        next_marker: listed.next.map(|next| encoding.of(next.key)),
+        encoding_type: input.encoding_type,
+        request_charged: None,
+    }))
+}
+
+pub(crate) async fn list_objects_v2(
+    call: &Call,
+    request: S3Request<ListObjectsV2Input>,
+) -> S3Result<S3Response<ListObjectsV2Output>> {
+    let input = request.input;
+    let encoding = Encoding::new(input.encoding_type.as_ref())?;
+    let mut wanted = Wanted {
+        prefix: input.prefix.clone().unwrap_or_default(),
+        delimiter: input.delimiter.clone().unwrap_or_default(),
+        limit: limit(input.max_keys)?,
+        ..Wanted::default()
+    };
+    match &input.continuation_token {
+        Some(token) => wanted.after = position_of(token)?,
+        None => wanted.begin_behind(input.start_after.as_ref()),
+    }
+    let with_owner = input.fetch_owner.unwrap_or(false);
+    let listed = listed(call, &input.bucket, &wanted, encoding, with_owner).await?;
+    let count = listed.objects.len() + listed.prefixes.len();
+    Ok(S3Response::new(ListObjectsV2Output {
+        name: Some(input.bucket),
+        prefix: Some(encoding.of(wanted.prefix)),
+        max_keys: Some(wanted.limit),
+        key_count: i32::try_from(count).ok(),
+        continuation_token: input.continuation_token,
+        is_truncated: Some(listed.next.is_some()),
+        next_continuation_token: listed.next.as_ref().map(token_of),
+        contents: Some(listed.objects),
+        common_prefixes: Some(listed.prefixes),
+        delimiter: input
+            .delimiter
+            .filter(|text| !text.is_empty())
+            .map(|text| encoding.of(text)),
+        encoding_type: input.encoding_type,
+        start_after: input.start_after.map(|text| encoding.of(text)),
+        request_charged: None,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_a_position() {
+        for whole_prefix in [false, true] {
+            let position = Position {
+                key: "ä/b c".to_owned(),
+                whole_prefix,
+                version: 0,
+            };
+            assert_eq!(position_of(&token_of(&position)).unwrap(), position);
+        }
+        for wrong in ["", "x", "%%", "eHg"] {
+            assert!(position_of(wrong).is_err(), "{wrong}");
+        }
+    }
+}

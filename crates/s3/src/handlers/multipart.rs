@@ -1,0 +1,260 @@
+//! Multipart uploads.
+
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result};
+
+use crate::handlers::acl::check_promises;
+use crate::handlers::call::Call;
+use crate::handlers::checksums::{checksum_fields, checksum_headers, sent_checksums};
+use crate::handlers::conditions::expected_by;
+use crate::handlers::content::{Announced, Arriving};
+use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
+use crate::handlers::properties::{check_class, headers, metadata_of};
+use crate::handlers::tags::tags_of_header;
+use crate::store::attributes::{Attributes, etag_of};
+use crate::store::complete::{self, Completion, NamedPart};
+use crate::store::uploads::{self, Upload};
+
+pub(crate) async fn create_multipart_upload(
+    call: &Call,
+    request: S3Request<CreateMultipartUploadInput>,
+) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
+    let input = request.input;
+    check_promises!(input);
+
+    let upload = Upload {
+        key: input.key.clone(),
+        algorithm: input
+            .checksum_algorithm
+            .as_ref()
+            .map(|name| name.as_str().to_owned()),
+        checksum_type: input.checksum_type.as_ref().map(|name| name.as_str().to_owned()),
+        attributes: Attributes {
+            headers: headers!(input),
+            metadata: metadata_of(input.metadata)?,
+            tags: tags_of_header(input.tagging.as_deref())?,
+            version: None,
+            content: None,
+        },
+    };
+    check_class(&upload.attributes.headers)?;
+    let id = uploads::create_upload(&call.session, &input.bucket, &upload).await?;
+    Ok(S3Response::new(CreateMultipartUploadOutput {
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        upload_id: Some(id),
+        checksum_algorithm: input.checksum_algorithm,
+        checksum_type: input.checksum_type,
+        ..CreateMultipartUploadOutput::default()
+    }))
+}
+
+pub(crate) async fn upload_part(
+    call: &Call,
+    request: S3Request<UploadPartInput>,
+) -> S3Result<S3Response<UploadPartOutput>> {
+    let announced = Announced::new(
+        &request,
+        request.input.content_md5.clone(),
+        sent_checksums!(request.input),
+    );
+    let input = request.input;
+    let content = Arriving::new(call, input.body, input.content_length, announced)?;
+    let stored = uploads::put_part(
+        &call.session,
+        (&input.bucket, &input.key),
+        &input.upload_id,
+        input.part_number,
+        content,
+    )
+    .await;
+    let stored = stored.map_err(|failed| failed.0)?;
+    let output = UploadPartOutput {
+        e_tag: Some(ETag::Strong(stored.etag)),
+        ..UploadPartOutput::default()
+    };
+    Ok(S3Response::with_headers(
+        output,
+        checksum_headers(stored.checksum),
+    ))
+}
+
+pub(crate) async fn complete_multipart_upload(
+    call: &Call,
+    request: S3Request<CompleteMultipartUploadInput>,
+) -> S3Result<S3Response<CompleteMultipartUploadOutput>> {
+    let input = request.input;
+    let parts = input.multipart_upload.and_then(|upload| upload.parts);
+    let parts = parts.into_iter().flatten().map(|part| NamedPart {
+        number: part.part_number.unwrap_or(0),
+        checksums: sent_checksums!(part),
+        etag: part.e_tag.map(ETag::into_value),
+    });
+    let wanted = Completion {
+        parts: parts.collect(),
+        size: input.mpu_object_size,
+        checksums: sent_checksums!(input),
+        expected: expected_by(input.if_match.as_ref(), input.if_none_match.as_ref())?,
+    };
+    let stored = complete::complete(
+        &call.session,
+        (&input.bucket, &input.key),
+        &input.upload_id,
+        wanted,
+    )
+    .await?;
+    let sums = checksum_fields(stored.checksum);
+    Ok(S3Response::new(CompleteMultipartUploadOutput {
+        location: call.url_of(&request.headers, &input.bucket, &input.key),
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        e_tag: Some(ETag::Strong(stored.etag)),
+        version_id: stored.version,
+        checksum_crc32: sums.checksum_crc32,
+        checksum_crc32c: sums.checksum_crc32c,
+        checksum_crc64nvme: sums.checksum_crc64nvme,
+        checksum_sha1: sums.checksum_sha1,
+        checksum_sha256: sums.checksum_sha256,
+        checksum_type: sums.checksum_type,
+        ..CompleteMultipartUploadOutput::default()
+    }))
+}
+
+pub(crate) async fn list_parts(
+    call: &Call,
+    request: S3Request<ListPartsInput>,
+) -> S3Result<S3Response<ListPartsOutput>> {
+    let input = request.input;
+    let (path, _, upload) =
+        uploads::upload(&call.session, &input.bucket, &input.key, &input.upload_id).await?;
+    let after = input.part_number_marker.unwrap_or(0);
+    let most = limit(input.max_parts)?;
+    let parts = uploads::parts(&call.session, &path).await?;
+    let mut behind = parts.range(after.saturating_add(1)..);
+    let mut listed = Vec::new();
+    for (number, node) in behind.by_ref().take(usize::try_from(most).unwrap_or(0)) {
+        let attributes = Attributes::of(node);
+        let etag = etag_of(node, &attributes);
+        let checksum = attributes.content.and_then(|content| content.checksum);
+        let sums = checksum_fields(checksum);
+        listed.push(Part {
+            e_tag: Some(ETag::Strong(etag)),
+            last_modified: Some(last_modified(node)),
+            part_number: Some(*number),
+            size: i64::try_from(node.size).ok(),
+            checksum_crc32: sums.checksum_crc32,
+            checksum_crc32c: sums.checksum_crc32c,
+            checksum_crc64nvme: sums.checksum_crc64nvme,
+            checksum_sha1: sums.checksum_sha1,
+            checksum_sha256: sums.checksum_sha256,
+        });
+    }
+    let has_more = behind.next().is_some();
+    let last = listed.last().and_then(|last| last.part_number);
+    Ok(S3Response::new(ListPartsOutput {
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        upload_id: Some(input.upload_id),
+        part_number_marker: Some(after),
+        next_part_number_marker: last.filter(|_| has_more),
+        max_parts: Some(most),
+        is_truncated: Some(has_more),
+        parts: Some(listed),
+        owner: Some(owner()),
+        initiator: Some(initiator()),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
+        checksum_algorithm: upload.algorithm.map(ChecksumAlgorithm::from),
+        checksum_type: upload.checksum_type.map(ChecksumType::from),
+        ..ListPartsOutput::default()
+    }))
+}
+
+pub(crate) async fn list_multipart_uploads(
+    call: &Call,
+    request: S3Request<ListMultipartUploadsInput>,
+) -> S3Result<S3Response<ListMultipartUploadsOutput>> {
+    let input = request.input;
+    call.session.bucket_node(&input.bucket).await?;
+    let encoding = Encoding::new(input.encoding_type.as_ref())?;
+    let most = usize::try_from(limit(input.max_uploads)?).unwrap_or(0);
+    let prefix = input.prefix.clone().unwrap_or_default();
+    let delimiter = input.delimiter.clone().unwrap_or_default();
+    let (after, after_id) = (input.key_marker.clone(), input.upload_id_marker.clone());
+    let (mut uploads, mut prefixes) = (Vec::new(), Vec::<String>::new());
+    let mut truncated = false;
+    for (upload, node) in uploads::uploads(&call.session, &input.bucket).await? {
+        let is_behind = after.as_ref().is_none_or(|after| match upload.key.cmp(after) {
+            std::cmp::Ordering::Greater => true,
+            std::cmp::Ordering::Equal => after_id.as_ref().is_some_and(|id| node.name > *id),
+            std::cmp::Ordering::Less => false,
+        });
+        let Some(rest) = upload.key.strip_prefix(prefix.as_str()).filter(|_| is_behind) else {
+            continue;
+        };
+        let ends = rest.find(delimiter.as_str()).filter(|_| !delimiter.is_empty());
+        let common = ends.map(|at| upload.key[..prefix.len() + at + delimiter.len()].to_owned());
+        // The page before may have ended with it.
+        if common.is_some() && (common.as_ref() == prefixes.last() || common == after) {
+            continue;
+        }
+        if uploads.len() + prefixes.len() >= most {
+            truncated = true;
+            break;
+        }
+        match common {
+            Some(common) => prefixes.push(common),
+            None => uploads.push((upload, node)),
+        }
+    }
+    let last_upload = uploads
+        .last()
+        .map(|(upload, node)| (upload.key.clone(), node.name.clone()));
+    let last_prefix = prefixes.last().map(|prefix| (prefix.clone(), String::new()));
+    let next = last_upload.max(last_prefix).filter(|_| truncated);
+    let (next_key_marker, next_upload_id_marker) = next.unzip();
+    let uploads = uploads.into_iter().map(|(upload, node)| MultipartUpload {
+        checksum_algorithm: upload.algorithm.map(ChecksumAlgorithm::from),
+        checksum_type: upload.checksum_type.map(ChecksumType::from),
+        initiated: Some(time_of_change(node.version)),
+        initiator: Some(initiator()),
+        key: Some(encoding.of(upload.key)),
+        owner: Some(owner()),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
+        upload_id: Some(node.name),
+    });
+    let prefixes = prefixes.into_iter().map(|prefix| CommonPrefix {
+        prefix: Some(encoding.of(prefix)),
+    });
+    Ok(S3Response::new(ListMultipartUploadsOutput {
+        bucket: Some(input.bucket),
+        common_prefixes: Some(prefixes.collect()),
+        delimiter: input.delimiter.map(|text| encoding.of(text)),
+        encoding_type: input.encoding_type,
+        is_truncated: Some(truncated),
+        key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
+        upload_id_marker: Some(input.upload_id_marker.unwrap_or_default()),
+        max_uploads: i32::try_from(most).ok(),
+        next_key_marker: next_key_marker.map(|key| encoding.of(key)),
+        next_upload_id_marker,
+        prefix: input.prefix.map(|text| encoding.of(text)),
+        uploads: Some(uploads.collect()),
+        request_charged: None,
+    }))
+}
+
+pub(crate) async fn abort_multipart_upload(
+    call: &Call,
+    request: S3Request<AbortMultipartUploadInput>,
+) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
+    let input = request.input;
+    uploads::abort_upload(&call.session, &input.bucket, &input.key, &input.upload_id).await?;
+    Ok(S3Response::with_status(
+        AbortMultipartUploadOutput::default(),
+        http::StatusCode::NO_CONTENT,
+    ))
+}
+
+fn initiator() -> Initiator {
+    let Owner { display_name, id } = owner();
+    Initiator { display_name, id }
+}

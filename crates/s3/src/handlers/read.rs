@@ -1,0 +1,318 @@
+//! Returns objects and what is known about them.
+
+use std::ops::Range;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use http::HeaderMap;
+use minfs_client::files::TransferError;
+use s3s::dto::*;
+use s3s::stream::{ByteStream, RemainingLength};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, StdError, s3_error};
+use sync_wrapper::SyncWrapper;
+
+use crate::handlers::call::Call;
+use crate::handlers::checksums::{checksum_attribute, checksum_fields, checksum_headers};
+use crate::handlers::conditions::Conditions;
+use crate::handlers::errors::error;
+use crate::handlers::fields::{last_modified, limit};
+use crate::store::attributes::Attributes;
+use crate::store::error::StoreError;
+use crate::store::objects::{Find, Object};
+use crate::store::uploads::part_number;
+use crate::store::versions;
+
+/// Smaller objects are read before the answer begins, so an error is still an answer.
+const SMALL: u64 = 256 << 10;
+
+/// The part of an object that a request wants. `None`: all of it.
+fn wanted_part(
+    object: &Object,
+    range: Option<s3s::dto::Range>,
+    part: Option<PartNumber>,
+) -> S3Result<Option<Range<u64>>> {
+    let size = object.size();
+    if let Some(part) = part {
+        if range.is_some() {
+            return Err(s3_error!(
+                InvalidRequest,
+                "a request names a range or a part, not both"
+            ));
+        }
+        part_number(part)?;
+        let sizes = object.attributes.part_sizes();
+        let index = usize::try_from(part - 1).unwrap_or(0);
+        if sizes.is_empty() && index == 0 {
+            return Ok(Some(0..size));
+        }
+        let length = sizes.get(index).ok_or_else(|| {
+            let code = S3ErrorCode::Custom("InvalidPartNumber".into());
+            let mut refused = error(code, format!("the object has no part {part}"));
+            refused.set_status_code(http::StatusCode::RANGE_NOT_SATISFIABLE);
+            refused
+        })?;
+        let begins: u64 = sizes[..index].iter().sum();
+        return Ok(Some(begins..begins + length));
+    }
+    let Some(range) = range else {
+        return Ok(None);
+    };
+    let part = range.check(size).map_err(|_| {
+        let mut refused = s3_error!(InvalidRange, "the object has {size} bytes");
+        let mut headers = HeaderMap::new();
+        if let Ok(value) = format!("bytes */{size}").parse() {
+            headers.insert(http::header::CONTENT_RANGE, value);
+        }
+        refused.set_headers(headers);
+        refused
+    })?;
+    Ok(Some(part))
+}
+
+/// The fields that the answers to GET and HEAD have in common.
+macro_rules! describe {
+    ($output:ident, $object:expr, $part:expr, $versioning:expr) => {{
+        let (object, part): (&Object, &Option<Range<u64>>) = (&$object, &$part);
+        let attributes = &object.attributes;
+        let size = object.size();
+        let length = part.as_ref().map_or(size, |part| part.end - part.start);
+        let parts = attributes.part_sizes().len();
+        let range = |part: &Range<u64>| format!("bytes {}-{}/{size}", part.start, part.end.saturating_sub(1));
+        $output {
+            accept_ranges: Some("bytes".to_owned()),
+            cache_control: attributes.header("cache-control"),
+            content_disposition: attributes.header("content-disposition"),
+            content_encoding: attributes.header("content-encoding"),
+            content_language: attributes.header("content-language"),
+            content_length: i64::try_from(length).ok(),
+            content_range: part.as_ref().filter(|part| !part.is_empty()).map(range),
+            content_type: Some(content_type(attributes)),
+            e_tag: Some(ETag::Strong(object.etag())),
+            expires: attributes
+                .header("expires")
+                .and_then(|time| Timestamp::parse(TimestampFormat::HttpDate, &time).ok()),
+            last_modified: Some(last_modified(&object.node)),
+            metadata: (!attributes.metadata.is_empty())
+                .then(|| attributes.metadata.clone().into_iter().collect()),
+            parts_count: (parts > 0).then(|| i32::try_from(parts).unwrap_or(i32::MAX)),
+            storage_class: attributes
+                .header("x-amz-storage-class")
+                .filter(|class| class != "STANDARD")
+                .map(StorageClass::from),
+            version_id: object.version_id($versioning),
+            website_redirect_location: attributes.header("x-amz-website-redirect-location"),
+            ..$output::default()
+        }
+    }};
+}
+
+fn content_type(attributes: &Attributes) -> String {
+    let stored = attributes.header("content-type");
+    stored.unwrap_or_else(|| "binary/octet-stream".to_owned())
+}
+
+/// The checksum of what the client gets, if the client wants it: that of the object, or of the part with this number.
+fn wanted_checksum(
+    object: &Object,
+    is_wanted: bool,
+    part: Option<&Range<u64>>,
+    number: Option<PartNumber>,
+) -> HeaderMap {
+    let checksum = match (number, part) {
+        (Some(number), _) => object.attributes.part_checksum(number),
+        (None, Some(_)) => None,
+        (None, None) => object.checksum(),
+    };
+    checksum_headers(checksum.filter(|_| is_wanted))
+}
+
+pub(crate) async fn get_object(
+    call: &Call,
+    request: S3Request<GetObjectInput>,
+) -> S3Result<S3Response<GetObjectOutput>> {
+    let input = request.input;
+    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let versioning = call.session.bucket(bucket).await?.versioning;
+    let object = versions::existing(
+        &call.session,
+        bucket,
+        key,
+        input.version_id.as_deref(),
+        Find::Content,
+    )
+    .await?;
+    let conditions = Conditions {
+        if_match: input.if_match,
+        if_none_match: input.if_none_match,
+        if_modified_since: input.if_modified_since,
+        if_unmodified_since: input.if_unmodified_since,
+    };
+    conditions.check(&object)?;
+    let part = wanted_part(&object, input.range, input.part_number)?;
+    let wants_checksum = input.checksum_mode.is_some();
+    let headers = wanted_checksum(&object, wants_checksum, part.as_ref(), input.part_number);
+    let output = describe!(GetObjectOutput, object, part, versioning);
+    let tags = object.attributes.tags.len();
+    let body = content_of(&object, part.unwrap_or(0..object.size())).await?;
+    let output = GetObjectOutput {
+        body: Some(body),
+        tag_count: (tags > 0).then(|| i32::try_from(tags).unwrap_or(i32::MAX)),
+        ..output
+    };
+    Ok(S3Response::with_headers(output, headers))
+}
+
+pub(crate) async fn head_object(
+    call: &Call,
+    request: S3Request<HeadObjectInput>,
+) -> S3Result<S3Response<HeadObjectOutput>> {
+    let input = request.input;
+    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let versioning = call.session.bucket(bucket).await?.versioning;
+    let object = versions::existing(
+        &call.session,
+        bucket,
+        key,
+        input.version_id.as_deref(),
+        Find::Attributes,
+    )
+    .await?;
+    let conditions = Conditions {
+        if_match: input.if_match,
+        if_none_match: input.if_none_match,
+        if_modified_since: input.if_modified_since,
+        if_unmodified_since: input.if_unmodified_since,
+    };
+    conditions.check(&object)?;
+    let part = wanted_part(&object, input.range, input.part_number)?;
+    let wants_checksum = input.checksum_mode.is_some();
+    let headers = wanted_checksum(&object, wants_checksum, part.as_ref(), input.part_number);
+    let output = describe!(HeadObjectOutput, object, part, versioning);
+    let status = output
+        .content_range
+        .as_ref()
+        .map(|_| http::StatusCode::PARTIAL_CONTENT);
+    Ok(S3Response {
+        status,
+        ..S3Response::with_headers(output, headers)
+    })
+}
+
+pub(crate) async fn get_object_attributes(
+    call: &Call,
+    request: S3Request<GetObjectAttributesInput>,
+) -> S3Result<S3Response<GetObjectAttributesOutput>> {
+    let input = request.input;
+    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let versioning = call.session.bucket(bucket).await?.versioning;
+    let version = input.version_id.as_deref();
+    let object = versions::existing(&call.session, bucket, key, version, Find::Attributes).await?;
+    let wants = |name: &str| {
+        input
+            .object_attributes
+            .iter()
+            // s3s takes the whole header for one name.
+            .flat_map(|names| names.as_str().split(','))
+            .any(|wanted| wanted.trim() == name)
+    };
+    let after = input.part_number_marker.unwrap_or(0);
+    let most = limit(input.max_parts)?;
+    let parts = parts_of(&object, after, most).filter(|_| wants(ObjectAttributes::OBJECT_PARTS));
+    let checksum = object.checksum().filter(|_| wants(ObjectAttributes::CHECKSUM));
+    Ok(S3Response::new(GetObjectAttributesOutput {
+        checksum: checksum.map(checksum_attribute),
+        e_tag: wants(ObjectAttributes::ETAG).then(|| ETag::Strong(object.etag())),
+        last_modified: Some(last_modified(&object.node)),
+        object_parts: parts,
+        object_size: i64::try_from(object.size())
+            .ok()
+            .filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
+        storage_class: wants(ObjectAttributes::STORAGE_CLASS)
+            .then(|| StorageClass::from_static(StorageClass::STANDARD)),
+        version_id: object.version_id(versioning),
+        ..GetObjectAttributesOutput::default()
+    }))
+}
+
+/// The parts behind number `after` of an object that was uploaded in parts.
+fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetObjectAttributesParts> {
+    let sizes = object.attributes.part_sizes();
+    let count = i32::try_from(sizes.len()).ok().filter(|count| *count > 0)?;
+    let numbered = (1..).zip(sizes).skip_while(|(number, _)| *number <= after);
+    let parts = numbered
+        .take(usize::try_from(most).unwrap_or(0))
+        .map(|(number, size)| {
+            let checksum = object.attributes.part_checksum(number);
+            let sums = checksum_fields(checksum);
+            ObjectPart {
+                checksum_crc32: sums.checksum_crc32,
+                checksum_crc32c: sums.checksum_crc32c,
+                checksum_crc64nvme: sums.checksum_crc64nvme,
+                checksum_sha1: sums.checksum_sha1,
+                checksum_sha256: sums.checksum_sha256,
+                part_number: Some(number),
+                size: i64::try_from(size).ok(),
+            }
+        });
+    let parts: Vec<ObjectPart> = parts.collect();
+    let last = parts.last().and_then(|last| last.part_number).unwrap_or(after);
+    Some(GetObjectAttributesParts {
+        is_truncated: Some(last < count),
+        max_parts: Some(most),
+        next_part_number_marker: Some(last),
+        part_number_marker: Some(after),
+        parts: Some(parts),
+        total_parts_count: Some(count),
+    })
+}
+
+/// The bytes `part` of an object.
+async fn content_of(object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
+    let length = part.end - part.start;
+    let mut stream = object.read(part);
+    if length > SMALL {
+        return Ok(StreamingBlob::new(Outgoing {
+            stream: SyncWrapper::new(stream),
+            left: length,
+        }));
+    }
+    let mut chunks = Vec::new();
+    while let Some(chunk) = stream.next().await {
+        chunks.push(chunk.map_err(StoreError::from)?);
+    }
+    let content = match chunks.len() {
+        1 => chunks.remove(0),
+        _ => chunks.concat().into(),
+    };
+    Ok(s3s::Body::from(content).into())
+}
+
+/// Content on its way to a client. Its length is known.
+struct Outgoing {
+    stream: SyncWrapper<BoxStream<'static, Result<Bytes, TransferError>>>,
+    left: u64,
+}
+
+impl Stream for Outgoing {
+    type Item = Result<Bytes, StdError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = std::task::ready!(self.stream.get_mut().as_mut().poll_next(context));
+        if let Some(Ok(chunk)) = &next {
+            self.left = self.left.saturating_sub(chunk.len() as u64);
+        }
+        if let Some(Err(failure)) = &next {
+            log::warn!("an answer ended early: {failure}");
+        }
+        Poll::Ready(next.map(|chunk| chunk.map_err(Into::into)))
+    }
+}
+
+impl ByteStream for Outgoing {
+    fn remaining_length(&self) -> RemainingLength {
+        RemainingLength::new_exact(usize::try_from(self.left).unwrap_or(usize::MAX))
+    }
+}

@@ -1,0 +1,182 @@
+//! Tags of objects and buckets.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+
+use crate::handlers::call::Call;
+use crate::store::objects::Find;
+use crate::store::settings::bucket_attributes;
+use crate::store::{buckets, tags, versions};
+
+/// The limits of AWS: tags of an object and of a bucket, and characters of a name and of a value.
+const MAX_TAGS: usize = 10;
+
+const MAX_BUCKET_TAGS: usize = 50;
+const MAX_NAME: usize = 128;
+const MAX_VALUE: usize = 256;
+
+fn checked(
+    tags: impl IntoIterator<Item = (String, String)>,
+    most: usize,
+) -> S3Result<BTreeMap<String, String>> {
+    let mut checked = BTreeMap::new();
+    for (name, value) in tags {
+        let is_valid = (1..=MAX_NAME).contains(&name.chars().count()) && value.chars().count() <= MAX_VALUE;
+        if !is_valid {
+            return Err(s3_error!(
+                InvalidTag,
+                "a tag has a name of 1 to {MAX_NAME} characters, and a value of up to {MAX_VALUE}: {name}"
+            ));
+        }
+        if let Some(_twice) = checked.insert(name.clone(), value) {
+            return Err(s3_error!(InvalidTag, "two tags have the same name: {name}"));
+        }
+    }
+    match checked.len() <= most {
+        true => Ok(checked),
+        // AWS has this code for objects and for buckets.
+        false => Err(s3_error!(InvalidTag, "there can be {most} tags at most")),
+    }
+}
+
+/// The tags in the header `x-amz-tagging`: `a=b&c=d`.
+pub(crate) fn tags_of_header(header: Option<&str>) -> S3Result<BTreeMap<String, String>> {
+    let decoded = |text: &str| {
+        let text = text.replace('+', " ");
+        percent_decode_str(&text).decode_utf8_lossy().into_owned()
+    };
+    let pairs = header
+        .unwrap_or_default()
+        .split('&')
+        .filter(|pair| !pair.is_empty());
+    let tags = pairs.map(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        (decoded(name), decoded(value))
+    });
+    checked(tags, MAX_TAGS)
+}
+
+fn tags_of(tagging: Tagging, most: usize) -> S3Result<BTreeMap<String, String>> {
+    let pairs = tagging.tag_set.into_iter();
+    checked(
+        pairs.map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())),
+        most,
+    )
+}
+
+fn tag_set(tags: BTreeMap<String, String>) -> TagSet {
+    let tag = |(name, value)| Tag {
+        key: Some(name),
+        value: Some(value),
+    };
+    tags.into_iter().map(tag).collect()
+}
+
+pub(crate) async fn get_object_tagging(
+    call: &Call,
+    request: S3Request<GetObjectTaggingInput>,
+) -> S3Result<S3Response<GetObjectTaggingOutput>> {
+    let input = request.input;
+    let versioning = call.session.bucket(&input.bucket).await?.versioning;
+    let version = input.version_id.as_deref();
+    let object = versions::existing(
+        &call.session,
+        &input.bucket,
+        &input.key,
+        version,
+        Find::Attributes,
+    )
+    .await?;
+    Ok(S3Response::new(GetObjectTaggingOutput {
+        version_id: object.version_id(versioning),
+        tag_set: tag_set(object.attributes.tags),
+    }))
+}
+
+pub(crate) async fn put_object_tagging(
+    call: &Call,
+    request: S3Request<PutObjectTaggingInput>,
+) -> S3Result<S3Response<PutObjectTaggingOutput>> {
+    let input = request.input;
+    let tags = tags_of(input.tagging, MAX_TAGS)?;
+    let version = input.version_id.as_deref();
+    let version_id = tags::set_object_tags(&call.session, &input.bucket, &input.key, version, tags).await?;
+    Ok(S3Response::new(PutObjectTaggingOutput { version_id }))
+}
+
+pub(crate) async fn delete_object_tagging(
+    call: &Call,
+    request: S3Request<DeleteObjectTaggingInput>,
+) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
+    let input = request.input;
+    let version = input.version_id.as_deref();
+    let none = BTreeMap::new();
+    let version_id = tags::set_object_tags(&call.session, &input.bucket, &input.key, version, none).await?;
+    Ok(S3Response::with_status(
+        DeleteObjectTaggingOutput { version_id },
+        http::StatusCode::NO_CONTENT,
+    ))
+}
+
+pub(crate) async fn get_bucket_tagging(
+    call: &Call,
+    request: S3Request<GetBucketTaggingInput>,
+) -> S3Result<S3Response<GetBucketTaggingOutput>> {
+    let tags = buckets::settings_of(&call.session, &request.input.bucket)
+        .await?
+        .tags;
+    let tags = tags.ok_or_else(|| s3_error!(NoSuchTagSet, "the bucket has no tags"))?;
+    let tag_set = tag_set(tags);
+    Ok(S3Response::new(GetBucketTaggingOutput { tag_set }))
+}
+
+pub(crate) async fn put_bucket_tagging(
+    call: &Call,
+    request: S3Request<PutBucketTaggingInput>,
+) -> S3Result<S3Response<PutBucketTaggingOutput>> {
+    let tags = tags_of(request.input.tagging, MAX_BUCKET_TAGS)?;
+    buckets::set_bucket(
+        &call.session,
+        &request.input.bucket,
+        bucket_attributes::TAGS,
+        Some(&tags),
+    )
+    .await?;
+    Ok(S3Response::new(PutBucketTaggingOutput {}))
+}
+
+pub(crate) async fn delete_bucket_tagging(
+    call: &Call,
+    request: S3Request<DeleteBucketTaggingInput>,
+) -> S3Result<S3Response<DeleteBucketTaggingOutput>> {
+    buckets::set_bucket::<()>(
+        &call.session,
+        &request.input.bucket,
+        bucket_attributes::TAGS,
+        None,
+    )
+    .await?;
+    Ok(S3Response::with_status(
+        DeleteBucketTaggingOutput {},
+        http::StatusCode::NO_CONTENT,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_has_encoded_tags() {
+        let tags = tags_of_header(Some("a=b&c%20d=e%26f+g&h")).unwrap();
+        let expected = [("a", "b"), ("c d", "e&f g"), ("h", "")];
+        assert_eq!(tags, expected.map(|(a, b)| (a.to_owned(), b.to_owned())).into());
+        assert!(tags_of_header(Some("a=1&a=2")).is_err());
+        assert!(tags_of_header(Some("=1")).is_err());
+        let many: Vec<_> = (0..11).map(|n| format!("{n}=x")).collect();
+        assert!(tags_of_header(Some(&many.join("&"))).is_err());
+    }
+}

@@ -1,0 +1,92 @@
+//! Lists the versions of objects.
+
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+
+use crate::handlers::call::Call;
+use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
+use crate::store::attributes::{Attributes, etag_of};
+use crate::store::list::Wanted;
+use crate::store::settings::Versioning;
+use crate::store::versions::{self, Version};
+
+pub(crate) async fn list_object_versions(
+    call: &Call,
+    request: S3Request<ListObjectVersionsInput>,
+) -> S3Result<S3Response<ListObjectVersionsOutput>> {
+    let input = request.input;
+    let encoding = Encoding::new(input.encoding_type.as_ref())?;
+    let mut wanted = Wanted {
+        prefix: input.prefix.clone().unwrap_or_default(),
+        delimiter: input.delimiter.clone().unwrap_or_default(),
+        versions: true,
+        limit: limit(input.max_keys)?,
+        ..Wanted::default()
+    };
+    wanted.begin_behind(input.key_marker.as_ref());
+    let behind = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
+    if behind.is_some() && wanted.after.key.is_empty() {
+        return Err(s3_error!(
+            InvalidArgument,
+            "a version-id marker needs a key marker"
+        ));
+    }
+    let (page, has_more) = versions::page_of_versions(&call.session, &input.bucket, &wanted, behind).await?;
+    let versioning = call.session.bucket(&input.bucket).await?.versioning;
+    let last = page.last().filter(|_| has_more);
+    let mut output = ListObjectVersionsOutput {
+        name: Some(input.bucket.clone()),
+        is_truncated: Some(last.is_some()),
+        max_keys: Some(wanted.limit),
+        prefix: Some(encoding.of(wanted.prefix)),
+        key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
+        version_id_marker: input.version_id_marker,
+        next_key_marker: last.map(|(key, _)| encoding.of(key.clone())),
+        next_version_id_marker: last.and_then(|(_, version)| version.as_ref().map(Version::lasting_id)),
+        delimiter: input
+            .delimiter
+            .filter(|text| !text.is_empty())
+            .map(|text| encoding.of(text)),
+        encoding_type: input.encoding_type,
+        ..ListObjectVersionsOutput::default()
+    };
+    let (mut objects, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
+    for (key, version) in page {
+        let key = encoding.of(key);
+        let Some(version) = version else {
+            prefixes.push(CommonPrefix { prefix: Some(key) });
+            continue;
+        };
+        // In a bucket without versions, `null` always means the present object.
+        let id = match versioning == Versioning::Never && !version.is_latest {
+            true => version.lasting_id(),
+            false => version.id,
+        };
+        match version.node {
+            Some(node) => objects.push(ObjectVersion {
+                e_tag: Some(ETag::Strong(etag_of(&node, &Attributes::of(&node)))),
+                is_latest: Some(version.is_latest),
+                key: Some(key.clone()),
+                last_modified: Some(last_modified(&node)),
+                owner: Some(owner()),
+                size: i64::try_from(node.size).ok(),
+                storage_class: Some(ObjectVersionStorageClass::from_static(
+                    ObjectVersionStorageClass::STANDARD,
+                )),
+                version_id: Some(id),
+                ..ObjectVersion::default()
+            }),
+            None => markers.push(DeleteMarkerEntry {
+                is_latest: Some(version.is_latest),
+                key: Some(key.clone()),
+                last_modified: Some(time_of_change(version.since)),
+                owner: Some(owner()),
+                version_id: Some(id),
+            }),
+        }
+    }
+    output.versions = Some(objects);
+    output.delete_markers = Some(markers);
+    output.common_prefixes = Some(prefixes);
+    Ok(S3Response::new(output))
+}

@@ -1,0 +1,124 @@
+//! Finds the bucket of a request: it is the beginning of the host's name (`photos.localhost`), or else that of the path. Also
+//! tells programs the region, if they have signed for one that cannot be.
+
+use http::{HeaderMap, Request, StatusCode, header};
+use percent_encoding::percent_decode_str;
+use s3s::host::{S3Host, VirtualHost};
+use s3s::validation::NameValidation;
+use s3s::{Body, HttpResponse, S3Result};
+
+use crate::settings::Settings;
+use crate::store::buckets::is_bucket_name;
+
+/// The names of this gateway below which each bucket has a name of its own.
+pub(crate) struct Domains(pub(crate) Vec<String>);
+
+/// Tells s3s which buckets there can be.
+pub(crate) struct BucketNames;
+
+impl NameValidation for BucketNames {
+    fn validate_bucket_name(&self, name: &str) -> bool {
+        is_bucket_name(name)
+    }
+}
+
+/// The bucket in the name of a host.
+fn bucket_in<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    let buckets = domains.iter().filter_map(|domain| {
+        let before = name.len().checked_sub(domain.len())?;
+        let is_below = name.is_char_boundary(before) && name[before..].eq_ignore_ascii_case(domain);
+        name[..before].strip_suffix('.').filter(|_| is_below)
+    });
+    buckets
+        .filter(|bucket| !bucket.is_empty())
+        .min_by_key(|bucket| bucket.len())
+}
+
+impl S3Host for Domains {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        let found = VirtualHost::new(host);
+        Ok(match bucket_in(host, &self.0) {
+            Some(bucket) => found.with_bucket(bucket.to_ascii_lowercase()),
+            None => found,
+        })
+    }
+}
+
+/// The bucket that a request is about.
+pub(crate) fn bucket_of<B>(request: &Request<B>, settings: &Settings) -> Option<String> {
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    if let Some(bucket) = host.and_then(|host| bucket_in(host, &settings.domains)) {
+        return Some(bucket.to_ascii_lowercase());
+    }
+    let first = request.uri().path().split('/').nth(1)?;
+    let bucket = percent_decode_str(first).decode_utf8().ok()?;
+    Some(bucket.into_owned()).filter(|bucket| !bucket.is_empty())
+}
+
+/// Whether the host of a request names its bucket.
+pub(crate) fn is_virtual_host(headers: &HeaderMap, settings: &Settings) -> bool {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    host.is_some_and(|host| bucket_in(host, &settings.domains).is_some())
+}
+
+/// The answer to a request that is signed for a region whose name cannot be one. s3cmd does that, and then signs for the region
+/// that it is told.
+pub(crate) fn other_region<B>(request: &Request<B>, settings: &Settings) -> Option<HttpResponse> {
+    let signed = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (_, credential) = signed.split_once("Credential=")?;
+    let region = credential.split(',').next()?.rsplit('/').nth(2)?;
+    if !region.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return None;
+    }
+    let right = &settings.region;
+    let mut answer = HttpResponse::new(Body::from(format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>AuthorizationHeaderMalformed</Code>\
+         <Message>sign for the region {right}</Message><Region>{right}</Region></Error>"
+    )));
+    *answer.status_mut() = StatusCode::BAD_REQUEST;
+    Some(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_region_that_cannot_be_is_corrected() {
+        let told = |region| {
+            let signed = format!(
+                "AWS4-HMAC-SHA256 Credential=a/b/20260101/{region}/s3/aws4_request, SignedHeaders=host"
+            );
+            let request = Request::get("/")
+                .header(header::AUTHORIZATION, signed)
+                .body(())
+                .unwrap();
+            other_region(&request, &Settings::default()).map(|answer| answer.status())
+        };
+        assert_eq!(told("US"), Some(StatusCode::BAD_REQUEST));
+        assert_eq!(told("eu-central-1"), None);
+    }
+
+    #[test]
+    fn the_bucket_is_in_the_host_or_in_the_path() {
+        let settings = Settings {
+            domains: vec!["localhost".to_owned(), "s3.example.com".to_owned()],
+            ..Settings::default()
+        };
+        for (host, path, bucket) in [
+            ("localhost:9000", "/a/b", Some("a")),
+            ("a.localhost:9000", "/b", Some("a")),
+            ("my.photos.S3.example.com", "/", Some("my.photos")),
+            ("s3.example.com", "/", None),
+            ("notlocalhost", "/x", Some("x")),
+            ("127.0.0.1:9000", "/x%2Dy/z", Some("x-y")),
+        ] {
+            let request = Request::get(path).header(header::HOST, host).body(()).unwrap();
+            assert_eq!(bucket_of(&request, &settings).as_deref(), bucket, "{host}{path}");
+        }
+    }
+}

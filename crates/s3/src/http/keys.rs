@@ -1,0 +1,172 @@
+//! Who may use the gateway. Requests are signed with the secret of an access key.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use minfs_client::proto::admin::GetKeyResponse;
+use minfs_client::{Client, Error};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3ErrorCode, S3Result};
+
+use crate::handlers::errors::error;
+use crate::store::error::StoreError;
+
+/// An access key.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Key {
+    /// What requests are signed with.
+    pub secret: String,
+    /// The user who makes the requests. The MetaServers check what this user may do, and the history of files names it.
+    pub user: String,
+}
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Key")
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
+}
+
+/// All access keys. Each request asks for its key, so an implementation remembers what is expensive to find.
+pub trait Keys: Send + Sync {
+    /// Finds a key. `None`: there is no such key.
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>>;
+}
+
+/// A single access key.
+#[derive(Debug, Clone)]
+pub struct OneKey {
+    access_key: String,
+    key: Key,
+}
+
+/// The environment variables with an access key and its secret.
+pub const VARIABLES: [&str; 2] = ["MINFS_ACCESS_KEY", "MINFS_SECRET_KEY"];
+
+impl OneKey {
+    /// The requests are those of `user`.
+    pub fn new(access_key: &str, secret: &str, user: &str) -> Self {
+        Self {
+            access_key: access_key.to_owned(),
+            key: Key {
+                secret: secret.to_owned(),
+                user: user.to_owned(),
+            },
+        }
+    }
+
+    /// The key in the environment variables [`VARIABLES`], for a user who is called like the access key. `None` if one of
+    /// them is missing or empty.
+    pub fn from_environment() -> Option<Self> {
+        let [access_key, secret] = VARIABLES.map(|name| std::env::var(name).unwrap_or_default());
+        (!access_key.is_empty() && !secret.is_empty()).then(|| Self::new(&access_key, &secret, &access_key))
+    }
+}
+
+impl Keys for OneKey {
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>> {
+        let found = (access_key == self.access_key).then(|| self.key.clone());
+        async { Ok(found) }.boxed()
+    }
+}
+
+/// The keys of the cluster's users, which `minfs user key` makes, and one more if there is one. MetaServers give secrets to
+/// gateways with a certificate, and to those in their own process.
+pub struct ClusterKeys {
+    client: Client,
+    first: Option<OneKey>,
+    known: Mutex<HashMap<String, (Instant, Key)>>,
+}
+
+/// How long a deleted key may still be used. What its user may do is checked with each request.
+const KNOWN_FOR: Duration = Duration::from_secs(1);
+
+/// The most keys that are remembered.
+const MAX_KNOWN: usize = 10_000;
+
+impl ClusterKeys {
+    /// Asks the MetaServers of `client` for all keys but `first`.
+    pub fn new(client: &Client, first: Option<OneKey>) -> Self {
+        Self {
+            // Only who acts for others gets keys.
+            client: client.acting_for("s3"),
+            first,
+            known: Mutex::default(),
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, HashMap<String, (Instant, Key)>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn ask(&self, access_key: &str) -> minfs_client::Result<Option<Key>> {
+        let found = self.known().get(access_key).cloned();
+        if let Some((_, key)) = found.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
+            return Ok(Some(key));
+        }
+        let GetKeyResponse { user, secret } = match self.client.key(access_key).await {
+            Ok(found) => found,
+            // An open cluster gives its keys to nobody.
+            Err(Error::NotFound(_) | Error::Denied(_)) => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
+        let key = Key { secret, user };
+        let mut known = self.known();
+        if known.len() >= MAX_KNOWN {
+            known.clear();
+        }
+        known.insert(access_key.to_owned(), (Instant::now(), key.clone()));
+        Ok(Some(key))
+    }
+}
+
+impl Keys for ClusterKeys {
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>> {
+        match &self.first {
+            Some(first) if first.access_key == access_key => first.find(access_key),
+            _ => self.ask(access_key).boxed(),
+        }
+    }
+}
+
+/// Looks up keys for s3s, which verifies the signatures.
+#[derive(Clone)]
+pub(crate) struct Users {
+    keys: Arc<dyn Keys>,
+    /// The users of the access keys that were found.
+    names: Arc<RwLock<HashMap<String, String>>>,
+}
+
+impl Users {
+    pub(crate) fn new(keys: Arc<dyn Keys>) -> Self {
+        Self {
+            keys,
+            names: Arc::default(),
+        }
+    }
+
+    /// The user with an access key that has signed the present request.
+    pub(crate) fn name(&self, access_key: &str) -> Option<String> {
+        let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
+        names.get(access_key).cloned()
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Users {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        let Some(key) = self.keys.find(access_key).await.map_err(StoreError::from)? else {
+            let why = "the access key does not exist";
+            return Err(error(S3ErrorCode::InvalidAccessKeyId, why));
+        };
+        if self.name(access_key).as_deref() != Some(key.user.as_str()) {
+            let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
+            names.insert(access_key.to_owned(), key.user);
+        }
+        Ok(key.secret.into())
+    }
+}

@@ -1,0 +1,220 @@
+//! What S3 knows about an object beside its content: headers, metadata, tags, checksums. It is one extended attribute of the
+//! file, as JSON, so each put replaces all of it.
+//!
+//! Other programs may write the file, and the attribute stays. So what depends on the content says which content that was.
+
+use std::collections::BTreeMap;
+
+use minfs_client::{AttributeChange, Kind, Node};
+use serde::{Deserialize, Serialize};
+
+use crate::store::checksums::StoredChecksum;
+
+/// The name of the attribute.
+const NAME: &str = "s3";
+
+/// The most bytes of all user metadata of an object, as in AWS.
+pub(crate) const MAX_METADATA: usize = 2 << 10;
+
+/// See the [module](self).
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Attributes {
+    /// HTTP headers that belong to the object, by their names in lower case.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) headers: BTreeMap<String, String>,
+    /// The user's metadata.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) metadata: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) tags: BTreeMap<String, String>,
+    /// The id of this version, if the bucket has versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) content: Option<OfContent>,
+}
+
+/// What is true for one content only.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OfContent {
+    /// The content that this is about has this size, and this CRC-32C or, if that is not known, this time.
+    pub(crate) size: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) crc32c: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) mtime_ms: Option<i64>,
+    /// The ETag, if it is not the MD5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) etag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) checksum: Option<StoredChecksum>,
+    /// The parts of a multipart upload: how many, with how many bytes each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) parts: Vec<(u32, u64)>,
+    /// The values of the parts' checksums, of the same algorithm as that of the object. Empty if there are very many.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) part_checksums: Vec<String>,
+    /// The upload that made it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) upload: Option<String>,
+    /// Of a part: where it was copied from, without moving it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) copied: Option<Copied>,
+}
+
+/// A piece of another object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Copied {
+    /// The file, with its size and its CRC-32C.
+    pub(crate) inode: u64,
+    pub(crate) size: u64,
+    pub(crate) crc32c: Option<u32>,
+    /// Where the piece begins.
+    pub(crate) offset: u64,
+}
+
+impl OfContent {
+    fn is_about(&self, node: &Node) -> bool {
+        let is_same = match self.crc32c {
+            Some(crc32c) => node.crc32c == Some(crc32c),
+            None => self.mtime_ms == Some(node.mtime_ms),
+        };
+        is_same && self.size == node.size
+    }
+}
+
+impl Attributes {
+    /// Those of a file, a directory or an upload. Without what is about other content than the present one.
+    pub(crate) fn of(node: &Node) -> Self {
+        let stored = node.extended.get(NAME);
+        let mut attributes: Self = stored
+            .and_then(|stored| serde_json::from_slice(stored).ok())
+            .unwrap_or_default();
+        attributes.content = attributes.content.filter(|content| content.is_about(node));
+        attributes
+    }
+
+    /// Stores them, in place of all that were there.
+    pub(crate) fn change(&self) -> AttributeChange {
+        let mut change = AttributeChange::default();
+        match self == &Self::default() {
+            true => change.remove_extended.push(NAME.to_owned()),
+            false => {
+                let stored = serde_json::to_vec(self).unwrap_or_default();
+                change.set_extended.insert(NAME.to_owned(), stored);
+            }
+        }
+        change
+    }
+
+    /// The sizes of the parts of a multipart upload.
+    pub(crate) fn part_sizes(&self) -> Vec<u64> {
+        let parts = self.content.iter().flat_map(|content| &content.parts);
+        parts
+            .flat_map(|&(count, size)| std::iter::repeat_n(size, count as usize))
+            .collect()
+    }
+
+    /// The checksum of a part of a multipart upload. The first one has the number 1.
+    pub(crate) fn part_checksum(&self, number: i32) -> Option<StoredChecksum> {
+        let content = self.content.as_ref()?;
+        let index = usize::try_from(number).ok()?.checked_sub(1)?;
+        Some(StoredChecksum {
+            algorithm: content.checksum.as_ref()?.algorithm.clone(),
+            value: content.part_checksums.get(index)?.clone(),
+        })
+    }
+
+    /// The multipart upload that made this content.
+    pub(crate) fn upload(&self) -> Option<&str> {
+        self.content.as_ref()?.upload.as_deref()
+    }
+
+    /// A header that was stored with the object.
+    pub(crate) fn header(&self, name: &str) -> Option<String> {
+        self.headers.get(name).cloned()
+    }
+}
+
+/// The MD5 of nothing, which is the ETag of empty objects.
+pub(crate) const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
+
+/// The ETag of an object. Files that other programs wrote may have no MD5. They get a text that changes with the content, and
+/// looks like that of a multipart upload, so that nobody takes it for an MD5.
+pub(crate) fn etag_of(node: &Node, attributes: &Attributes) -> String {
+    let stored = attributes
+        .content
+        .as_ref()
+        .and_then(|content| content.etag.clone());
+    let Node {
+        inode,
+        size,
+        mtime_ms,
+        md5,
+        ..
+    } = node;
+    match stored {
+        Some(etag) => etag,
+        None if node.kind() == Kind::Directory || *size == 0 => EMPTY_MD5.to_owned(),
+        None if md5.len() == 32 && md5.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+            md5.to_ascii_lowercase()
+        }
+        None => format!("{:016x}{:016x}-1", inode ^ size.rotate_left(32), mtime_ms),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_about_other_content_does_not_count() {
+        let stored = Attributes {
+            metadata: [("a".to_owned(), "b".to_owned())].into(),
+            content: Some(OfContent {
+                size: 5,
+                crc32c: Some(7),
+                etag: Some("x-2".to_owned()),
+                ..OfContent::default()
+            }),
+            ..Attributes::default()
+        };
+        let mut node = Node {
+            size: 5,
+            crc32c: Some(7),
+            extended: stored.change().set_extended,
+            ..Node::default()
+        };
+        assert_eq!(Attributes::of(&node), stored);
+        assert_eq!(etag_of(&node, &stored), "x-2");
+        // Another program has written it since.
+        node.crc32c = Some(8);
+        node.md5 = "AB".repeat(16);
+        let now = Attributes::of(&node);
+        assert_eq!((now.content.as_ref(), &now.metadata), (None, &stored.metadata));
+        assert_eq!(etag_of(&node, &now), "ab".repeat(16));
+    }
+
+    #[test]
+    fn without_attributes_nothing_is_stored() {
+        let change = Attributes::default().change();
+        assert_eq!(change.remove_extended, [NAME]);
+        assert!(change.set_extended.is_empty());
+    }
+
+    #[test]
+    fn a_file_without_an_md5_has_an_etag_that_is_none() {
+        let node = Node {
+            inode: 3,
+            size: 9,
+            mtime_ms: 1,
+            ..Node::default()
+        };
+        let etag = etag_of(&node, &Attributes::default());
+        assert!(etag.ends_with("-1"), "{etag}");
+        let longer = Node { size: 10, ..node };
+        assert_ne!(etag_of(&longer, &Attributes::default()), etag);
+    }
+}

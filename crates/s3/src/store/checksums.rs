@@ -1,0 +1,183 @@
+//! The checksums that S3 programs send with content and want back.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use crc_fast::CrcAlgorithm;
+use serde::{Deserialize, Serialize};
+use sha2::Digest;
+use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh64::Xxh64;
+
+/// An algorithm: its name, and what computes it.
+type Algorithm = (&'static str, fn() -> Box<dyn Sum>);
+
+/// All of them. The header of each is `x-amz-checksum-` and its name.
+const ALL: [Algorithm; 10] = [
+    ("CRC32", || Crc::<4>::boxed(CrcAlgorithm::Crc32IsoHdlc)),
+    ("CRC32C", || Crc::<4>::boxed(CrcAlgorithm::Crc32Iscsi)),
+    ("CRC64NVME", || Crc::<8>::boxed(CrcAlgorithm::Crc64Nvme)),
+    ("SHA1", || Box::new(Hash(sha1::Sha1::new()))),
+    ("SHA256", || Box::new(Hash(sha2::Sha256::new()))),
+    ("MD5", || Box::new(Hash(md5::Md5::new()))),
+    ("SHA512", || Box::new(Hash(sha2::Sha512::new()))),
+    ("XXHASH64", || Box::new(Xxh64::new(0))),
+    ("XXHASH3", || Box::new(XxHash3::<8>(Xxh3::new()))),
+    ("XXHASH128", || Box::new(XxHash3::<16>(Xxh3::new()))),
+];
+
+/// A checksum that is being computed.
+trait Sum: Send + Sync {
+    fn add(&mut self, data: &[u8]);
+    fn end(self: Box<Self>) -> Vec<u8>;
+}
+
+/// A CRC with so many bytes: 4 or 8.
+struct Crc<const BYTES: usize>(crc_fast::Digest);
+
+impl<const BYTES: usize> Crc<BYTES> {
+    fn boxed(algorithm: CrcAlgorithm) -> Box<dyn Sum> {
+        Box::new(Self(crc_fast::Digest::new(algorithm)))
+    }
+}
+
+impl<const BYTES: usize> Sum for Crc<BYTES> {
+    fn add(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        crc_fast::Digest::finalize(&self.0).to_be_bytes()[8 - BYTES..].to_vec()
+    }
+}
+
+struct Hash<D>(D);
+
+impl<D: Digest + Send + Sync> Sum for Hash<D> {
+    fn add(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        self.0.finalize().to_vec()
+    }
+}
+
+impl Sum for Xxh64 {
+    fn add(&mut self, data: &[u8]) {
+        self.update(data);
+    }
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        self.digest().to_be_bytes().to_vec()
+    }
+}
+
+/// XXH3 with so many bytes: 8 or 16.
+struct XxHash3<const BYTES: usize>(Xxh3);
+
+impl<const BYTES: usize> Sum for XxHash3<BYTES> {
+    fn add(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        match BYTES {
+            8 => self.0.digest().to_be_bytes().to_vec(),
+            _ => self.0.digest128().to_be_bytes().to_vec(),
+        }
+    }
+}
+
+/// A checksum while the content passes by.
+pub(crate) struct Summing {
+    algorithm: &'static str,
+    sum: Box<dyn Sum>,
+}
+
+impl Summing {
+    /// `None`: there is no such algorithm.
+    pub(crate) fn new(algorithm: &str) -> Option<Self> {
+        let known = ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(algorithm));
+        known.map(|(algorithm, new)| Self {
+            algorithm,
+            sum: new(),
+        })
+    }
+
+    pub(crate) fn algorithm(&self) -> &'static str {
+        self.algorithm
+    }
+
+    pub(crate) fn add(&mut self, data: &[u8]) {
+        self.sum.add(data);
+    }
+
+    pub(crate) fn end(self) -> StoredChecksum {
+        StoredChecksum {
+            algorithm: self.algorithm.to_owned(),
+            value: BASE64_STANDARD.encode(self.sum.end()),
+        }
+    }
+}
+
+/// The checksum of some bytes.
+pub(crate) fn checksum_of(algorithm: &str, bytes: &[u8]) -> Option<StoredChecksum> {
+    let mut summing = Summing::new(algorithm)?;
+    summing.add(bytes);
+    Some(summing.end())
+}
+
+/// The algorithm with this name, in any case.
+pub(crate) fn algorithm_named(name: &str) -> Option<&'static str> {
+    let mut all = ALL.iter().map(|(known, _)| *known);
+    all.find(|known| known.eq_ignore_ascii_case(name))
+}
+
+/// A checksum that is stored with an object or a part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredChecksum {
+    /// As in `x-amz-checksum-algorithm`.
+    pub(crate) algorithm: String,
+    /// In Base64. That of several parts ends with their number.
+    pub(crate) value: String,
+}
+
+impl StoredChecksum {
+    /// That of every file in MinFS.
+    pub(crate) fn of_crc32c(crc32c: u32) -> Self {
+        Self {
+            algorithm: "CRC32C".to_owned(),
+            value: BASE64_STANDARD.encode(crc32c.to_be_bytes()),
+        }
+    }
+
+    /// Whether it is the checksum of the parts' checksums, not that of the content.
+    pub(crate) fn is_composite(&self) -> bool {
+        self.value.contains('-')
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The values are those of coreutils, xxhsum and the catalogue of CRCs.
+    #[test]
+    fn checksums_are_those_of_others() {
+        for (algorithm, hex) in [
+            ("CRC32", "cbf43926"),
+            ("CRC32C", "e3069283"),
+            ("CRC64NVME", "ae8b14860a799888"),
+            ("SHA1", "f7c3bc1d808e04732adf679965ccc34ca7ae3441"),
+            ("MD5", "25f9e794323b453885f5181f1b624d0b"),
+            ("XXHASH64", "8cb841db40e6ae83"),
+        ] {
+            let value = checksum_of(algorithm, b"123456789").unwrap().value;
+            let bytes = BASE64_STANDARD.decode(value).unwrap();
+            let found: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(found, hex, "{algorithm}");
+        }
+        assert!(checksum_of("CRC31", b"").is_none());
+        assert_eq!(algorithm_named("Sha512"), Some("SHA512"));
+    }
+}

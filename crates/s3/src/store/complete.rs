@@ -1,0 +1,372 @@
+//! Makes an object of the parts of an upload, without moving them.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest, Md5};
+use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
+use minfs_client::{AttributeChange, Error, Node, Operation};
+
+use crate::store::attributes::{Attributes, Copied, OfContent, etag_of};
+use crate::store::checksums::{StoredChecksum, checksum_of};
+use crate::store::clock::{new_id, now_ms};
+use crate::store::conditions::{Expected, condition_of};
+use crate::store::directories::{self, TRIES, Way};
+use crate::store::error::{Result, StoreError};
+use crate::store::objects::{self, Find};
+use crate::store::session::Session;
+use crate::store::settings::Versioning;
+use crate::store::uploads::{self, Upload, part_number};
+use crate::store::versions::NULL;
+use crate::store::write::{self, Stored};
+
+/// The parts that are joined in one step. More parts are joined to a few files first.
+const JOINED_AT_ONCE: usize = 1000;
+
+/// The most bytes of the parts' checksums that are kept with an object: about 700 of CRC32. They are read with each HEAD.
+const MAX_PART_CHECKSUMS: usize = 8 << 10;
+
+/// What a client says about the object that an upload becomes.
+pub(crate) struct Completion {
+    pub(crate) parts: Vec<NamedPart>,
+    /// In bytes.
+    pub(crate) size: Option<i64>,
+    pub(crate) checksums: Vec<StoredChecksum>,
+    pub(crate) expected: Expected,
+}
+
+/// What a client says about a part.
+pub(crate) struct NamedPart {
+    pub(crate) number: i32,
+    pub(crate) etag: Option<String>,
+    pub(crate) checksums: Vec<StoredChecksum>,
+}
+
+/// A part that the client wants in the object.
+struct Chosen {
+    name: String,
+    size: u64,
+    crc32c: Option<u32>,
+    etag: String,
+    content: Option<OfContent>,
+}
+
+/// The parts that the client names, in order.
+fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Node>) -> Result<Vec<Chosen>> {
+    let (mut chosen, mut last) = (Vec::new(), 0);
+    for part in wanted {
+        let number = part.number;
+        if number <= last {
+            return Err(StoreError::InvalidPartOrder);
+        }
+        last = number;
+        let missing =
+            || StoreError::InvalidPart(format!("part {number} does not exist, or has another ETag"));
+        let node = parts.get(&number).ok_or_else(missing)?;
+        let attributes = Attributes::of(node);
+        let etag = etag_of(node, &attributes);
+        if part.etag.as_ref().is_some_and(|wanted| *wanted != etag) {
+            return Err(missing());
+        }
+        let stored = attributes
+            .content
+            .as_ref()
+            .and_then(|content| content.checksum.as_ref());
+        for StoredChecksum { algorithm, value } in &part.checksums {
+            if stored.is_some_and(|stored| stored.algorithm == *algorithm && stored.value != *value) {
+                return Err(StoreError::InvalidPart(format!(
+                    "part {number} has another {algorithm}"
+                )));
+            }
+        }
+        chosen.push(Chosen {
+            name: part_number(number)?,
+            size: node.size,
+            crc32c: node.crc32c,
+            etag,
+            content: attributes.content,
+        });
+    }
+    match chosen.is_empty() {
+        true => Err(StoreError::Malformed("the request names no parts".to_owned())),
+        false => Ok(chosen),
+    }
+}
+
+fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
+    let digits = text.as_bytes().chunks(2);
+    let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+    digits.map(byte).collect()
+}
+
+/// The MD5 of the MD5s of all parts, and their number.
+fn etag_of_parts(parts: &[Chosen]) -> String {
+    let mut md5 = Md5::new();
+    for part in parts {
+        match bytes_of_hex(&part.etag) {
+            Some(digest) => md5.update(digest),
+            None => md5.update(part.etag.as_bytes()),
+        }
+    }
+    let digest: String = md5.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{digest}-{}", parts.len())
+}
+
+/// The CRC-32C of the whole object, if those of the parts tell it.
+fn crc32c_of_parts(parts: &[Chosen]) -> Option<u32> {
+    let mut parts = parts.iter().filter(|part| part.size > 0).peekable();
+    if let Some(copied) = parts
+        .peek()?
+        .content
+        .as_ref()
+        .and_then(|content| content.copied.clone())
+    {
+        return whole_copy(&copied, parts);
+    }
+    let mut whole = 0;
+    for part in parts {
+        let length = usize::try_from(part.size).ok()?;
+        whole = crc32c::crc32c_combine(whole, part.crc32c?, length);
+    }
+    Some(whole)
+}
+
+/// All pieces of one object in their order have its checksum.
+fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Chosen>) -> Option<u32> {
+    let mut end = 0;
+    for part in parts {
+        let copied = part.content.as_ref()?.copied.as_ref()?;
+        let follows = (copied.inode, copied.size, copied.offset) == (first.inode, first.size, end);
+        end = follows.then_some(end + part.size)?;
+    }
+    first.crc32c.filter(|_| end == first.size)
+}
+
+/// The checksums of the parts. Empty if a part has none of this algorithm, or if they have more than [`MAX_PART_CHECKSUMS`]
+/// bytes together.
+fn part_checksums(parts: &[Chosen], algorithm: &str) -> Vec<String> {
+    let stored = parts.iter().map(|part| {
+        let checksum = part.content.as_ref()?.checksum.as_ref()?;
+        (checksum.algorithm == algorithm).then(|| checksum.value.clone())
+    });
+    let all: Option<Vec<String>> = stored.collect();
+    all.filter(|all| all.iter().map(String::len).sum::<usize>() <= MAX_PART_CHECKSUMS)
+        .unwrap_or_default()
+}
+
+/// The checksum of the object from those of its parts.
+fn checksum_of_parts(upload: &Upload, parts: &[Chosen]) -> Option<StoredChecksum> {
+    let stored = |part: &Chosen| part.content.as_ref()?.checksum.clone();
+    let algorithm = match &upload.algorithm {
+        Some(algorithm) => algorithm.clone(),
+        None => stored(parts.first()?)?.algorithm,
+    };
+    let values: Option<Vec<Vec<u8>>> = parts
+        .iter()
+        .map(|part| {
+            let checksum = stored(part).filter(|checksum| checksum.algorithm == algorithm)?;
+            BASE64_STANDARD.decode(checksum.value).ok()
+        })
+        .collect();
+    let values = values?;
+    let is_whole = match upload.checksum_type.as_deref() {
+        Some(wanted) => wanted == "FULL_OBJECT",
+        None => algorithm == "CRC64NVME",
+    };
+    let value = match is_whole {
+        true => {
+            let (kind, length) = match algorithm.as_str() {
+                "CRC32" => (crc_fast::CrcAlgorithm::Crc32IsoHdlc, 4),
+                "CRC32C" => (crc_fast::CrcAlgorithm::Crc32Iscsi, 4),
+                "CRC64NVME" => (crc_fast::CrcAlgorithm::Crc64Nvme, 8),
+                _ => return None,
+            };
+            let number = |bytes: &[u8]| {
+                bytes
+                    .iter()
+                    .fold(0, |number, byte| number << 8 | u64::from(*byte))
+            };
+            let mut whole = number(&values[0]);
+            for (value, part) in values.iter().zip(parts).skip(1) {
+                whole = crc_fast::checksum_combine(kind, whole, number(value), part.size);
+            }
+            BASE64_STANDARD.encode(&whole.to_be_bytes()[8 - length..])
+        }
+        false => {
+            let whole = checksum_of(&algorithm, &values.concat())?;
+            format!("{}-{}", whole.value, parts.len())
+        }
+    };
+    Some(StoredChecksum { algorithm, value })
+}
+
+/// Parts that follow each other and have the same size, as one entry.
+fn sizes_of(parts: &[Chosen]) -> Vec<(u32, u64)> {
+    let mut sizes: Vec<(u32, u64)> = Vec::new();
+    for part in parts {
+        match sizes.last_mut() {
+            Some((count, size)) if *size == part.size => *count += 1,
+            _ => sizes.push((1, part.size)),
+        }
+    }
+    sizes
+}
+
+/// A whole file as a part of another one.
+fn whole_file(directory: u64, name: &str) -> PartOfFile {
+    let file = FilePart {
+        file: Some(Target {
+            directory,
+            path: name.to_owned(),
+        }),
+        ..FilePart::default()
+    };
+    PartOfFile {
+        part: Some(part::Part::File(file)),
+    }
+}
+
+/// The parts as parts of one file. Many are joined to a few files first, because a request can have only so many.
+async fn joined(session: &Session, directory: u64, parts: &[Chosen]) -> Result<Vec<PartOfFile>> {
+    let whole = |part: &Chosen| whole_file(directory, &part.name);
+    if parts.len() <= JOINED_AT_ONCE {
+        return Ok(parts.iter().map(whole).collect());
+    }
+    let mut joined = Vec::new();
+    for (index, some) in parts.chunks(JOINED_AT_ONCE).enumerate() {
+        let name = format!("joined-{index}");
+        let target = Target {
+            directory,
+            path: name.clone(),
+        };
+        let compose = Compose {
+            parts: some.iter().map(whole).collect(),
+            ..Compose::default()
+        };
+        session.client().compose(target, compose).await?;
+        joined.push(whole_file(directory, &name));
+    }
+    Ok(joined)
+}
+
+/// Makes the object of the upload `id`.
+pub(crate) async fn complete(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    id: &str,
+    wanted: Completion,
+) -> Result<Stored> {
+    let versioning = session.bucket(bucket).await?.versioning;
+    let (path, node, upload) = match uploads::upload(session, bucket, key, id).await {
+        Ok(found) => found,
+        Err(failure) => match objects::find(session, bucket, key, Find::Attributes).await? {
+            // The answer to the first request may have been lost.
+            Some(object) if object.attributes.upload() == Some(id) => {
+                return Ok(completed(object.attributes, versioning));
+            }
+            _ => return Err(failure),
+        },
+    };
+    let condition = condition_of(session, (bucket, key), &wanted.expected).await?;
+    let parts = chosen(&wanted.parts, &uploads::parts(session, &path).await?)?;
+    let content = content_of(id, &upload, &parts, &wanted)?;
+    let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
+    let attributes = Attributes {
+        version: (versioning == Versioning::Enabled).then(new_id),
+        content: Some(content),
+        ..upload.attributes
+    };
+    let whole = Compose {
+        parts: joined(session, node.inode, &parts).await?,
+        crc32c,
+        attributes: Some(AttributeChange {
+            mtime_ms,
+            ..attributes.change()
+        }),
+        condition,
+        ..Compose::default()
+    };
+    join(session, bucket, key, &path, whole).await?;
+    Ok(completed(attributes, versioning))
+}
+
+/// What is stored about the content that these parts make, if it is what the client says.
+fn content_of(id: &str, upload: &Upload, parts: &[Chosen], wanted: &Completion) -> Result<OfContent> {
+    let size = parts.iter().map(|part| part.size).sum();
+    if wanted
+        .size
+        .is_some_and(|wanted| u64::try_from(wanted) != Ok(size))
+    {
+        return Err(StoreError::InvalidRequest(format!(
+            "the parts have {size} bytes together"
+        )));
+    }
+    let checksum = checksum_of_parts(upload, parts);
+    for sent in &wanted.checksums {
+        if let Some(StoredChecksum { algorithm, value }) = &checksum
+            && *algorithm == sent.algorithm
+            && sent.value.split('-').next() != value.split('-').next()
+        {
+            let why = format!("the object has the {algorithm} {value}, not {}", sent.value);
+            return Err(StoreError::BadDigest(why));
+        }
+    }
+    Ok(OfContent {
+        size,
+        crc32c: crc32c_of_parts(parts),
+        mtime_ms: Some(now_ms()),
+        etag: Some(etag_of_parts(parts)),
+        part_checksums: checksum
+            .as_ref()
+            .map_or_else(Vec::new, |checksum| part_checksums(parts, &checksum.algorithm)),
+        checksum,
+        parts: sizes_of(parts),
+        upload: Some(id.to_owned()),
+        copied: None,
+    })
+}
+
+fn completed(attributes: Attributes, versioning: Versioning) -> Stored {
+    let content = attributes.content.unwrap_or_default();
+    let version = attributes.version.unwrap_or_else(|| NULL.to_owned());
+    Stored {
+        etag: content.etag.unwrap_or_default(),
+        checksum: content.checksum,
+        version: (versioning != Versioning::Never).then_some(version),
+    }
+}
+
+/// Makes the object, and removes the upload, in one step.
+async fn join(session: &Session, bucket: &str, key: &str, upload: &str, whole: Compose) -> Result<()> {
+    let (condition, removal) = (whole.condition, uploads::removal_of(session, upload).await?);
+    let mut path = session.path(bucket, key);
+    for _ in 0..TRIES {
+        let compose = Operation::Compose(Compose {
+            target: Some(path.as_str().into()),
+            ..whole.clone()
+        });
+        let steps = vec![compose, removal.clone()];
+        let failure = match session.client().change_all(steps).await {
+            Ok(_) => {
+                directories::remove_empty_directories(session, bucket, &[upload.to_owned()]).await;
+                return Ok(());
+            }
+            Err(failure) => failure,
+        };
+        if !matches!(failure, Error::NotFound(_) | Error::FailedPrecondition(_)) {
+            return Err(write::unfinished(session, &path, failure, condition).await);
+        }
+        match directories::make_way(session, bucket, &path).await? {
+            Way::Made => (),
+            Way::Path(other) => path = other,
+            // Somebody else has made the directory that was missing.
+            Way::Clear
+                if matches!(failure, Error::NotFound(_)) && session.client().stat(upload).await.is_ok() => {}
+            Way::Clear => return Err(write::unfinished(session, &path, failure, condition).await),
+        }
+    }
+    Err(StoreError::Contended(format!(
+        "others change the same directories: {key}"
+    )))
+}

@@ -1,0 +1,110 @@
+//! Makes a part of a multipart upload from a range of an object.
+
+use std::ops::Range;
+
+use md5::{Digest, Md5};
+use minfs_client::AttributeChange;
+use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, part};
+
+use crate::store::attributes::{Attributes, Copied, OfContent};
+use crate::store::clock::now_ms;
+use crate::store::copy;
+use crate::store::error::Result;
+use crate::store::objects::Object;
+use crate::store::session::Session;
+use crate::store::uploads::{self, part_number};
+
+/// Copies some bytes of `source` to a part of the upload `id`. Returns the ETag of the part.
+pub(crate) async fn copy_part(
+    session: &Session,
+    (source, range): (&Object, Range<u64>),
+    (bucket, key): (&str, &str),
+    id: &str,
+    number: i32,
+) -> Result<String> {
+    let (directory, ..) = uploads::upload(session, bucket, key, id).await?;
+    let target = format!("{directory}/{}", part_number(number)?);
+    match copy_blocks(session, source, &range, &target).await? {
+        Some(etag) => Ok(etag),
+        None => copy_bytes(session, source, range, &target).await,
+    }
+}
+
+/// Gives a part whole blocks of another object. `None`: the range does not begin and end with blocks.
+async fn copy_blocks(
+    session: &Session,
+    source: &Object,
+    range: &Range<u64>,
+    target: &str,
+) -> Result<Option<String>> {
+    let blocks = source.opened.as_ref().map_or(&[][..], |opened| opened.blocks());
+    let mut ends = blocks.iter().scan(0, |end, block| {
+        *end += block.size;
+        Some(*end)
+    });
+    let before = match range.start {
+        0 => Some(0),
+        start => ends.position(|end| end == start).map(|index| index + 1),
+    };
+    let count = ends.position(|end| end == range.end).map(|index| index + 1);
+    let (Some(first), Some(count)) = (before, count) else {
+        return Ok(None);
+    };
+    let node = &source.node;
+    let about = format!("{}:{}:{range:?}", node.inode, node.version);
+    let etag: String = Md5::digest(about)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let mtime_ms = now_ms();
+    let attributes = Attributes {
+        content: Some(OfContent {
+            size: range.end - range.start,
+            mtime_ms: Some(mtime_ms),
+            etag: Some(etag.clone()),
+            copied: Some(Copied {
+                inode: node.inode,
+                size: node.size,
+                crc32c: node.crc32c,
+                offset: range.start,
+            }),
+            ..OfContent::default()
+        }),
+        ..Attributes::default()
+    };
+    let piece = FilePart {
+        file: Some(source.path.as_str().into()),
+        at: source.files.client().moment().number(),
+        first: first as u64,
+        count: Some(count as u64),
+    };
+    let compose = Compose {
+        parts: vec![PartOfFile {
+            part: Some(part::Part::File(piece)),
+        }],
+        attributes: Some(AttributeChange {
+            mtime_ms: Some(mtime_ms),
+            ..attributes.change()
+        }),
+        ..Compose::default()
+    };
+    copy::compose_of(session, source, target, compose).await??;
+    Ok(Some(etag))
+}
+
+/// Writes a part anew.
+async fn copy_bytes(session: &Session, source: &Object, range: Range<u64>, target: &str) -> Result<String> {
+    // Blocks that were read wait for others that are written. So they have limits of their own.
+    let _turn = session.store.copies.acquire().await;
+    let size = range.end - range.start;
+    let content = match &source.opened {
+        Some(opened) => source.files.with_own_permits().stream(opened, range),
+        None => futures::StreamExt::boxed(futures::stream::empty()),
+    };
+    let begun = session.files.begin(target, size).await?;
+    let written = session.files.write_stream(begun, content).await?;
+    let attributes = Attributes::default().change();
+    let finished = session.files.finish(target, &written, attributes, None).await;
+    finished?;
+    Ok(written.md5().to_owned())
+}

@@ -1,0 +1,306 @@
+//! Lifecycle rules. A bucket stores them as the client wrote them ([`RawRule`]). Only a [`Rule`] is ever applied, and only a raw
+//! rule that is fully understood becomes one. The checks are those of AWS.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::store::error::{Result, StoreError};
+
+pub(crate) const DAY_MS: i64 = 24 * 3600 * 1000;
+
+/// The most noncurrent versions that a rule can spare, as in AWS.
+const MAX_SPARED: u32 = 100;
+
+/// A valid rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Rule {
+    pub(crate) is_enabled: bool,
+    pub(crate) filter: Filter,
+    pub(crate) expiration: Option<Expiration>,
+    pub(crate) noncurrent: Option<NoncurrentExpiration>,
+    /// Multipart uploads are aborted so many days after they began. The filter has only a prefix then.
+    pub(crate) upload_days: Option<u32>,
+}
+
+/// Which objects a rule is about: those that fulfil all of this.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Filter {
+    pub(crate) prefix: String,
+    pub(crate) tags: BTreeMap<String, String>,
+    /// In bytes.
+    pub(crate) larger_than: Option<u64>,
+    pub(crate) smaller_than: Option<u64>,
+}
+
+/// When the current version of a key goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiration {
+    /// So many days after it was stored. At least 1.
+    Days(u32),
+    /// From this midnight on, in Unix milliseconds.
+    Date(i64),
+    /// Only a delete marker goes, when its key has no other version. The filter has only a prefix then.
+    ExpiredDeleteMarker,
+}
+
+/// When a noncurrent version goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NoncurrentExpiration {
+    /// So many days after it became noncurrent. At least 1.
+    pub(crate) days: u32,
+    /// The newest noncurrent versions of each key stay, so many of them. 0 to 100.
+    pub(crate) spared: u32,
+}
+
+impl Filter {
+    /// Whether a version with these tags and this size is meant, if its key has the prefix.
+    pub(crate) fn includes(&self, tags: &BTreeMap<String, String>, size: u64) -> bool {
+        self.tags
+            .iter()
+            .all(|(name, value)| tags.get(name) == Some(value))
+            && self.larger_than.is_none_or(|limit| size > limit)
+            && self.smaller_than.is_none_or(|limit| size < limit)
+    }
+
+    fn is_only_prefix(&self) -> bool {
+        self.tags.is_empty() && self.larger_than.is_none() && self.smaller_than.is_none()
+    }
+}
+
+/// The rules of a bucket, in the stored form. The names of all fields below are part of that format.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct RawRules {
+    pub(crate) rules: Vec<RawRule>,
+}
+
+/// A rule as a client wrote it. It may be wrong: release 0.3.0 checked less.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawRule {
+    abort_incomplete_multipart_upload: Option<RawAbort>,
+    expiration: Option<RawExpiration>,
+    filter: Option<RawFilter>,
+    pub(crate) id: Option<String>,
+    noncurrent_version_expiration: Option<RawNoncurrent>,
+    noncurrent_version_transitions: Option<Value>,
+    prefix: Option<String>,
+    status: String,
+    transitions: Option<Value>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawAbort {
+    days_after_initiation: Option<i64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawExpiration {
+    date: Option<String>,
+    days: Option<i64>,
+    expired_object_delete_marker: Option<bool>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawNoncurrent {
+    newer_noncurrent_versions: Option<i64>,
+    noncurrent_days: Option<i64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawFilter {
+    and: Option<RawAnd>,
+    object_size_greater_than: Option<i64>,
+    object_size_less_than: Option<i64>,
+    prefix: Option<String>,
+    tag: Option<RawTag>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawAnd {
+    object_size_greater_than: Option<i64>,
+    object_size_less_than: Option<i64>,
+    prefix: Option<String>,
+    tags: Option<Vec<RawTag>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawTag {
+    key: Option<String>,
+    value: Option<String>,
+}
+
+fn malformed(why: &str) -> StoreError {
+    StoreError::Malformed(why.to_owned())
+}
+
+fn invalid(why: &str) -> StoreError {
+    StoreError::InvalidRequest(why.to_owned())
+}
+
+/// The value of the element `name`, which must be there and above 0.
+fn positive(name: &str, value: Option<i64>) -> Result<u32> {
+    let value = value.ok_or_else(|| StoreError::Malformed(format!("a lifecycle rule lacks {name}")))?;
+    let valid = u32::try_from(value).ok().filter(|value| *value > 0);
+    valid.ok_or_else(|| StoreError::InvalidArgument(format!("{name} must be more than 0, not {value}")))
+}
+
+impl RawRule {
+    /// What the rule means.
+    ///
+    /// # Errors
+    /// It is incomplete, contradicts itself, or asks for something that MinFS does not have.
+    pub(crate) fn checked(&self) -> Result<Rule> {
+        let is_enabled = match self.status.as_str() {
+            "Enabled" => true,
+            "Disabled" => false,
+            _ => return Err(malformed("the Status of a lifecycle rule is Enabled or Disabled")),
+        };
+        if self.transitions.is_some() || self.noncurrent_version_transitions.is_some() {
+            return Err(StoreError::Unsupported("MinFS has no other storage classes"));
+        }
+        let filter = match (&self.prefix, &self.filter) {
+            (Some(_), Some(_)) => {
+                return Err(malformed("a lifecycle rule has a Prefix or a Filter, not both"));
+            }
+            (None, Some(filter)) => filter.checked()?,
+            (prefix, None) => Filter {
+                prefix: prefix.clone().unwrap_or_default(),
+                ..Filter::default()
+            },
+        };
+        let (abort, noncurrent) = (
+            self.abort_incomplete_multipart_upload.as_ref(),
+            self.noncurrent_version_expiration.as_ref(),
+        );
+        if self.expiration.is_none() && abort.is_none() && noncurrent.is_none() {
+            return Err(invalid("a lifecycle rule does nothing"));
+        }
+        let upload_days = abort.map(|abort| positive("DaysAfterInitiation", abort.days_after_initiation));
+        let rule = Rule {
+            is_enabled,
+            filter,
+            expiration: self
+                .expiration
+                .as_ref()
+                .map_or(Ok(None), RawExpiration::checked)?,
+            noncurrent: noncurrent.map(RawNoncurrent::checked).transpose()?,
+            upload_days: upload_days.transpose()?,
+        };
+        let is_without_content = abort.is_some() || rule.expiration == Some(Expiration::ExpiredDeleteMarker);
+        if is_without_content && !rule.filter.is_only_prefix() {
+            return Err(invalid(
+                "a lifecycle rule for uploads or delete markers cannot filter by tags or sizes",
+            ));
+        }
+        if self.filter.is_none() && rule.noncurrent.is_some_and(|noncurrent| noncurrent.spared > 0) {
+            return Err(invalid(
+                "a lifecycle rule with NewerNoncurrentVersions needs a Filter",
+            ));
+        }
+        Ok(rule)
+    }
+}
+
+impl RawExpiration {
+    /// `None`: it only says that delete markers stay.
+    fn checked(&self) -> Result<Option<Expiration>> {
+        Ok(match (self.days, &self.date, self.expired_object_delete_marker) {
+            (Some(_), None, None | Some(false)) => Some(Expiration::Days(positive("Days", self.days)?)),
+            (None, Some(date), None | Some(false)) => {
+                let nanos = OffsetDateTime::parse(date, &Rfc3339).map(OffsetDateTime::unix_timestamp_nanos);
+                let ms = nanos.ok().and_then(|nanos| i64::try_from(nanos / 1_000_000).ok());
+                let wrong =
+                    || StoreError::InvalidArgument(format!("Date must be midnight in UTC, not {date}"));
+                Some(Expiration::Date(
+                    ms.filter(|ms| ms % DAY_MS == 0).ok_or_else(wrong)?,
+                ))
+            }
+            (None, None, Some(marker)) => marker.then_some(Expiration::ExpiredDeleteMarker),
+            _ => {
+                return Err(malformed(
+                    "an Expiration has one of Days, Date and ExpiredObjectDeleteMarker",
+                ));
+            }
+        })
+    }
+}
+
+impl RawNoncurrent {
+    fn checked(&self) -> Result<NoncurrentExpiration> {
+        let days = positive("NoncurrentDays", self.noncurrent_days)?;
+        let spared = match self.newer_noncurrent_versions {
+            None => 0,
+            count => positive("NewerNoncurrentVersions", count)?,
+        };
+        if spared > MAX_SPARED {
+            let why = format!("NewerNoncurrentVersions can be {MAX_SPARED} at most, not {spared}");
+            return Err(StoreError::InvalidArgument(why));
+        }
+        Ok(NoncurrentExpiration { days, spared })
+    }
+}
+
+impl RawFilter {
+    fn checked(&self) -> Result<Filter> {
+        let single = RawAnd {
+            object_size_greater_than: self.object_size_greater_than,
+            object_size_less_than: self.object_size_less_than,
+            prefix: self.prefix.clone(),
+            tags: self.tag.clone().map(|tag| vec![tag]),
+        };
+        match (&self.and, single.conditions()) {
+            (None, 0 | 1) => single.checked(),
+            (Some(and), 0) if and.conditions() > 0 => and.checked(),
+            (Some(_), 0) => Err(malformed("the And of a Filter is empty")),
+            _ => Err(malformed("a Filter has one condition, or several inside And")),
+        }
+    }
+}
+
+impl RawAnd {
+    fn conditions(&self) -> usize {
+        let sizes = [self.object_size_greater_than, self.object_size_less_than];
+        sizes.iter().flatten().count() + self.prefix.iter().count() + self.tags.iter().flatten().count()
+    }
+
+    fn checked(&self) -> Result<Filter> {
+        let mut tags = BTreeMap::new();
+        for tag in self.tags.iter().flatten() {
+            let (Some(name), Some(value)) = (&tag.key, &tag.value) else {
+                return Err(malformed("the Tag of a Filter has a Key and a Value"));
+            };
+            if name.is_empty() || tags.insert(name.clone(), value.clone()).is_some() {
+                return Err(invalid("each Tag of a Filter has a Key of its own"));
+            }
+        }
+        let size = |size: Option<i64>| {
+            let size = size.map(u64::try_from).transpose();
+            size.map_err(|_| invalid("a size in a Filter must not be negative"))
+        };
+        let (larger_than, smaller_than) = (
+            size(self.object_size_greater_than)?,
+            size(self.object_size_less_than)?,
+        );
+        if smaller_than.is_some_and(|limit| limit <= larger_than.unwrap_or(0)) {
+            return Err(invalid(
+                "ObjectSizeLessThan must be more than 0 and than ObjectSizeGreaterThan",
+            ));
+        }
+        Ok(Filter {
+            prefix: self.prefix.clone().unwrap_or_default(),
+            tags,
+            larger_than,
+            smaller_than,
+        })
+    }
+}

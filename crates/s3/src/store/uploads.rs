@@ -1,0 +1,284 @@
+//! Uploads in parts. Each part is a file in a directory of the bucket that no listing shows. At the end the object gets the
+//! blocks of all parts, and no content is moved.
+//!
+//! The directory has the key and the attributes of the future object. So every gateway can go on with an upload.
+//!
+//! Uploads are in the highest directory on the way to their key in which the user may write: usually the bucket. Else the id of
+//! the upload ends with the depth of that directory, as in `…-2`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use minfs_client::proto::admin::Right;
+use minfs_client::proto::object_keys::UPLOADS;
+use minfs_client::proto::v1::{Delete, DeleteForever, Target};
+use minfs_client::{AttributeChange, Error, Kind, Node, Operation};
+use serde::{Deserialize, Serialize};
+
+use crate::store::attributes::Attributes;
+use crate::store::clock::new_id;
+use crate::store::directories::{self, create_directory, delete, implicit};
+use crate::store::error::{Result, StoreError};
+use crate::store::session::Session;
+use crate::store::write::{self, Content, Stored};
+
+/// The most parts of an upload, as in AWS.
+const MAX_PARTS: i32 = 10_000;
+
+/// The extended attribute of an upload's directory, as JSON.
+const UPLOAD: &str = "s3.upload";
+
+/// What an upload is for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub(crate) key: String,
+    /// `CRC32`, for example, if the client said so at the beginning.
+    pub(crate) algorithm: Option<String>,
+    /// `FULL_OBJECT` or `COMPOSITE`.
+    pub(crate) checksum_type: Option<String>,
+    pub(crate) attributes: Attributes,
+}
+
+impl Upload {
+    pub(crate) fn of(node: &Node) -> Option<Self> {
+        serde_json::from_slice(node.extended.get(UPLOAD)?).ok()
+    }
+}
+
+fn is_below_any(path: &str, tops: &[String]) -> bool {
+    tops.iter().any(|top| Path::new(path).starts_with(top))
+}
+
+fn no_such_upload(id: &str) -> StoreError {
+    StoreError::NoSuchUpload(id.to_owned())
+}
+
+/// The name of a part's file.
+pub(crate) fn part_number(part: i32) -> Result<String> {
+    match (1..=MAX_PARTS).contains(&part) {
+        true => Ok(format!("{part:05}")),
+        false => Err(StoreError::InvalidArgument(format!(
+            "a part has a number from 1 to {MAX_PARTS}, not {part}"
+        ))),
+    }
+}
+
+/// The paths at which the user has a right. `None`: the cluster does not know the user, so it is open or refuses everything.
+async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>> {
+    let users = session.client().users().await?;
+    let user = users.into_iter().find(|user| user.name == session.user);
+    Ok(user.map(|user| {
+        let grants = user.grants.into_iter().filter(|grant| grant.right() >= right);
+        grants.map(|grant| grant.path).collect()
+    }))
+}
+
+/// The id of a new upload.
+async fn new_upload_id(session: &Session, bucket: &str, key: &str) -> Result<String> {
+    let granted = granted(session, Right::Write).await?.unwrap_or_default();
+    let (top, path) = (session.bucket_path(bucket), session.path(bucket, key));
+    let mut way = std::iter::once(top.as_str()).chain(session.directories(bucket, &path));
+    Ok(
+        match way.position(|directory| is_below_any(directory, &granted)) {
+            None | Some(0) => new_id(),
+            Some(depth) => format!("{}-{depth}", new_id()),
+        },
+    )
+}
+
+/// The directory of an upload. Ids of other forms do not exist.
+fn upload_path(session: &Session, bucket: &str, key: &str, id: &str) -> Result<String> {
+    let path = session.path(bucket, key);
+    let at_depth = |depth: &str| {
+        let index = depth.parse::<usize>().ok()?.checked_sub(1)?;
+        session
+            .directories(bucket, &path)
+            .get(index)
+            .map(ToString::to_string)
+    };
+    let (number, above) = match id.split_once('-') {
+        None => (id, Some(session.bucket_path(bucket))),
+        Some((number, depth)) => (number, at_depth(depth)),
+    };
+    let is_valid = (1..=64).contains(&id.len()) && number.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let above = above.filter(|_| is_valid).ok_or_else(|| no_such_upload(id))?;
+    Ok(format!("{above}/{UPLOADS}/{id}"))
+}
+
+/// Removes uploads. Their parts stay in the past, unless the user may delete for ever.
+pub(crate) async fn removal_of(session: &Session, path: &str) -> Result<Operation> {
+    Ok(match granted(session, Right::Administer).await? {
+        Some(granted) if !is_below_any(path, &granted) => delete(path, true),
+        Some(_) | None => Operation::DeleteForever(DeleteForever {
+            target: Some(path.into()),
+            recursive: true,
+        }),
+    })
+}
+
+/// Finds an upload: the path of its directory, that directory, and what it is for.
+pub(crate) async fn upload(
+    session: &Session,
+    bucket: &str,
+    key: &str,
+    id: &str,
+) -> Result<(String, Node, Upload)> {
+    let path = upload_path(session, bucket, key, id)?;
+    let node = match session.client().stat(&path).await {
+        Ok(node) => node,
+        Err(Error::NotFound(_)) => {
+            session.bucket_node(bucket).await?;
+            return Err(no_such_upload(id));
+        }
+        Err(failure) => return Err(StoreError::from(failure)),
+    };
+    let upload = Upload::of(&node).filter(|upload| upload.key == key);
+    let upload = upload.ok_or_else(|| no_such_upload(id))?;
+    Ok((path, node, upload))
+}
+
+/// Begins an upload. Returns its id.
+pub(crate) async fn create_upload(session: &Session, bucket: &str, upload: &Upload) -> Result<String> {
+    session.bucket(bucket).await?;
+    let id = new_upload_id(session, bucket, &upload.key).await?;
+    let path = upload_path(session, bucket, &upload.key, &id)?;
+    let stored = serde_json::to_vec(upload).unwrap_or_default();
+    let create = create_directory(
+        &path,
+        AttributeChange {
+            set_extended: [(UPLOAD.to_owned(), stored)].into(),
+            ..AttributeChange::default()
+        },
+    );
+    // In one request, because the end of another upload removes these directories while they are empty.
+    let way = session.directories(bucket, &path).into_iter().rev().take(2).rev();
+    let steps = way
+        .map(|path| create_directory(path, implicit()))
+        .chain([create])
+        .collect();
+    let mut results = session.client().change_each(steps).await?;
+    if let Some(Err(failure)) = results.pop() {
+        session.bucket_node(bucket).await?;
+        return Err(failure.into());
+    }
+    Ok(id)
+}
+
+/// Writes a part of the upload `id`.
+pub(crate) async fn put_part<C: Content>(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    id: &str,
+    number: i32,
+    content: C,
+) -> Result<Stored, C::Error> {
+    let directory = upload_path(session, bucket, key, id)?;
+    let path = format!("{directory}/{}", part_number(number)?);
+    let begun = match session.files.begin(&path, content.size()).await {
+        Ok(begun) => begun,
+        Err(Error::NotFound(_)) => {
+            session.bucket_node(bucket).await?;
+            return Err(no_such_upload(id).into());
+        }
+        Err(failure) => return Err(StoreError::from(failure).into()),
+    };
+    let (written, content) = write::receive(session, begun, content).await?;
+    let attributes = Attributes {
+        content,
+        ..Attributes::default()
+    };
+    match session
+        .files
+        .finish(&path, &written, attributes.change(), None)
+        .await
+    {
+        Ok(_) => Ok(Stored {
+            etag: written.md5().to_owned(),
+            checksum: attributes.content.and_then(|content| content.checksum),
+            version: None,
+        }),
+        Err(Error::NotFound(_)) => Err(no_such_upload(id).into()),
+        Err(failure) => Err(StoreError::from(failure).into()),
+    }
+}
+
+/// The parts of an upload by their numbers.
+pub(crate) async fn parts(session: &Session, path: &str) -> Result<BTreeMap<i32, Node>> {
+    let nodes = session.client().list(path).await?;
+    let numbered = nodes
+        .into_iter()
+        .filter_map(|node| Some((node.name.parse().ok()?, node)));
+    Ok(numbered.collect())
+}
+
+/// All uploads of a bucket that the user may see, by key and then by id.
+pub(crate) async fn uploads(session: &Session, bucket: &str) -> Result<Vec<(Upload, Node)>> {
+    let top = session.bucket_path(bucket);
+    let users = session.client().users().await?;
+    let granted = users
+        .into_iter()
+        .flat_map(|user| user.grants)
+        .map(|grant| grant.path);
+    let mut places: BTreeSet<String> = granted.filter(|path| Path::new(path).starts_with(&top)).collect();
+    places.insert(top);
+    let mut uploads = Vec::new();
+    for place in &places {
+        match session.client().list(&format!("{place}/{UPLOADS}")).await {
+            Ok(nodes) => uploads.extend(
+                nodes
+                    .into_iter()
+                    .filter_map(|node| Some((Upload::of(&node)?, node))),
+            ),
+            Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => (),
+            Err(Error::Denied(_)) if places.len() > 1 => (),
+            Err(failure) => return Err(StoreError::from(failure)),
+        }
+    }
+    uploads.sort_by(|(a, x), (b, y)| (&a.key, &x.name).cmp(&(&b.key, &y.name)));
+    Ok(uploads)
+}
+
+/// Removes an upload for the user.
+pub(crate) async fn abort_upload(session: &Session, bucket: &str, key: &str, id: &str) -> Result<()> {
+    let (path, ..) = upload(session, bucket, key, id).await?;
+    let removal = removal_of(session, &path).await?;
+    abort(session, bucket, &path, removal).await
+}
+
+/// Removes an upload that nobody completes. The gateway does that with its own rights. So it follows no link, and the past
+/// keeps the parts: a user can make anything look like an upload.
+pub(crate) async fn expire_upload(session: &Session, bucket: &str, key: &str, id: &str) -> Result<()> {
+    let path = upload_path(session, bucket, key, id)?;
+    let mut directory = session.bucket_node(bucket).await?.inode;
+    for above in session.directories(bucket, &path) {
+        let path = above.rsplit('/').next().unwrap_or_default().to_owned();
+        match session.client().stat_link(Target { directory, path }).await? {
+            node if node.kind() == Kind::Directory => directory = node.inode,
+            _ => return Ok(()),
+        }
+    }
+    log::info!("the upload {id} of the bucket {bucket} was never completed");
+    let target = Some(Target {
+        directory,
+        path: id.to_owned(),
+    });
+    abort(
+        session,
+        bucket,
+        &path,
+        Operation::Delete(Delete {
+            target,
+            recursive: true,
+        }),
+    )
+    .await
+}
+
+async fn abort(session: &Session, bucket: &str, path: &str, removal: Operation) -> Result<()> {
+    match session.client().change(removal).await {
+        Ok(_) | Err(Error::NotFound(_)) => (),
+        Err(failure) => return Err(StoreError::from(failure)),
+    }
+    directories::remove_empty_directories(session, bucket, &[path.to_owned()]).await;
+    Ok(())
+}
