@@ -12,6 +12,8 @@ use super::output::join;
 /// Replaces each pattern by the paths that match it, in byte order.
 pub(super) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
     let mut expanded = Vec::new();
+    // The command reads what matches. The other names that are listed here are of no interest.
+    let client = &client.on_stand_in(|_, _| ());
     for path in paths {
         match matches(client, path).await? {
             found if found.is_empty() => expanded.push(path.clone()),

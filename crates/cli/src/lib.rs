@@ -5,7 +5,8 @@
 //! (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit` (append,
 //! truncate, join), `copy` (cp, sync, migrate), `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
 //! `members` and `data_servers` (node), `users` (user, token), `security`, `backup`, `s3`, and `shell`, which runs the others.
-//! `moment` reads the option `--at`, and `glob` the patterns in cluster paths.
+//! `moment` reads the option `--at`, `stand_ins` says where the past is not exact, and `glob` reads the patterns in
+//! cluster paths.
 //!
 //! To add a command: add a variant in `arguments`, an arm in `Session::run`, and a file here.
 //!
@@ -39,6 +40,7 @@ mod replicas;
 mod s3;
 mod security;
 mod shell;
+mod stand_ins;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -369,7 +371,8 @@ impl Session {
     }
 
     async fn run(&self, command: Command, out: &mut Output) -> Result<Exit, Failure> {
-        let client = &self.client;
+        let (_stand_ins, client) = stand_ins::StandIns::of(&self.client);
+        let client = &client;
         match command {
             Command::Mkdir { parents, paths } => nodes::mkdir(client, out, &paths, parents).await,
             Command::Touch { paths } => nodes::touch(client, out, &paths).await,

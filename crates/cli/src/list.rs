@@ -90,7 +90,7 @@ impl Ls {
     ) -> Result<Exit, Failure> {
         let (mut entries, mut directories) = (Vec::new(), Vec::new());
         for path in paths {
-            let entry = Entry::new(path.clone(), client.stat_link(path).await?);
+            let entry = Entry::new(path.clone(), client.stat_link(path).await?, client.moment());
             match entry.kind == Kind::Directory && !self.directory {
                 true => directories.push(path),
                 false => entries.push(entry),
@@ -100,7 +100,9 @@ impl Ls {
             let mut listed = Vec::new();
             for path in directories {
                 let nodes = client.list(path).await?.into_iter();
-                let entries: Vec<_> = nodes.map(|node| Entry::child(path, node)).collect();
+                let entries: Vec<_> = nodes
+                    .map(|node| Entry::child(path, node, client.moment()))
+                    .collect();
                 listed.push(json!({"path": path, "entries": entries}));
             }
             out.document(&json!({"entries": entries, "directories": listed}));
@@ -127,21 +129,25 @@ async fn begin(client: &Client, path: &str) -> Result<Begun, Error> {
     match pages.next().await {
         Ok(None) => Ok((Vec::new(), None)),
         Ok(Some(nodes)) => {
-            let entries = nodes.into_iter().map(|node| Entry::child(path, node));
+            let entries = nodes
+                .into_iter()
+                .map(|node| Entry::child(path, node, client.moment()));
             Ok((entries.collect(), Some(pages)))
         }
         Err(not_a_directory) if not_a_directory.reason() == Some(Reason::NotADirectory) => {
             let node = client.stat(path).await?;
             match node.kind() {
                 Kind::Directory => Err(not_a_directory),
-                Kind::File | Kind::Symlink => Ok((vec![Entry::new(path.to_string(), node)], None)),
+                Kind::File | Kind::Symlink => {
+                    Ok((vec![Entry::new(path.to_string(), node, client.moment())], None))
+                }
             }
         }
         Err(error) => Err(error),
     }
 }
 
-async fn next(pages: &mut Option<Pages>, path: &str) -> Result<Vec<Entry>, Error> {
+async fn next(client: &Client, pages: &mut Option<Pages>, path: &str) -> Result<Vec<Entry>, Error> {
     let nodes = match pages {
         Some(pages) => pages.next().await?,
         None => None,
@@ -150,25 +156,34 @@ async fn next(pages: &mut Option<Pages>, path: &str) -> Result<Vec<Entry>, Error
         *pages = None;
         return Ok(Vec::new());
     };
-    Ok(nodes.into_iter().map(|node| Entry::child(path, node)).collect())
+    Ok(nodes
+        .into_iter()
+        .map(|node| Entry::child(path, node, client.moment()))
+        .collect())
 }
 
 async fn list(client: &Client, out: &mut Output, printer: &mut Printer, path: &str) -> Result<Exit, Failure> {
     let (mut entries, mut pages) = begin(client, path).await?;
     if out.json() {
-        return Ok(list_json(out, path, entries, pages).await);
+        return Ok(list_json(client, out, path, entries, pages).await);
     }
     loop {
         printer.print(out, &entries, |entry| &entry.name);
         if pages.is_none() || out.closed() {
             return Ok(Exit::Ok);
         }
-        entries = next(&mut pages, path).await?;
+        entries = next(client, &mut pages, path).await?;
     }
 }
 
 /// Prints one document. If the listing breaks off, the document ends with the error.
-async fn list_json(out: &mut Output, path: &str, mut entries: Vec<Entry>, mut pages: Option<Pages>) -> Exit {
+async fn list_json(
+    client: &Client,
+    out: &mut Output,
+    path: &str,
+    mut entries: Vec<Entry>,
+    mut pages: Option<Pages>,
+) -> Exit {
     out.text(&format!("{{\"path\":{},\"entries\":[", json!(path)));
     let mut separator = "";
     loop {
@@ -181,7 +196,7 @@ async fn list_json(out: &mut Output, path: &str, mut entries: Vec<Entry>, mut pa
             out.line("]}");
             return Exit::Ok;
         }
-        entries = match next(&mut pages, path).await {
+        entries = match next(client, &mut pages, path).await {
             Ok(entries) => entries,
             Err(error) => {
                 let error_document = Failure::from(error.clone()).document();
@@ -208,7 +223,7 @@ async fn list_tree(
         };
         let (mut entries, mut pages) = begun;
         while pages.is_some() {
-            entries.extend(next(&mut pages, &directory).await?);
+            entries.extend(next(client, &mut pages, &directory).await?);
         }
         let below = entries.iter().filter(|entry| entry.kind == Kind::Directory);
         let below = below.map(|entry| entry.path.clone()).collect();
@@ -241,7 +256,7 @@ async fn list_deleted(client: &Client, out: &mut Output, path: &str, long: bool)
             node, until, caller, ..
         } = version;
         let until = time(Moment::of_change(until).unix_ms());
-        Some((Entry::child(path, node?), until, caller))
+        Some((Entry::child(path, node?, client.moment()), until, caller))
     });
     if out.json() {
         let entries = entries.map(|(entry, until, caller)| {

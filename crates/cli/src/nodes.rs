@@ -172,7 +172,7 @@ impl Stat {
             false => client.stat_link(&self.path).await?,
         };
         let clean = clean(&self.path)?;
-        let entry = Entry::new(clean, node.clone());
+        let entry = Entry::new(clean, node.clone(), client.moment());
         let since = time(minfs_client::Moment::of_change(node.version).unix_ms());
         if out.json() {
             let mut document = json!(entry);

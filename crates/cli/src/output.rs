@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use chrono::{DateTime, SecondsFormat};
 use serde::Serialize;
 
-use minfs_client::{Kind, Node};
+use minfs_client::{Kind, Moment, Node};
 
 use super::accounts::Accounts;
 
@@ -236,6 +236,9 @@ pub(super) struct Entry {
     pub(super) md5: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) link_to: String,
+    /// The time of this version, if it stands in for the one of the moment that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stand_in: Option<String>,
 }
 
 /// The widths of the columns of a long listing. They grow with the entries.
@@ -256,11 +259,13 @@ impl Columns {
 }
 
 impl Entry {
-    pub(super) fn new(path: String, node: Node) -> Self {
+    /// `node` was read at the moment `at`.
+    pub(super) fn new(path: String, node: Node, at: Moment) -> Self {
         let kind = node.kind();
         Self {
             name: name_of(&path).to_string(),
             path,
+            stand_in: at.stand_in(&node).map(|version| time(version.unix_ms())),
             kind_name: kind_name(kind),
             kind,
             size: node.size,
@@ -276,8 +281,8 @@ impl Entry {
     }
 
     /// An entry from the listing of `directory`.
-    pub(super) fn child(directory: &str, node: Node) -> Self {
-        Self::new(join(directory, &node.name), node)
+    pub(super) fn child(directory: &str, node: Node, at: Moment) -> Self {
+        Self::new(join(directory, &node.name), node, at)
     }
 
     /// The line of a long listing. `label` is the name or the path.

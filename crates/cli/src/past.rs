@@ -74,7 +74,7 @@ impl Log {
                 let (until, ended_by) = (version.until, version.ended_by());
                 let node = version.node?;
                 let since = Moment::of_change(node.version);
-                let mut document = json!(Entry::new(self.path.clone(), node));
+                let mut document = json!(Entry::new(self.path.clone(), node, Moment::PRESENT));
                 document["since"] = json!(time(since.unix_ms()));
                 if until != 0 {
                     document["until"] = json!(time(Moment::of_change(until).unix_ms()));

@@ -15,6 +15,7 @@ use super::endpoints::{self, Source};
 use super::moment::Moment;
 use super::retry::{self, OperationKind};
 use super::servers::{Server, Servers};
+use super::stand_ins::Observer;
 use super::{Error, Result};
 
 /// The minimum time between two discoveries in etcd while no server answers.
@@ -67,6 +68,8 @@ pub struct Client {
     moment: Moment,
     /// See [`Client::acting_for`].
     acts_for: Option<MetadataValue<Ascii>>,
+    /// See [`Client::on_stand_in`].
+    pub(super) stand_ins: Option<Observer>,
     inner: Arc<Inner>,
 }
 
@@ -105,6 +108,7 @@ impl Client {
         Ok(Self {
             moment: Moment::PRESENT,
             acts_for: None,
+            stand_ins: None,
             inner: Arc::new(Inner {
                 source,
                 servers,
@@ -141,6 +145,9 @@ impl Client {
 
     /// The same client with another moment: [`Self::stat`], [`Self::list`] and all other reads of files and
     /// directories show them as they were then. Changes happen in the present. Clones are cheap.
+    ///
+    /// A file whose version of that moment was thinned out is shown in a later one: see [`Moment::stand_in`] and
+    /// [`Self::on_stand_in`].
     pub fn at(&self, moment: Moment) -> Self {
         Self {
             moment,

@@ -58,7 +58,7 @@
 //!
 //! - `client`: [`Client`], its options and connections
 //! - `namespace`, `changes`: reads and changes of files and directories
-//! - `moment`: the time that is read
+//! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
 //! - `cluster`: operations on the servers
 //! - `users`: users, their rights and keys
 //! - [`files`]: reading and writing the content of files
@@ -80,6 +80,7 @@ mod moment;
 mod namespace;
 mod retry;
 mod servers;
+mod stand_ins;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, clippy::new_without_default, clippy::unwrap_used)]
 pub mod testing;

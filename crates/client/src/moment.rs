@@ -1,5 +1,7 @@
 //! Moments in the history of the files.
 
+use minfs_proto::v1::Node;
+
 /// A moment at which files and directories can be read: now, or an earlier time.
 ///
 /// The servers number all changes. The number of a change is its time in milliseconds, times 65,536, plus its position
@@ -28,6 +30,14 @@ impl Moment {
     /// Directly before this moment: before the change, if it is that of a change.
     pub fn before(self) -> Self {
         Moment(self.0.saturating_sub(1))
+    }
+
+    /// Whether `node`, which was read at this moment, is a stand-in. If so, returns the moment of the version that it is.
+    ///
+    /// The past thins out versions of a file that stood for less than a minute. A read at a moment of such a version
+    /// gives a later version instead. Whole minutes and snapshots have no stand-ins.
+    pub fn stand_in(self, node: &Node) -> Option<Moment> {
+        (self != Self::PRESENT && node.version > self.0).then_some(Moment(node.version))
     }
 
     /// The time in Unix milliseconds; 0 for the present.

@@ -47,14 +47,17 @@ impl Client {
             return legacy_server::stat(self, &target.path).await;
         }
         let request = StatRequest {
-            target: Some(target),
+            target: Some(target.clone()),
             at: self.moment().number(),
             keep_link,
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().stat(request).await })
-        })
-        .await
+        let node = self
+            .call(OperationKind::Read, request, |server, request| {
+                Box::pin(async move { server.files().stat(request).await })
+            })
+            .await?;
+        self.check_for_stand_in(&node, || target);
+        Ok(node)
     }
 
     /// The content of a directory in byte order of the names. Use [`Self::pages`] for a directory that may not
@@ -111,8 +114,11 @@ impl Client {
         Ok(self.with_file(located.await?, file))
     }
 
-    /// Notes in blocks with tickets which file they are of. A new ticket needs that.
+    /// Reports a stand-in, and notes in blocks with tickets which file they are of. A new ticket needs that.
     fn with_file(&self, mut located: LocateResponse, file: Option<Target>) -> LocateResponse {
+        if let Some(node) = &located.node {
+            self.check_for_stand_in(node, || file.clone().unwrap_or_default());
+        }
         for block in located.blocks.iter_mut().filter(|block| !block.ticket.is_empty()) {
             (block.file, block.at) = (file.clone(), self.moment().number());
         }
@@ -288,6 +294,7 @@ impl Pages {
                     if let Some(last) = nodes.last() {
                         self.answers.breaks = 0;
                         self.answers.request.after.clone_from(&last.name);
+                        self.check_for_stand_ins(&nodes);
                         return Ok(Some(nodes));
                     }
                 }
@@ -296,6 +303,16 @@ impl Pages {
             }
         }
         Ok(None)
+    }
+
+    fn check_for_stand_ins(&self, nodes: &[Node]) {
+        for node in nodes {
+            self.answers.client.check_for_stand_in(node, || {
+                let mut file = self.answers.request.target.clone().unwrap_or_default();
+                file.path = format!("{}/{}", file.path.trim_end_matches('/'), node.name);
+                file
+            });
+        }
     }
 }
 
