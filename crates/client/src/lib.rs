@@ -59,6 +59,7 @@
 //! - `client`: [`Client`], its options and connections
 //! - `namespace`, `changes`: reads and changes of files and directories
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
+//! - [`names`]: local names that are not UTF-8
 //! - `cluster`: operations on the servers
 //! - `users`: users, their rights and keys
 //! - [`files`]: reading and writing the content of files
@@ -77,6 +78,7 @@ pub mod files;
 mod gather;
 mod legacy_server;
 mod moment;
+pub mod names;
 mod namespace;
 mod retry;
 mod servers;

@@ -7,7 +7,7 @@ use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
     Block, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage, ListRequest,
     ListSnapshotsRequest, ListSnapshotsResponse, LocateEachRequest, LocateEachResponse, LocateRequest,
-    LocateResponse, Node, StatRequest, Target, Version, locate_result,
+    LocateResponse, Node, StatRequest, Target, Version, WatchRequest, locate_result,
 };
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -16,7 +16,7 @@ use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
 use super::servers::Server;
-use super::{Error, MAX_OPERATIONS, Result, legacy_server};
+use super::{Error, MAX_OPERATIONS, Moment, Result, legacy_server};
 
 /// The name of the call among those that a MetaServer may not know.
 const LOCATE_EACH: &str = "LocateEach";
@@ -253,6 +253,25 @@ impl Client {
             Box::pin(async move { server.files().list_objects(request).await })
         })
         .await
+    }
+
+    /// The moment of the last change in the cluster. Unlike a time, it does not depend on this machine's clock. The user needs
+    /// the right to read `directory`.
+    ///
+    /// # Errors
+    /// Those of [`Self::list`].
+    pub async fn last_change(&self, directory: impl Into<Target>) -> Result<Moment> {
+        let request = WatchRequest {
+            target: Some(checked(directory)?),
+            after: 0,
+        };
+        let mut answers = Answers::new(self, request, |server, request| {
+            Box::pin(async move { server.files().watch(request).await })
+        });
+        match answers.first().await? {
+            Answer::Page(page) => Ok(Moment::of_change(page.stamp)),
+            Answer::Broken | Answer::End => Err(missing_content("Watch")),
+        }
     }
 
     /// All snapshots, and since when every moment is readable.

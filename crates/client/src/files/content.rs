@@ -10,6 +10,8 @@ use md5::{Digest, Md5};
 use minfs_proto::v1::{AttributeChange, Condition};
 use tokio::task::spawn_blocking;
 
+use super::local_path::LocalPath;
+use super::unchanged::Unchanged;
 use super::{TransferError, hex, joined};
 
 /// A file of up to so many bytes is read when it is opened: another change of threads would take longer.
@@ -58,90 +60,108 @@ impl Content {
         }
     }
 
-    /// Opens the local file at `path`. Its permissions and its modification time are kept.
+    /// Opens the local file at `path`. Its permissions and its modification time are kept. If the file changes before it is
+    /// read to its end, the source returns an error.
     ///
     /// # Errors
     /// [`TransferError::Local`], also when `path` is not a regular file.
     pub async fn open(path: &Path) -> Result<Self, TransferError> {
+        Self::open_local(&LocalPath::new(path), false).await
+    }
+
+    /// The same for a file in a tree. With `owner`, its user and its group are kept, too.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`], also for a symbolic link below the root of `local`.
+    pub async fn open_local(local: &LocalPath, owner: bool) -> Result<Self, TransferError> {
         #[cfg(target_os = "linux")]
-        if let Some(content) = Self::cached(path) {
-            return Ok(content);
+        if let Some((bytes, metadata)) = read_cached(local) {
+            return Ok(Self {
+                is_in_memory: true,
+                ..Self::of_file(Box::new(io::Cursor::new(bytes)), local, &metadata, owner)
+            });
         }
-        let name = path.to_path_buf();
+        let (path, local) = (local.path(), local.clone());
         let opened = spawn_blocking(move || {
-            // Check the type first: opening a named pipe would block.
-            let there = std::fs::metadata(&name)?;
-            if there.is_dir() {
-                return Err(io::ErrorKind::IsADirectory.into());
-            }
-            if !there.is_file() {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-            }
-            let file = File::open(&name)?;
-            let metadata = file.metadata()?;
+            let (file, metadata) = open_regular(&local)?;
+            let source = Box::new(Unchanged::new(file, metadata.clone()));
+            let mut content = Self::of_file(source, &local, &metadata, owner);
             let size = metadata.len();
-            let mut content = Self::new(Box::new(file), Some(size), name);
             if size <= READ_AT_ONCE {
                 // One more byte shows that the file has grown.
                 let mut bytes = Vec::with_capacity(size as usize + 1);
                 content.source.take(size + 1).read_to_end(&mut bytes)?;
                 (content.source, content.is_in_memory) = (Box::new(io::Cursor::new(bytes)), true);
             }
-            content.attributes = attributes_of(&metadata);
             Ok(content)
         });
-        joined(opened.await).map_err(TransferError::local(path))
+        joined(opened.await).map_err(TransferError::local(&path))
     }
 
-    /// Reads a small regular file if the kernel has its name and all its bytes in memory. That needs no other thread.
-    #[cfg(target_os = "linux")]
-    fn cached(path: &Path) -> Option<Self> {
-        use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, StatxFlags, openat2, statx};
-        use rustix::io::{ReadWriteFlags, preadv2};
-
-        let open = |flags| {
-            openat2(
-                CWD,
-                path,
-                flags | OFlags::CLOEXEC,
-                Mode::empty(),
-                ResolveFlags::CACHED,
-            )
-            .ok()
-            .map(File::from)
+    fn of_file(source: Source, local: &LocalPath, metadata: &Metadata, owner: bool) -> Self {
+        let attributes = AttributeChange {
+            uid: owner.then(|| metadata.uid()),
+            gid: owner.then(|| metadata.gid()),
+            ..attributes_of(metadata)
         };
-        // Check first what it is. The other end of a named pipe would notice that it is opened. A file system without a device may ask a
-        // server.
-        let there = statx(
-            open(OFlags::PATH)?,
-            "",
-            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-            StatxFlags::TYPE,
-        )
-        .ok()?;
-        if there.stx_dev_major == 0 || !FileType::from_raw_mode(there.stx_mode.into()).is_file() {
-            return None;
+        Self {
+            attributes,
+            ..Self::new(source, Some(metadata.len()), local.path())
         }
-        let file = open(OFlags::NONBLOCK)?;
-        let metadata = file
-            .metadata()
-            .ok()
-            .filter(|there| there.is_file() && there.len() <= READ_AT_ONCE)?;
-        let mut bytes = vec![0; metadata.len() as usize + 1];
-        let read = preadv2(
-            &file,
-            &mut [io::IoSliceMut::new(&mut bytes)],
-            0,
-            ReadWriteFlags::NOWAIT,
-        )
-        .ok()?;
-        bytes.truncate(read);
-        (read as u64 == metadata.len()).then(|| Self {
-            is_in_memory: true,
-            attributes: attributes_of(&metadata),
-            ..Self::new(Box::new(io::Cursor::new(bytes)), Some(metadata.len()), path)
-        })
     }
+}
+
+fn open_regular(local: &LocalPath) -> io::Result<(File, Metadata)> {
+    let regular = |there: Metadata| match there.file_type() {
+        kind if kind.is_file() => Ok(there),
+        kind if kind.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
+    };
+    // The other end of a named pipe would notice that it is opened. In a tree, the listing has shown the type.
+    if local.is_root() {
+        regular(std::fs::metadata(local.path())?)?;
+    }
+    let file = local.open()?;
+    let metadata = regular(file.metadata()?)?;
+    Ok((file, metadata))
+}
+
+/// Reads a small regular file if the kernel has its name and all its bytes in memory. That needs no other thread.
+#[cfg(target_os = "linux")]
+fn read_cached(local: &LocalPath) -> Option<(Vec<u8>, Metadata)> {
+    use rustix::fs::{AtFlags, FileType, OFlags, StatxFlags, statx};
+    use rustix::io::{ReadWriteFlags, preadv2};
+
+    use super::unchanged::is_unchanged;
+
+    // Check first what it is. The other end of a named pipe would notice that it is opened. A file system without a device may ask a
+    // server.
+    let there = statx(
+        local.open_cached(OFlags::PATH)?,
+        "",
+        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+        StatxFlags::TYPE,
+    )
+    .ok()?;
+    if there.stx_dev_major == 0 || !FileType::from_raw_mode(there.stx_mode.into()).is_file() {
+        return None;
+    }
+    let file = local.open_cached(OFlags::NONBLOCK)?;
+    let metadata = file
+        .metadata()
+        .ok()
+        .filter(|there| there.is_file() && there.len() <= READ_AT_ONCE)?;
+    let mut bytes = vec![0; metadata.len() as usize + 1];
+    let read = preadv2(
+        &file,
+        &mut [io::IoSliceMut::new(&mut bytes)],
+        0,
+        ReadWriteFlags::NOWAIT,
+    )
+    .ok()?;
+    bytes.truncate(read);
+    let is_whole = read as u64 == metadata.len() && is_unchanged(&metadata, &file.metadata().ok()?);
+    is_whole.then_some((bytes, metadata))
 }
 
 /// The MD5 digest of a local file, in hex, as the cluster has it.
@@ -150,17 +170,28 @@ impl Content {
 /// [`TransferError::Local`].
 pub async fn md5_of(path: &Path) -> Result<String, TransferError> {
     let name = path.to_path_buf();
-    let read = spawn_blocking(move || {
-        let (mut file, mut md5) = (File::open(name)?, Md5::new());
-        let mut buffer = vec![0; 1 << 20];
-        loop {
-            match file.read(&mut buffer)? {
-                0 => return Ok(hex(&md5.finalize())),
-                length => md5.update(&buffer[..length]),
-            }
-        }
-    });
+    let read = spawn_blocking(move || digest(File::open(name)?));
     joined(read.await).map_err(TransferError::local(path))
+}
+
+/// The same for a regular file in a tree.
+///
+/// # Errors
+/// Those of [`Content::open_local`].
+pub async fn md5_of_local(local: &LocalPath) -> Result<String, TransferError> {
+    let (path, local) = (local.path(), local.clone());
+    let read = spawn_blocking(move || digest(open_regular(&local)?.0));
+    joined(read.await).map_err(TransferError::local(&path))
+}
+
+fn digest(mut file: File) -> io::Result<String> {
+    let (mut md5, mut buffer) = (Md5::new(), vec![0; 1 << 20]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hex(&md5.finalize())),
+            length => md5.update(&buffer[..length]),
+        }
+    }
 }
 
 /// The permissions and the modification time of a local file, for its copy in the cluster.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use minfs_proto::v1::{AttributeChange, Condition};
 
 use super::get::Located;
-use super::{Content, Files, Progress, Stored, TransferError};
+use super::{Content, Destination, Files, Progress, Stored, TransferError};
 use crate::Error;
 
 impl Files {
@@ -22,6 +22,20 @@ impl Files {
         source: &Files,
         from: &str,
         to: &str,
+        progress: Progress<'_>,
+    ) -> Result<Stored, TransferError> {
+        self.copy_to(source, from, &Destination::path(to), progress).await
+    }
+
+    /// The same for any destination.
+    ///
+    /// # Errors
+    /// Those of [`Self::copy`].
+    pub async fn copy_to(
+        &self,
+        source: &Files,
+        from: &str,
+        to: &Destination,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
         let located = source.locate(from).await?;
@@ -41,7 +55,7 @@ impl Files {
         }
         let version = located.node.version;
         let condition = Some(Condition { version });
-        self.copy_located(self, path, &located, path, condition, &|_| ())
+        self.copy_located(self, path, &located, &Destination::path(path), condition, &|_| ())
             .await?;
         Ok(true)
     }
@@ -51,7 +65,7 @@ impl Files {
         source: &Files,
         from: &str,
         located: &Located,
-        to: &str,
+        to: &Destination,
         condition: Option<Condition>,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
@@ -70,7 +84,7 @@ impl Files {
         // the reads that they wait for.
         let source = source.with_own_permits();
         let reading = source.read(from, located, writer, Path::new("pipe"), &|_| ());
-        let (read, stored) = futures::join!(reading, self.put(content, to, progress));
+        let (read, stored) = futures::join!(reading, self.put_to(content, to, progress));
         match (read, stored) {
             (Err(error), Err(_)) if !error.is_broken_pipe() => Err(error),
             (_, stored) => stored,

@@ -4,7 +4,7 @@
 //! file; its MD5, if the cluster has no CRC-32C.
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
@@ -19,7 +19,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::data_servers::{DataServers, ReadFailure};
 use super::hash::{BlockData, ContentHash};
-use super::temporary::TemporaryFile;
+use super::local_path::LocalPath;
+use super::temporary::{Preserve, TemporaryFile};
 use super::{Files, Progress, TransferError, joined};
 use crate::Error;
 use crate::client::missing_content;
@@ -82,6 +83,21 @@ impl Files {
         local: &Path,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
+        self.get_to(path, &LocalPath::new(local), Preserve::Time, progress)
+            .await
+    }
+
+    /// The same for a file in a tree: a symbolic link below the root of `local` is replaced, never followed.
+    ///
+    /// # Errors
+    /// Those of [`Self::get`]. If only the owner cannot be set, the file is there.
+    pub async fn get_to(
+        &self,
+        path: &str,
+        local: &LocalPath,
+        preserve: Preserve,
+        progress: Progress<'_>,
+    ) -> Result<Fetched, TransferError> {
         let mut located = self.locate(path).await?;
         let mut restarted = false;
         loop {
@@ -90,7 +106,7 @@ impl Files {
                 moved.fetch_add(bytes, Ordering::Relaxed);
                 progress(bytes);
             };
-            let fetched = self.get_once(path, &located, local, &counted).await;
+            let fetched = self.get_once(path, &located, local, preserve, &counted).await;
             let error = match fetched {
                 Ok(fetched) => return Ok(fetched),
                 Err(error @ (TransferError::Local { .. } | TransferError::Meta(_))) => return Err(error),
@@ -113,45 +129,34 @@ impl Files {
         &self,
         path: &str,
         located: &Located,
-        local: &Path,
+        local: &LocalPath,
+        preserve: Preserve,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
-        let target = local.to_path_buf();
+        let (name, local, node) = (local.path(), local.clone(), located.node.clone());
         if let Some(block) = located.only_block() {
-            return self.get_small(path, &located.node, block, target, progress).await;
+            // All that may block is done in one step, because each change of threads takes longer than that.
+            let path_of_file = path.to_owned();
+            let keep = move |data: BlockData| {
+                let temporary = TemporaryFile::beside(&local)?;
+                let (length, hash) = write_small(temporary.file()?, hash_for(&node), &data)?;
+                let fetched = verified(&path_of_file, &node, length, hash);
+                if fetched.is_ok() {
+                    temporary.persist(&node, preserve)?;
+                }
+                Ok(fetched)
+            };
+            return self.read_small(path, block, &name, progress, keep).await?;
         }
         let made = spawn_blocking(move || {
-            let temporary = TemporaryFile::beside(&target)?;
+            let temporary = TemporaryFile::beside(&local)?;
             Ok((temporary.file()?, temporary))
         });
-        let (file, temporary) = joined(made.await).map_err(TransferError::local(local))?;
-        let fetched = self.read(path, located, file, local, progress).await?;
-        let Node { mode, mtime_ms, .. } = located.node;
-        let persisted = spawn_blocking(move || temporary.persist(mode, mtime_ms)).await;
-        joined(persisted).map_err(TransferError::local(local))?;
+        let (file, temporary) = joined(made.await).map_err(TransferError::local(&name))?;
+        let fetched = self.read(path, located, file, &name, progress).await?;
+        let persisted = spawn_blocking(move || temporary.persist(&node, preserve)).await;
+        joined(persisted).map_err(TransferError::local(&name))?;
         Ok(fetched)
-    }
-
-    /// Downloads a small file. All that may block is done in one step, because each change of threads takes longer than that.
-    async fn get_small(
-        &self,
-        path: &str,
-        node: &Node,
-        block: &BlockMessage,
-        target: PathBuf,
-        progress: Progress<'_>,
-    ) -> Result<Fetched, TransferError> {
-        let (path_of_file, node, local) = (path.to_owned(), node.clone(), target.clone());
-        let keep = move |data: BlockData| {
-            let temporary = TemporaryFile::beside(&target)?;
-            let (length, hash) = write_small(temporary.file()?, hash_for(&node), &data)?;
-            let fetched = verified(&path_of_file, &node, length, hash);
-            if fetched.is_ok() {
-                temporary.persist(node.mode, node.mtime_ms)?;
-            }
-            Ok(fetched)
-        };
-        self.read_small(path, block, &local, progress, keep).await?
     }
 
     /// Reads a small block, and calls `keep` with its content where it may block. Errors of `keep` name `name`.

@@ -9,6 +9,8 @@
 //! - `data_servers`: one connection per DataServer, and one attempt to read or write one block
 //! - `rounds`, `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
 //! - `content`: what a file will contain
+//! - `unchanged`: notices that a local file changes while it is read
+//! - `destination`: where a new file goes. `local_path`: local paths that stay inside a directory
 //! - `put`, `get`: whole files, with retries on other replicas
 //! - `hash`: the checksums of content
 //! - `write`: new blocks. `reader`: cuts content into them
@@ -21,11 +23,13 @@
 mod content;
 mod copy;
 mod data_servers;
+mod destination;
 mod direct_reads;
 mod edit;
 mod error;
 mod get;
 mod hash;
+mod local_path;
 mod put;
 mod range;
 mod reader;
@@ -36,6 +40,7 @@ mod stream;
 mod temporary;
 #[cfg(test)]
 mod tests;
+mod unchanged;
 mod write;
 
 use std::io;
@@ -44,14 +49,17 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use self::content::{Content, Source, attributes_of, md5_of, time_of};
+pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, time_of};
 use self::data_servers::DataServers;
+pub use self::destination::Destination;
 pub use self::error::TransferError;
 pub use self::get::Fetched;
+pub use self::local_path::{LocalPath, set_attributes};
 pub use self::put::Stored;
 pub use self::range::Opened;
 use self::requests::Requests;
 pub use self::stream::Begun;
+pub use self::temporary::Preserve;
 pub use self::write::Written;
 use super::Client;
 

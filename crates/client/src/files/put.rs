@@ -10,11 +10,13 @@ use minfs_proto::v1::{AttributeChange, Block, Compose, Condition, Finalize, Put}
 use tokio::task::spawn_blocking;
 
 use super::content::Content;
+use super::destination::Destination;
 use super::hash::ContentHash;
 use super::reader::{ContentReader, Payload};
 use super::write::Written;
 use super::{Files, Progress, TransferError, hex, joined};
-use crate::{Error, Reason};
+use crate::changes::{checked, finalization, putting};
+use crate::{Error, Operation, Reason};
 
 /// Up to so many bytes, a file is small.
 const SMALL: u64 = MAX_BLOCK_BYTES as u64;
@@ -36,27 +38,42 @@ impl Files {
     /// # Errors
     /// Nothing has changed then, except with [`Error::OutcomeUnknown`].
     ///
-    /// - [`TransferError::Local`]: the content cannot be read, or its length is not the announced one.
+    /// - [`TransferError::Local`]: the content cannot be read, its length is not the announced one, or its local file
+    ///   changed while it was read.
     /// - [`TransferError::DataServers`]: too few DataServers stored a block.
     /// - [`TransferError::Damaged`]: the content does not have the expected digest.
     /// - [`TransferError::Meta`]: the parent directory does not exist, `path` is a directory, a quota is
     ///   exceeded, there are too few DataServers, or the condition of the content is not fulfilled.
     pub async fn put(
         &self,
-        mut content: Content,
+        content: Content,
         path: &str,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
+        self.put_to(content, &Destination::path(path), progress).await
+    }
+
+    /// The same for any destination.
+    ///
+    /// # Errors
+    /// Those of [`Self::put`].
+    pub async fn put_to(
+        &self,
+        mut content: Content,
+        to: &Destination,
+        progress: Progress<'_>,
+    ) -> Result<Stored, TransferError> {
+        self.clear(to, content.condition).await?;
         let source = std::mem::replace(&mut content.source, Box::new(io::empty()));
         let (source, size) = self.measured(source, content.size, &content.name).await?;
         let Some(size @ ..=SMALL) = size.filter(|_| !self.options.read_back) else {
             let written = self
-                .write_measured(path, source, size, &content.name, progress)
+                .write_measured(&to.target, source, size, &content.name, progress)
                 .await?;
             if self.options.read_back {
-                self.read_back(path, &written).await?;
+                self.read_back(&to.target.path, &written).await?;
             }
-            return self.publish(content, path, written).await;
+            return self.publish(content, to, written).await;
         };
         // It is read first: a slow source must not delay other files.
         let read = match content.is_in_memory {
@@ -64,7 +81,7 @@ impl Files {
             false => joined(spawn_blocking(move || ContentReader::read_all(source, size)).await),
         };
         let payload = read.map_err(TransferError::local(&content.name))?;
-        let stored = self.put_small(content, path, payload).await?;
+        let stored = self.put_small(content, to, payload).await?;
         progress(i64::try_from(size).unwrap_or(i64::MAX));
         Ok(stored)
     }
@@ -73,7 +90,7 @@ impl Files {
     async fn put_small(
         &self,
         content: Content,
-        path: &str,
+        to: &Destination,
         Payload { data, crc32c }: Payload,
     ) -> Result<Stored, TransferError> {
         let (bytes, rounds) = (data.len(), &self.requests.rounds);
@@ -86,21 +103,29 @@ impl Files {
         let needs_block = !self.goes_inline(small.size);
         if !needs_block && !rounds.are_busy() {
             let md5 = hex(&Md5::digest(&data));
-            return self.publish(content, path, Written { md5, ..small }).await;
+            return self.publish(content, to, Written { md5, ..small }).await;
         }
         let given_up = || Error::OutcomeUnknown("the request was given up".to_owned());
-        let (files, path) = (self.clone(), path.to_owned());
+        let (files, to) = (self.clone(), to.clone());
         let put = async move {
-            let (written, md5) =
-                join(files.write_small(&path, &small), files.requests.rounds.md5(data)).await;
+            let (written, md5) = join(
+                files.write_small(&to.target, &small),
+                files.requests.rounds.md5(data),
+            )
+            .await;
             let md5 = md5.ok_or_else(given_up)?;
-            files.publish(content, &path, Written { md5, ..written? }).await
+            files.publish(content, &to, Written { md5, ..written? }).await
         };
         rounds.run(bytes, needs_block, put).await.ok_or_else(given_up)?
     }
 
-    /// Checks what was written for `content`, and gives it to the file at `path`.
-    async fn publish(&self, content: Content, path: &str, written: Written) -> Result<Stored, TransferError> {
+    /// Checks what was written for `content`, and gives it to the file.
+    async fn publish(
+        &self,
+        content: Content,
+        to: &Destination,
+        written: Written,
+    ) -> Result<Stored, TransferError> {
         let (size, md5) = (written.size, written.md5.clone());
         if let Some(expected) = content.md5
             && !expected.eq_ignore_ascii_case(&md5)
@@ -112,7 +137,7 @@ impl Files {
         }
 
         let (_, missing) = self
-            .finish_any(path, &written, content.attributes, content.condition)
+            .finish_any(to, &written, content.attributes, content.condition)
             .await?;
         Ok(Stored {
             size,
@@ -137,7 +162,8 @@ impl Files {
         attributes: AttributeChange,
         condition: Option<Condition>,
     ) -> crate::Result<u64> {
-        let finished = self.finish_any(path, written, attributes, condition).await;
+        let to = Destination::path(path);
+        let finished = self.finish_any(&to, written, attributes, condition).await;
         finished.map(|(version, _)| version).map_err(|error| match error {
             TransferError::Meta(error) => error,
             other => Error::Unavailable(other.to_string()),
@@ -147,29 +173,32 @@ impl Files {
     /// The same. Also returns the number of blocks that were written only now and have too few replicas.
     async fn finish_any(
         &self,
-        path: &str,
+        to: &Destination,
         written: &Written,
         attributes: AttributeChange,
         condition: Option<Condition>,
     ) -> Result<(u64, u64), TransferError> {
         let Some(content) = &written.inline else {
-            let version = self.finish_written(path, written, attributes, condition).await?;
+            let version = self.finish_written(to, written, attributes, condition).await?;
             return Ok((version, 0));
         };
-        let put = Put {
-            content: content.clone(),
-            md5: written.md5.clone(),
-            crc32c: written.crc32c,
-            attributes: Some(attributes.clone()),
-            condition,
-            ..Put::default()
+        let put = |condition| {
+            let put = Put {
+                content: content.clone(),
+                md5: written.md5.clone(),
+                crc32c: written.crc32c,
+                attributes: Some(attributes.clone()),
+                condition,
+                ..Put::default()
+            };
+            putting(to.target.clone(), put)
         };
-        match self.requests.put(&self.client, path, put).await {
+        match self.commit(to, condition, put).await {
             Err(error) if takes_no_content(&error) => (),
             put => return Ok((put?, 0)),
         }
-        let written = self.write_small(path, written).await?;
-        let version = self.finish_written(path, &written, attributes, condition).await?;
+        let written = self.write_small(&to.target, written).await?;
+        let version = self.finish_written(to, &written, attributes, condition).await?;
         self.requests.contents_were_refused();
         Ok((version, written.under_replicated_blocks))
     }
@@ -177,35 +206,38 @@ impl Files {
     /// The file gets content that DataServers have.
     async fn finish_written(
         &self,
-        path: &str,
+        to: &Destination,
         written: &Written,
         attributes: AttributeChange,
         condition: Option<Condition>,
     ) -> crate::Result<u64> {
-        let (attributes, md5, crc32c) = (Some(attributes), written.md5.clone(), Some(written.crc32c));
-        if let [allocated] = &written.allocations[..] {
-            let finalize = Finalize {
-                size: written.size,
+        let write = |condition| {
+            let (attributes, md5, crc32c) = (
+                Some(attributes.clone()),
+                written.md5.clone(),
+                Some(written.crc32c),
+            );
+            if let [allocated] = &written.allocations[..] {
+                let finalize = Finalize {
+                    size: written.size,
+                    md5,
+                    crc32c,
+                    attributes,
+                    condition,
+                    ..Finalize::default()
+                };
+                return finalization(to.target.clone(), allocated, finalize);
+            }
+            Ok(Operation::Compose(Compose {
+                target: Some(checked(to.target.clone())?),
+                parts: written.parts().collect(),
                 md5,
                 crc32c,
                 attributes,
                 condition,
-                ..Finalize::default()
-            };
-            return self
-                .requests
-                .finalize(&self.client, path, allocated, finalize)
-                .await;
-        }
-        let compose = Compose {
-            parts: written.parts().collect(),
-            md5,
-            crc32c,
-            attributes,
-            condition,
-            ..Compose::default()
+            }))
         };
-        self.client.compose(path, compose).await
+        self.commit(to, condition, write).await
     }
 
     /// Reads the written blocks back and compares them, before the file becomes visible.

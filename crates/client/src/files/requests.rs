@@ -7,11 +7,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use minfs_proto::v1::{Allocated, Finalize, LocateResponse, Put, Target};
+use minfs_proto::v1::{Allocated, LocateResponse, Target};
 use tokio::time::{Duration, Instant};
 
 use super::rounds::Rounds;
-use crate::changes::{allocated, allocation, checked, finalization, finalized, putting};
+use crate::changes::{allocated, allocation, checked};
+use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
 use crate::{Client, Error, Operation, Outcome, Result};
 
@@ -35,7 +36,7 @@ pub(super) struct Requests {
     pub(super) rounds: Rounds,
     /// When the servers refused content that DataServers took then.
     contents_refused: Mutex<Option<Instant>>,
-    changes: Gather<Timed<Operation>, Result<Outcome>>,
+    changes: Gather<Timed<Vec<Operation>>, Result<Outcome>>,
     locations: Gather<Timed<Target>, Result<LocateResponse>>,
 }
 
@@ -70,33 +71,18 @@ impl Requests {
     pub(super) async fn allocate(
         &self,
         client: &Client,
-        path: &str,
+        target: impl Into<Target>,
         before: u64,
         size: u64,
     ) -> Result<Allocated> {
-        allocated(self.change(client, allocation(path, before, size)?).await?)
+        let allocate = allocation(target, before, size)?;
+        allocated(self.change(client, vec![allocate]).await?)
     }
 
-    /// [`Client::finalize`].
-    pub(super) async fn finalize(
-        &self,
-        client: &Client,
-        path: &str,
-        allocated: &Allocated,
-        content: Finalize,
-    ) -> Result<u64> {
-        let finalize = finalization(path, allocated, content)?;
-        finalized(self.change(client, finalize).await?)
-    }
-
-    /// Writes a small file with its content. Returns the new version.
-    pub(super) async fn put(&self, client: &Client, path: &str, put: Put) -> Result<u64> {
-        finalized(self.change(client, putting(path, put)?).await?)
-    }
-
-    async fn change(&self, client: &Client, operation: Operation) -> Result<Outcome> {
-        let bytes = operation.encoded_len();
-        let answer = ask(&self.changes, client, operation, bytes, change_each).await;
+    /// Carries out a few changes, each by itself, with no other change between them. Returns the result of the last.
+    pub(super) async fn change(&self, client: &Client, operations: Vec<Operation>) -> Result<Outcome> {
+        let bytes = operations.iter().map(Operation::encoded_len).sum();
+        let answer = ask(&self.changes, client, operations, bytes, change_each).await;
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
@@ -113,16 +99,26 @@ type Send<Q, A> = fn(Client, Vec<Q>) -> BoxFuture<'static, Result<Vec<Result<A>>
 
 fn change_each(
     client: Client,
-    operations: Vec<Operation>,
+    groups: Vec<Vec<Operation>>,
 ) -> BoxFuture<'static, Result<Vec<Result<Outcome>>>> {
     async move {
-        match client.send(operations.clone(), false).await {
+        let missing = || Err(missing_content("Change"));
+        match client.send(groups.concat(), false).await {
             // One is malformed, or cannot be carried out now. The servers refused all, and nothing has happened.
-            Err(mistake) if mistake.is_user_mistake() && operations.len() > 1 => {
-                let each = operations.into_iter().map(|operation| client.change(operation));
-                Ok(join_all(each).await)
+            Err(mistake) if mistake.is_user_mistake() && groups.len() > 1 => {
+                let each = groups.into_iter().map(|group| client.send(group, false));
+                let each = join_all(each).await.into_iter();
+                Ok(each
+                    .map(|results| results?.pop().unwrap_or_else(missing))
+                    .collect())
             }
-            results => results,
+            results => {
+                let mut results = results?.into_iter();
+                let last = groups
+                    .iter()
+                    .map(|group| results.by_ref().take(group.len()).last());
+                Ok(last.map(|last| last.unwrap_or_else(missing)).collect())
+            }
         }
     }
     .boxed()

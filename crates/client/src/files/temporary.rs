@@ -1,61 +1,83 @@
 //! A local file that appears only when it is complete: it is written under a temporary name and then renamed.
+//!
+//! Invariants: only its owner can read it until then, and all steps happen in one open directory.
 
-use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::os::fd::OwnedFd;
 
-use super::content::time_of;
+use minfs_proto::v1::{AttributeChange, Node};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, renameat, statat, unlinkat};
+use rustix::io::Errno;
+
+use super::local_path::{LocalPath, set_attributes};
 
 /// How many bytes of the final name the temporary name contains. File names have at most 255 bytes.
 const NAME_KEPT: usize = 200;
+
+const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
+
+/// Which attributes a download keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Preserve {
+    /// The modification time. A new file gets the permissions, without setuid, setgid and sticky. A file that replaces
+    /// another one gets the permissions of that one, and its owner if this process may set it.
+    Time,
+    /// The modification time and the whole mode.
+    Mode,
+    /// The modification time, the whole mode, the user and the group.
+    Owner,
+}
 
 /// A file in the directory of its target. It is gone if it is dropped before [`TemporaryFile::persist`].
 #[derive(Debug)]
 pub(super) struct TemporaryFile {
     file: File,
+    directory: OwnedFd,
     /// `None`: the file has no name. The system removes it when the process ends.
-    path: Option<PathBuf>,
-    /// The final path, with symbolic links resolved.
-    target: PathBuf,
+    name: Option<OsString>,
+    /// The final name.
+    target: OsString,
+    /// The file that it replaces.
+    replaced: Option<Stat>,
 }
 
 impl TemporaryFile {
     /// Creates an empty file beside `target`: without a name if `target` does not exist and the file system knows such files,
-    /// else as `.<name>.minfs-<random>`. Follows a symbolic link, as `cp` does.
+    /// else as `.<name>.minfs-<random>`. If the root of `target` is a symbolic link, it is followed, as `cp` does.
     ///
     /// # Errors
     /// Those of the operating system; [`io::ErrorKind::IsADirectory`] and [`io::ErrorKind::InvalidInput`]
-    /// when `target` exists and is not a regular file.
-    pub(super) fn beside(target: &Path) -> io::Result<Self> {
-        let target = match fs::metadata(target) {
-            Ok(existing) if existing.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
-            Ok(existing) if !existing.is_file() => {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-            }
-            Ok(_) => fs::canonicalize(target)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let target = target.to_path_buf();
-                if let Some(file) = without_name(&target) {
-                    return Ok(Self {
-                        file,
-                        path: None,
-                        target,
-                    });
-                }
-                target
-            }
-            Err(error) => return Err(error),
+    /// when `target` exists and is neither a regular file nor a link.
+    pub(super) fn beside(target: &LocalPath) -> io::Result<Self> {
+        let entry = resolved(target)?;
+        let (directory, target) = entry.open_parent()?;
+        let there = match statat(&directory, target, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => None,
+            there => Some(there?),
         };
-        let path = temporary_name(&target);
-        let file = File::options().write(true).create_new(true).open(&path)?;
+        let replaced = match there.map(|there| FileType::from_raw_mode(there.st_mode)) {
+            None | Some(FileType::Symlink) => None,
+            Some(FileType::RegularFile) => there,
+            Some(FileType::Directory) => return Err(io::ErrorKind::IsADirectory.into()),
+            Some(_) => return Err(not_regular()),
+        };
+        let (file, name) = match there.is_none().then(|| without_name(&directory)).flatten() {
+            Some(file) => (file, None),
+            None => {
+                let name = temporary_name(target);
+                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+                (openat(&directory, &name, flags, PRIVATE)?.into(), Some(name))
+            }
+        };
         Ok(Self {
             file,
-            path: Some(path),
-            target,
+            directory,
+            name,
+            target: target.to_owned(),
+            replaced,
         })
     }
 
@@ -64,97 +86,156 @@ impl TemporaryFile {
         self.file.try_clone()
     }
 
-    /// Gives the file its final name in one step. It keeps the permissions of a file that it replaces; else it
-    /// gets those of `mode`. `mtime_ms` is its modification time in Unix milliseconds. The data is not flushed to
-    /// the disk: after a crash of the machine the file may be incomplete.
+    /// Gives the file attributes of `node`, and then its final name in one step. The data is not flushed to the disk: after
+    /// a crash of the machine the file may be incomplete.
     ///
     /// # Errors
-    /// Those of the operating system. The temporary file is removed then.
-    pub(super) fn persist(mut self, mode: u32, mtime_ms: i64) -> io::Result<()> {
-        self.file.set_modified(time_of(mtime_ms))?;
-        let new = || Permissions::from_mode(mode & 0o777);
-        if self.path.is_none() {
-            self.file.set_permissions(new())?;
-            match give_name(&self.file, &self.target) {
+    /// Those of the operating system. The temporary file is removed then, unless only its owner could not be set.
+    pub(super) fn persist(mut self, node: &Node, preserve: Preserve) -> io::Result<()> {
+        let (mode, owner) = match (preserve, self.replaced) {
+            (Preserve::Time, None) => (node.mode & 0o777, None),
+            (Preserve::Time, Some(old)) => (permissions_of(&old), Some((old.st_uid, old.st_gid))),
+            (Preserve::Mode, _) => (node.mode, None),
+            (Preserve::Owner, _) => (node.mode, Some((node.uid, node.gid))),
+        };
+        let mut attributes = AttributeChange {
+            mode: Some(mode),
+            mtime_ms: Some(node.mtime_ms),
+            uid: owner.map(|(uid, _)| uid),
+            gid: owner.map(|(_, gid)| gid),
+            ..AttributeChange::default()
+        };
+        let complete = set_attributes(&self.file, &attributes);
+        if complete.is_err() {
+            // The owner may be the only cause.
+            (attributes.uid, attributes.gid, attributes.mode) = (None, None, Some(mode & 0o1777));
+            set_attributes(&self.file, &attributes)?;
+        }
+        self.give_final_name()?;
+        match preserve {
+            Preserve::Time => Ok(()),
+            Preserve::Mode | Preserve::Owner => complete,
+        }
+    }
+
+    fn give_final_name(&mut self) -> io::Result<()> {
+        if self.name.is_none() {
+            match give_name(&self.file, &self.directory, &self.target) {
                 // Somebody else has created it meanwhile. It is replaced.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    let path = temporary_name(&self.target);
-                    give_name(&self.file, &path)?;
-                    self.path = Some(path);
+                    let name = temporary_name(&self.target);
+                    give_name(&self.file, &self.directory, &name)?;
+                    self.name = Some(name);
                 }
                 named => return named,
             }
         }
-        let replaced = fs::metadata(&self.target).map(|existing| existing.permissions());
-        self.file.set_permissions(replaced.unwrap_or_else(|_| new()))?;
-        if let Some(path) = &self.path {
-            fs::rename(path, &self.target)?;
+        if let Some(name) = &self.name {
+            renameat(&self.directory, name, &self.directory, &self.target)?;
         }
-        self.path = None;
+        self.name = None;
         Ok(())
     }
 }
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        if let Some(path) = &self.path
-            && let Err(error) = fs::remove_file(path)
+        if let Some(name) = &self.name
+            && let Err(error) = unlinkat(&self.directory, name, AtFlags::empty())
         {
-            log::warn!("cannot remove the temporary file {}: {error}", path.display());
+            log::warn!("cannot remove the temporary file {}: {error}", name.display());
         }
     }
 }
 
-/// `.<name>.minfs-<random>` in the same directory.
-fn temporary_name(target: &Path) -> PathBuf {
-    let name = target.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
-    let end = (0..=name.len().min(NAME_KEPT))
-        .rev()
-        .find(|end| name.is_char_boundary(*end));
-    let name = &name[..end.unwrap_or(0)];
-    target.with_file_name(format!(".{name}.minfs-{:016x}", rand::random::<u64>()))
+/// The entry that `target` stands for.
+fn resolved(target: &LocalPath) -> io::Result<LocalPath> {
+    if !target.is_root() {
+        return Ok(target.clone());
+    }
+    let path = target.path();
+    // `a/` and `a/.` do not name a file.
+    let (text, name) = (path.as_os_str().as_encoded_bytes(), path.file_name());
+    let ends_with_name = name.is_some_and(|name| text.ends_with(name.as_encoded_bytes()));
+    match fs::metadata(&path) {
+        Ok(there) if there.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        Ok(there) if !there.is_file() => Err(not_regular()),
+        Ok(_) if path.is_symlink() => Ok(LocalPath::entry(&fs::canonicalize(&path)?)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound || !ends_with_name => Err(error),
+        Ok(_) | Err(_) => Ok(LocalPath::entry(&path)),
+    }
 }
 
-/// A file that has no name, in the directory of `target`. To name it later takes half of the time of a change of names.
+fn not_regular() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")
+}
+
+#[allow(clippy::useless_conversion, reason = "a mode has 16 bits on some systems")]
+fn permissions_of(file: &Stat) -> u32 {
+    u32::from(file.st_mode) & 0o777
+}
+
+/// `.<name>.minfs-<random>`.
+fn temporary_name(target: &OsStr) -> OsString {
+    let name = target.to_string_lossy();
+    let name = &name[..name.floor_char_boundary(NAME_KEPT)];
+    format!(".{name}.minfs-{:016x}", rand::random::<u64>()).into()
+}
+
+/// A file that has no name. To name it later takes half of the time of a change of names.
 #[cfg(target_os = "linux")]
-fn without_name(target: &Path) -> Option<File> {
-    use rustix::fs::{Mode, OFlags, open};
+fn without_name(directory: &OwnedFd) -> Option<File> {
+    use std::path::Path;
+    use std::sync::LazyLock;
 
     // `give_name` needs it.
     static HAS_PROC: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/self/fd").exists());
-    let directory = target.parent()?;
-    let directory = match directory.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => directory,
-    };
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let file = HAS_PROC.then(|| open(directory, flags, Mode::from_raw_mode(0o600)))?;
+    let file = HAS_PROC.then(|| openat(directory, ".", flags, PRIVATE))?;
     file.ok().map(File::from)
 }
 
 #[cfg(target_os = "linux")]
-fn give_name(file: &File, path: &Path) -> io::Result<()> {
-    use rustix::fs::{AtFlags, CWD, linkat};
+fn give_name(file: &File, directory: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{CWD, linkat};
 
     let opened = format!("/proc/self/fd/{}", file.as_raw_fd());
-    Ok(linkat(CWD, opened, CWD, path, AtFlags::SYMLINK_FOLLOW)?)
+    Ok(linkat(CWD, opened, directory, name, AtFlags::SYMLINK_FOLLOW)?)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn without_name(_: &Path) -> Option<File> {
+fn without_name(_: &OwnedFd) -> Option<File> {
     None
 }
 
 #[cfg(not(target_os = "linux"))]
-fn give_name(_: &File, _: &Path) -> io::Result<()> {
+fn give_name(_: &File, _: &OwnedFd, _: &OsStr) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
     use std::io::Write;
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
 
     use super::*;
+    use crate::files::time_of;
+
+    fn beside(target: &Path) -> io::Result<TemporaryFile> {
+        TemporaryFile::beside(&LocalPath::new(target))
+    }
+
+    fn node(mode: u32, mtime_ms: i64) -> Node {
+        Node {
+            mode,
+            mtime_ms,
+            ..Node::default()
+        }
+    }
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).unwrap();
@@ -169,15 +250,17 @@ mod tests {
     fn the_file_appears_only_when_it_is_complete() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("f");
-        let temporary = TemporaryFile::beside(&target).unwrap();
+        let temporary = beside(&target).unwrap();
         temporary.file().unwrap().write_all(b"new").unwrap();
         assert!(!target.exists());
         drop(temporary);
         assert_eq!(names(directory.path()), [""; 0]);
 
-        let temporary = TemporaryFile::beside(&target).unwrap();
+        let temporary = beside(&target).unwrap();
         temporary.file().unwrap().write_all(b"new").unwrap();
-        temporary.persist(0o751, 1_000_000_000_123).unwrap();
+        temporary
+            .persist(&node(0o751, 1_000_000_000_123), Preserve::Time)
+            .unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
         assert_eq!(names(directory.path()), ["f"]);
         let metadata = fs::metadata(&target).unwrap();
@@ -189,10 +272,10 @@ mod tests {
     fn a_file_that_appears_meanwhile_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("f");
-        let temporary = TemporaryFile::beside(&target).unwrap();
+        let temporary = beside(&target).unwrap();
         fs::write(&target, b"old").unwrap();
         temporary.file().unwrap().write_all(b"new").unwrap();
-        temporary.persist(0o644, 0).unwrap();
+        temporary.persist(&node(0o644, 0), Preserve::Time).unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
         assert_eq!(names(directory.path()), ["f"]);
     }
@@ -204,9 +287,13 @@ mod tests {
         fs::write(&real, b"old").unwrap();
         fs::set_permissions(&real, Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink("real", &link).unwrap();
-        let temporary = TemporaryFile::beside(&link).unwrap();
+        let temporary = beside(&link).unwrap();
         assert!(names(directory.path())[0].starts_with(".real.minfs-"));
-        temporary.persist(0o751, 1_000_000_000_123).unwrap();
+        let while_written = temporary.file().unwrap().metadata().unwrap();
+        assert_eq!(while_written.permissions().mode() & 0o777, 0o600);
+        temporary
+            .persist(&node(0o751, 1_000_000_000_123), Preserve::Time)
+            .unwrap();
         assert_eq!(fs::read(&real).unwrap(), b"");
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(fs::metadata(&real).unwrap().permissions().mode() & 0o777, 0o640);
@@ -215,14 +302,15 @@ mod tests {
     #[test]
     fn only_a_regular_file_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let kind = |target: &Path| TemporaryFile::beside(target).unwrap_err().kind();
+        let kind = |target: &Path| beside(target).unwrap_err().kind();
         assert_eq!(kind(directory.path()), io::ErrorKind::IsADirectory);
         assert_eq!(kind(Path::new("/dev/null")), io::ErrorKind::InvalidInput);
         assert_eq!(kind(&directory.path().join("no/f")), io::ErrorKind::NotFound);
+        assert_eq!(kind(&directory.path().join("no/")), io::ErrorKind::NotFound);
         let long = directory.path().join("ü".repeat(127));
         for _ in 0..2 {
-            let temporary = TemporaryFile::beside(&long).unwrap();
-            temporary.persist(0o644, -5).unwrap();
+            let temporary = beside(&long).unwrap();
+            temporary.persist(&node(0o644, -5), Preserve::Time).unwrap();
             assert!(long.exists());
         }
     }

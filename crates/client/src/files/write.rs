@@ -12,7 +12,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use minfs_proto::blocks::{MAX_INLINE_BYTES, QUORUM};
-use minfs_proto::v1::{Allocated, Block, Part, WritePart, part};
+use minfs_proto::v1::{Allocated, Block, Part, Target, WritePart, part};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
@@ -111,13 +111,14 @@ impl Files {
         progress: Progress<'_>,
     ) -> Result<Written, TransferError> {
         let (source, size) = self.measured(source, size, name).await?;
-        self.write_measured(path, source, size, name, progress).await
+        self.write_measured(&path.into(), source, size, name, progress)
+            .await
     }
 
     /// The same for what [`Self::measured`] has returned.
     pub(super) async fn write_measured(
         &self,
-        path: &str,
+        file: &Target,
         source: Source,
         size: Option<u64>,
         name: &Path,
@@ -128,8 +129,12 @@ impl Files {
         loop {
             let mut allocated = match size {
                 // An empty file replaces another one in the same way: its write uses none of the blocks.
-                Some(size) => self.requests.allocate(&self.client, path, 0, size.max(1)).await?,
-                None => self.allocate_part(path, reader.read()).await?,
+                Some(size) => {
+                    self.requests
+                        .allocate(&self.client, file.clone(), 0, size.max(1))
+                        .await?
+                }
+                None => self.allocate_part(file, reader.read()).await?,
             };
             let before = reader.read();
             let missing;
@@ -149,10 +154,10 @@ impl Files {
     }
 
     /// Gives DataServers the content of a small file, which is in memory.
-    pub(super) async fn write_small(&self, path: &str, small: &Written) -> Result<Written, TransferError> {
+    pub(super) async fn write_small(&self, file: &Target, small: &Written) -> Result<Written, TransferError> {
         let mut allocated = self
             .requests
-            .allocate(&self.client, path, 0, small.size.max(1))
+            .allocate(&self.client, file.clone(), 0, small.size.max(1))
             .await?;
         set_sizes(&mut allocated, small.size);
         let (mut rest, mut missing) = (small.inline.clone().unwrap_or_default(), 0);
@@ -198,10 +203,14 @@ impl Files {
     }
 
     /// Makes room for the next part of a file that has `before` bytes already. The room is less if no file may have so many.
-    async fn allocate_part(&self, path: &str, before: u64) -> Result<Allocated, TransferError> {
+    async fn allocate_part(&self, file: &Target, before: u64) -> Result<Allocated, TransferError> {
         let mut room = self.part.max(before);
         loop {
-            match self.requests.allocate(&self.client, path, before, room).await {
+            match self
+                .requests
+                .allocate(&self.client, file.clone(), before, room)
+                .await
+            {
                 Err(Error::InvalidArgument(_)) if room > self.part / 16 => room /= 2,
                 allocated => return Ok(allocated?),
             }

@@ -58,9 +58,13 @@ impl State {
             Operation::Finalize(finalize) => self.finalize(finalize, caller),
             Operation::Put(put) => self.put(put, caller),
             Operation::Compose(compose) => self.compose(compose, caller),
-            Operation::ForgetChange(_) | Operation::Require(_) => {
-                Err(Status::unimplemented("only real servers know this operation"))
-            }
+            Operation::Require(require) => match self.find(&target(&require.target)?, 0, true)? {
+                (_, entry) if entry.node.version == require.version => Ok(Outcome::Done(Done {})),
+                (path, _) => Err(Status::failed_precondition(format!(
+                    "changed since the required version: {path}"
+                ))),
+            },
+            Operation::ForgetChange(_) => Err(Status::unimplemented("only real servers know this operation")),
             Operation::DeleteForever(delete) => {
                 let path = self.real_path(&target(&delete.target)?, 0, false)?;
                 if self.entries.contains_key(&path) {

@@ -1,0 +1,231 @@
+//! Local paths that stay inside a directory, and the attributes of local files.
+//!
+//! Invariant: no symbolic link below the root of a [`LocalPath`] is followed. Each use opens the path again, part by part,
+//! so this holds however the tree changes, and a tree of any size needs one file descriptor.
+
+use std::ffi::OsStr;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use minfs_proto::v1::AttributeChange;
+use rustix::fs::{CWD, Mode, OFlags, openat};
+use rustix::io::Errno;
+
+use super::content::time_of;
+
+/// Opens a directory to use the names in it. On Linux that needs no permission to list it.
+#[cfg(target_os = "linux")]
+const SEARCH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+#[cfg(not(target_os = "linux"))]
+const SEARCH: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+
+/// A local path in two parts. The root is what a user has named: links in it are followed. The rest was found in a tree:
+/// links in it are never followed. The functions that open something may block.
+#[derive(Debug, Clone)]
+pub struct LocalPath {
+    root: Arc<Root>,
+    below: PathBuf,
+}
+
+#[derive(Debug)]
+struct Root {
+    /// Empty: the current directory.
+    path: PathBuf,
+    held: Option<OwnedFd>,
+}
+
+impl LocalPath {
+    /// What `path` leads to.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        let (path, held) = (path.into(), None);
+        Self {
+            root: Arc::new(Root { path, held }),
+            below: PathBuf::new(),
+        }
+    }
+
+    /// What is at `path` itself: a link at its end is not followed.
+    pub fn entry(path: &Path) -> Self {
+        match (path.parent(), path.file_name()) {
+            (Some(parent), Some(name)) => Self::new(parent).join(name),
+            _ => Self::new(path),
+        }
+    }
+
+    /// The same path with its root open. It stays in this directory if the path of the root comes to mean another one.
+    ///
+    /// # Errors
+    /// The root is not a directory, or cannot be opened.
+    pub fn held(self) -> io::Result<Self> {
+        let root = Root {
+            held: Some(self.open_root()?),
+            path: self.root.path.clone(),
+        };
+        let root = Arc::new(root);
+        Ok(Self { root, ..self })
+    }
+
+    /// The entry `name` in this directory.
+    pub fn join(&self, name: &OsStr) -> Self {
+        Self {
+            root: self.root.clone(),
+            below: self.below.join(name),
+        }
+    }
+
+    /// The whole path, for messages.
+    pub fn path(&self) -> PathBuf {
+        match self.is_root() {
+            true => self.root.path.clone(),
+            false => self.root.path.join(&self.below),
+        }
+    }
+
+    /// Whether it is the root itself.
+    pub fn is_root(&self) -> bool {
+        self.below.as_os_str().is_empty()
+    }
+
+    /// The directory that has this entry, and its name there. For the root: the root and `.`. The caller must not follow a
+    /// link of that name.
+    ///
+    /// # Errors
+    /// Those of the operating system, also for a link on the way. [`io::ErrorKind::InvalidInput`]: a name leads out of the root.
+    pub fn open_parent(&self) -> io::Result<(OwnedFd, &OsStr)> {
+        let names = self.below.components().map(|part| match part {
+            Component::Normal(name) => Ok(name),
+            _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid name")),
+        });
+        let mut names = names.collect::<io::Result<Vec<_>>>()?;
+        let last = names.pop().unwrap_or(OsStr::new("."));
+        let mut directory = self.open_root()?;
+        for name in names {
+            directory = openat(&directory, name, SEARCH | OFlags::NOFOLLOW, Mode::empty())?;
+        }
+        Ok((directory, last))
+    }
+
+    /// Opens the entry for reading. It does not wait for the writer of a pipe.
+    ///
+    /// # Errors
+    /// Those of [`Self::open_parent`], also if the entry is a link.
+    pub fn open(&self) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        if self.is_root() {
+            let (from, path) = self.start();
+            return Ok(openat(from, path, flags, Mode::empty())?.into());
+        }
+        let (directory, name) = self.open_parent()?;
+        match openat(directory, name, flags | OFlags::NOFOLLOW, Mode::empty()) {
+            Err(Errno::LOOP) => Err(io::Error::other("a symbolic link has taken its place")),
+            opened => Ok(opened?.into()),
+        }
+    }
+
+    /// Opens the entry only if the kernel has all names in memory. That never blocks.
+    #[cfg(target_os = "linux")]
+    pub(super) fn open_cached(&self, flags: OFlags) -> Option<File> {
+        use rustix::fs::{ResolveFlags, openat2};
+
+        let (from, path) = self.start();
+        let (flags, cached) = (flags | OFlags::CLOEXEC, ResolveFlags::CACHED);
+        let opened = match self.is_root() {
+            true => openat2(from, path, flags, Mode::empty(), cached),
+            false => {
+                let root = openat2(from, path, SEARCH, Mode::empty(), cached).ok()?;
+                let inside = cached | ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+                openat2(root, &self.below, flags, Mode::empty(), inside)
+            }
+        };
+        opened.ok().map(File::from)
+    }
+
+    fn open_root(&self) -> io::Result<OwnedFd> {
+        match &self.root.held {
+            Some(held) => held.try_clone(),
+            None => Ok(openat(CWD, self.start().1, SEARCH, Mode::empty())?),
+        }
+    }
+
+    /// The root, as a path from an open directory.
+    fn start(&self) -> (BorrowedFd<'_>, &Path) {
+        match &self.root.held {
+            Some(held) => (held.as_fd(), Path::new(".")),
+            None if self.root.path.as_os_str().is_empty() && !self.is_root() => (CWD, Path::new(".")),
+            None => (CWD, &self.root.path),
+        }
+    }
+}
+
+/// Gives an open file or directory the time, the owner and the mode that `attributes` has. Blocks.
+///
+/// # Errors
+/// Those of the operating system. If the owner cannot be set, the rest is, except the bits setuid and setgid: they would
+/// give the rights of the wrong user.
+pub fn set_attributes(file: &File, attributes: &AttributeChange) -> io::Result<()> {
+    let AttributeChange { mode, uid, gid, .. } = *attributes;
+    if let Some(mtime_ms) = attributes.mtime_ms {
+        file.set_modified(time_of(mtime_ms))?;
+    }
+    let owned = match uid.or(gid) {
+        Some(_) => set_owner(file, uid, gid),
+        None => Ok(()),
+    };
+    // After the owner, because a change of the owner clears setuid and setgid.
+    if let Some(mode) = mode {
+        let kept = if owned.is_ok() { 0o7777 } else { 0o1777 };
+        file.set_permissions(Permissions::from_mode(mode & kept))?;
+    }
+    owned
+}
+
+fn set_owner(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+    let has = file.metadata()?;
+    let (uid, gid) = (uid.unwrap_or(has.uid()), gid.unwrap_or(has.gid()));
+    let changed = match (uid, gid) {
+        same if same == (has.uid(), has.gid()) => Ok(()),
+        // To the system this number means "no change".
+        (u32::MAX, _) | (_, u32::MAX) => Err(Errno::INVAL.into()),
+        _ => fchown(file, Some(uid), Some(gid)),
+    };
+    changed
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot set the owner {uid}:{gid}: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn links_are_followed_in_the_root_and_never_below_it() {
+        let top = tempfile::tempdir().unwrap();
+        let at = |path: &str| top.path().join(path);
+        fs::create_dir_all(at("root/d")).unwrap();
+        fs::write(at("root/d/f"), "inside").unwrap();
+        for (link, to) in [("named", "root"), ("root/to-d", "d"), ("root/d/to-f", "f")] {
+            symlink(to, at(link)).unwrap();
+        }
+        let root = LocalPath::new(at("named")).held().unwrap();
+        let read = |path: &str| io::read_to_string(root.join(path.as_ref()).open()?);
+        assert_eq!(read("d/f").unwrap(), "inside");
+        for path in [
+            "to-d/f",
+            "d/to-f",
+            "../root/d/f",
+            at("root/d/f").to_str().unwrap(),
+        ] {
+            assert!(read(path).is_err(), "{path}");
+            #[cfg(target_os = "linux")]
+            assert!(root.join(path.as_ref()).open_cached(OFlags::RDONLY).is_none());
+        }
+        fs::remove_file(at("named")).unwrap();
+        assert_eq!(read("d/f").unwrap(), "inside", "the root is held");
+    }
+}

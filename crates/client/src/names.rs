@@ -1,0 +1,135 @@
+//! Local names as names in the cluster, and back. A local name is any bytes; a name in the cluster is UTF-8.
+//!
+//! A byte that is not part of a UTF-8 character is written as the private-use character U+EF00 plus its value:
+//! `caf\xe9` becomes `caf\u{efe9}`. A local name that looks like the result of this is escaped once more: each of these
+//! characters is written as its three bytes. Every other name stays as it is.
+//!
+//! Invariant: [`escape`] and [`unescape`] are inverse to each other for all input. So two names never become one, in
+//! either direction, also if a program stored private-use characters without knowing this rule.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+/// The character for a byte is this plus its value. Only bytes from 0x80 on are escaped.
+const BASE: u32 = 0xEF00;
+
+/// The name in the cluster for a local name. A path, such as the target of a link, is escaped part by part.
+///
+/// An escaped byte takes three bytes, so the result can be longer than a name may be.
+///
+/// ```
+/// use std::ffi::OsStr;
+/// use std::os::unix::ffi::OsStrExt;
+///
+/// use minfs_client::names::{escape, unescape};
+///
+/// let latin1 = OsStr::from_bytes(b"caf\xe9");
+/// assert_eq!(escape(latin1), "caf\u{efe9}");
+/// assert_eq!(unescape("caf\u{efe9}"), latin1);
+/// ```
+pub fn escape(local: &OsStr) -> String {
+    let parts = local.as_bytes().split(|byte| *byte == b'/');
+    let parts = parts.map(|part| match str::from_utf8(part) {
+        Ok(text) if original(text).is_none() => text.to_owned(),
+        Ok(_) | Err(_) => encode(part),
+    });
+    parts.collect::<Vec<_>>().join("/")
+}
+
+/// The local name for a name or a path in the cluster.
+pub fn unescape(name: &str) -> OsString {
+    let parts = name.split('/');
+    let parts = parts.map(|part| original(part).unwrap_or_else(|| part.into()));
+    OsString::from_vec(parts.collect::<Vec<_>>().join(&b'/'))
+}
+
+/// A cluster path that a user typed. A part in UTF-8 is a name as listings show it, and stays. Other parts are escaped.
+pub fn escape_typed(path: &OsStr) -> String {
+    let parts = path.as_bytes().split(|byte| *byte == b'/');
+    let parts = parts.map(|part| str::from_utf8(part).map_or_else(|_| encode(part), str::to_owned));
+    parts.collect::<Vec<_>>().join("/")
+}
+
+/// The bytes that `name` stands for, if it is a name that is not UTF-8 after one or more escapes.
+fn original(name: &str) -> Option<Vec<u8>> {
+    if !name.chars().any(|c| byte_of(c).is_some()) {
+        return None;
+    }
+    let bytes = decode(name);
+    // `bytes` is shorter than `name`, so this ends.
+    let needs_escape = str::from_utf8(&bytes).map_or(true, |text| original(text).is_some());
+    (needs_escape && encode(&bytes) == name).then_some(bytes)
+}
+
+fn encode(bytes: &[u8]) -> String {
+    let escaped = |byte: &u8| char::from_u32(BASE + u32::from(*byte));
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match byte_of(c) {
+                Some(_) => text.extend(c.encode_utf8(&mut [0; 4]).as_bytes().iter().filter_map(escaped)),
+                None => text.push(c),
+            }
+        }
+        text.extend(chunk.invalid().iter().filter_map(escaped));
+    }
+    text
+}
+
+fn decode(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for c in text.chars() {
+        match byte_of(c) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
+fn byte_of(c: char) -> Option<u8> {
+    let byte = u8::try_from(u32::from(c).checked_sub(BASE)?).ok()?;
+    (!byte.is_ascii()).then_some(byte)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// These names are stored in clusters, so they never change.
+    #[test]
+    fn only_what_is_not_utf8_or_looks_escaped_is_changed() {
+        for (local, name) in [
+            ("café/\u{e000}\u{ef2f}".as_bytes(), "café/\u{e000}\u{ef2f}"),
+            (b"caf\xe9", "caf\u{efe9}"),
+            (b"/../\xff\x80/a", "/../\u{efff}\u{ef80}/a"),
+            ("\u{efe9}".as_bytes(), "\u{efee}\u{efbf}\u{efa9}"),
+            // No escape gives this: its bytes would be "é".
+            ("\u{efc3}\u{efa9}".as_bytes(), "\u{efc3}\u{efa9}"),
+        ] {
+            let local = OsStr::from_bytes(local);
+            assert_eq!((escape(local).as_str(), &*unescape(name)), (name, local));
+        }
+        let typed = OsStr::from_bytes(b"/\xee\xbf\xa9/\xe9");
+        assert_eq!(escape_typed(typed), "/\u{efe9}/\u{efe9}");
+    }
+
+    /// Bytes that form the private-use characters, and other characters.
+    const BYTES: [u8; 8] = [0xee, 0xbe, 0xbf, 0xa9, 0xc3, 0xff, b'a', b'/'];
+
+    proptest! {
+        #[test]
+        fn names_come_back_in_both_directions(bytes in prop::collection::vec(prop::sample::select(&BYTES[..]), 0..7)) {
+            let mut local = OsString::from_vec(bytes.clone());
+            let each = bytes.iter().map(|byte| encode(&[*byte]));
+            let mut name: String = each.collect();
+            for _ in 0..3 {
+                prop_assert_eq!(&unescape(&escape(&local)), &local);
+                prop_assert_eq!(&escape(&unescape(&name)), &name);
+                (local, name) = (encode(local.as_bytes()).into(), encode(name.as_bytes()));
+            }
+        }
+    }
+}
