@@ -122,7 +122,7 @@ impl Backend {
         if !recorder.is_on() {
             return self.neighbours.raft_node.propose(call, op).await;
         }
-        let deeds = record::deeds_of(&op);
+        let deeds = record::deeds_of(&op, &self.scanner.state);
         let result = self.neighbours.raft_node.propose(call, op).await;
         let answer = match &result {
             Ok(outcome) => Ok(&Ok(outcome.clone())),

@@ -1,8 +1,11 @@
 //! The lines of the record: who did what, from where, and with which outcome.
 
 use minfs_daemon::record::{Author, Deed, Recorder};
+use minfs_proto::ids::InodeId;
 
-use crate::domain::command::{Applied, ClientOp, Op, Outcome, Refusal, RefusalKind, UserOp};
+use crate::domain::access::real_path;
+use crate::domain::command::{Applied, ClientOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
+use crate::storage::StateReader;
 
 /// Who did what.
 #[derive(Clone, Debug)]
@@ -36,12 +39,24 @@ pub(super) fn write_changes(
         Ok(_) => DONE.to_owned(),
         Err(refusal) => outcome_of(refusal),
     };
+    let found_nothing = |number: usize| {
+        matches!(&answer, Ok(Ok(Outcome::Group(answers)))
+            if matches!(answers.get(number), Some(Err(refusal)) if refusal.kind == RefusalKind::NotFound))
+    };
     for (number, deed) in deeds.iter().enumerate() {
         let outcome = match &answer {
             Ok(Ok(Outcome::Group(answers))) => answers.get(number).map_or(String::new(), outcome),
             Ok(applied) => outcome(applied),
             Err(why) => why.clone(),
         };
+        // A copy deletes the name of each new file first, in case that a link has appeared there.
+        let is_guard = |next: &Deed| {
+            next.path == deed.path && ["put", "finalize", "compose"].contains(&&*next.operation)
+        };
+        if deed.operation == "delete" && found_nothing(number) && deeds.get(number + 1).is_some_and(is_guard)
+        {
+            continue;
+        }
         // These change no file.
         if !["allocate", "require"].contains(&deed.operation.as_str()) || outcome != DONE {
             recorder.write(author, deed, &outcome);
@@ -50,40 +65,54 @@ pub(super) fn write_changes(
 }
 
 /// The changes of a command.
-pub(super) fn deeds_of(op: &Op) -> Vec<Deed> {
+pub(super) fn deeds_of(op: &Op, state: &StateReader) -> Vec<Deed> {
     match op {
         Op::User(UserOp { user, change }) => vec![Deed {
             operation: "change_user".to_owned(),
             path: user.clone(),
             to: Some(format!("{change:?}")),
         }],
-        _ => op.client_ops().iter().map(deed_of).collect(),
+        _ => op
+            .client_ops()
+            .iter()
+            .map(|op| deed_of(op, |target| path_of(state, target)))
+            .collect(),
     }
 }
 
-fn deed_of(op: &ClientOp) -> Deed {
-    let (operation, path, to) = match op {
-        ClientOp::Create { target, .. } => ("create", target.to_string(), None),
-        ClientOp::Delete { target, .. } => ("delete", target.to_string(), None),
-        ClientOp::DeleteForever { target, .. } => ("delete_forever", target.to_string(), None),
-        ClientOp::Rename { from, to, .. } => ("rename", from.to_string(), Some(to)),
-        ClientOp::SetAttributes { target, .. } => ("set_attributes", target.to_string(), None),
-        ClientOp::SetRules { target, .. } => ("set_rules", target.to_string(), None),
-        ClientOp::SetReplicas { target, .. } => ("set_replicas", target.to_string(), None),
-        ClientOp::ForgetChange { target, .. } => ("forget_change", target.to_string(), None),
-        ClientOp::Require { target, .. } => ("require", target.to_string(), None),
-        ClientOp::Copy { from, to, .. } => ("copy", from.to_string(), Some(to)),
-        ClientOp::Restore { from, to } => ("restore", from.to_string(), Some(to)),
+/// The path of a target, also if it begins at the inode of a directory.
+fn path_of(state: &StateReader, target: &Target) -> String {
+    if target.directory == InodeId::ROOT {
+        return target.to_string();
+    }
+    let below = &target.path.as_str()[1..];
+    let path = state.read(|view| real_path(view, target.directory, below));
+    path.ok().flatten().unwrap_or_else(|| target.to_string())
+}
+
+fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
+    let (operation, about, to) = match op {
+        ClientOp::Create { target, .. } => ("create", path(target), None),
+        ClientOp::Delete { target, .. } => ("delete", path(target), None),
+        ClientOp::DeleteForever { target, .. } => ("delete_forever", path(target), None),
+        ClientOp::Rename { from, to, .. } => ("rename", path(from), Some(to)),
+        ClientOp::SetAttributes { target, .. } => ("set_attributes", path(target), None),
+        ClientOp::SetRules { target, .. } => ("set_rules", path(target), None),
+        ClientOp::SetReplicas { target, .. } => ("set_replicas", path(target), None),
+        ClientOp::ForgetChange { target, .. } => ("forget_change", path(target), None),
+        ClientOp::Require { target, .. } => ("require", path(target), None),
+        ClientOp::Copy { from, to, .. } => ("copy", path(from), Some(to)),
+        ClientOp::Restore { from, to } => ("restore", path(from), Some(to)),
         ClientOp::CreateSnapshot { name, .. } => ("create_snapshot", name.clone(), None),
         ClientOp::DeleteSnapshot { name } => ("delete_snapshot", name.clone(), None),
-        ClientOp::Allocate { target, .. } => ("allocate", target.to_string(), None),
-        ClientOp::Finalize { target, .. } => ("finalize", target.to_string(), None),
-        ClientOp::Put { target, .. } => ("put", target.to_string(), None),
-        ClientOp::Compose { target, .. } => ("compose", target.to_string(), None),
+        ClientOp::Allocate { target, .. } => ("allocate", path(target), None),
+        ClientOp::Finalize { target, .. } => ("finalize", path(target), None),
+        ClientOp::Put { target, .. } => ("put", path(target), None),
+        ClientOp::Compose { target, .. } => ("compose", path(target), None),
     };
     Deed {
         operation: operation.to_owned(),
-        path,
-        to: to.map(ToString::to_string),
+        path: about,
+        to: to.map(path),
     }
 }

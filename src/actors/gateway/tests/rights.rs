@@ -560,6 +560,49 @@ async fn many_wrong_tokens_are_not_looked_at() {
 }
 
 #[actix::test]
+async fn the_record_has_whole_paths_and_not_the_guard_of_a_copy() {
+    use v1::operation::Operation;
+
+    let secured = Secured::start().await;
+    let anna = Shown::Identity("user anna");
+    let stat = v1::StatRequest {
+        target: Some("/a/x".into()),
+        ..v1::StatRequest::default()
+    };
+    let directory = secured.files().stat(secured.request(&anna, stat)).await.unwrap();
+    let target = Some(v1::Target {
+        directory: directory.into_inner().inode,
+        path: "new".to_owned(),
+    });
+    let delete = Operation::Delete(v1::Delete {
+        target: target.clone(),
+        recursive: false,
+    });
+    let write = Operation::Compose(v1::Compose {
+        target,
+        ..v1::Compose::default()
+    });
+    let operations = [&delete, &write, &delete, &write].map(|operation| v1::Operation {
+        operation: Some(operation.clone()),
+    });
+    let change = v1::ChangeRequest {
+        operations: operations.to_vec(),
+        atomic: false,
+    };
+    secured
+        .files()
+        .change(secured.request(&anna, change))
+        .await
+        .unwrap();
+    let record = secured.record(3).await;
+    let shown = record
+        .iter()
+        .map(|line| ["operation", "path", "outcome"].map(|key| line[key].as_str().unwrap()));
+    let expected = ["compose", "delete", "compose"].map(|operation| [operation, "/a/x/new", "done"]);
+    assert_eq!(shown.collect::<Vec<_>>(), expected);
+}
+
+#[actix::test]
 async fn the_record_says_who_did_what() {
     let secured = Secured::start().await;
     let [anna, admin] = ["user anna", "user admin"].map(Shown::Identity);
