@@ -6,6 +6,7 @@
 #   scripts/setup.sh etcd           etcd, for discovery
 #   scripts/setup.sh network        the command ip, for the tests with network partitions
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
+#   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
 #   scripts/setup.sh s3             an S3 server (moto), for the tests of backups
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
@@ -50,13 +51,14 @@ for what in "$@"; do
     etcd) need etcd etcd-server ;;
     network) need ip iproute2 ;;
     prometheus) need promtool prometheus ;;
+    rsync) need rsync rsync ;;
     s3)
         need python3 python3
         python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
         s3="$HOME/.cache/minfs/s3"
         ;;
     *)
-        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus or s3" >&2
+        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus, rsync or s3" >&2
         exit 2
         ;;
     esac

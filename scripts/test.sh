@@ -21,6 +21,8 @@ scripts/setup.sh build
 scripts/setup.sh network || true
 # So it is with Prometheus and the tests of the alerts.
 scripts/setup.sh prometheus || true
+# And with rsync and the test of `minfs sync`.
+scripts/setup.sh rsync || true
 # And with the S3 server and the test of backups.
 scripts/setup.sh s3 || true
 if ! command -v etcd >/dev/null && ! scripts/setup.sh etcd; then

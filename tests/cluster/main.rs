@@ -8,6 +8,7 @@
 mod all_killed;
 mod back_through_a_snapshot;
 mod big_delete;
+mod copies;
 mod crowd;
 mod damaged_files;
 mod data_server_lost;

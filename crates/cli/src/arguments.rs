@@ -1,11 +1,14 @@
 //! The command line: commands, options, and the exit codes that `--help` lists.
 
+use std::any::TypeId;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use minfs_client::Source;
+use minfs_client::names::escape_typed;
 use minfs_security::{Tls, settings as security};
 
 use super::Failure;
@@ -58,7 +61,7 @@ A failed transfer leaves no partial file, neither locally nor in the cluster.";
 
 /// Manage the files and servers of a MinFS cluster.
 #[derive(Debug, Parser)]
-#[command(name = "minfs", version, after_help = EXIT_CODES)]
+#[command(name = "minfs", version, after_help = EXIT_CODES, mut_subcommands = accept_any_names)]
 pub struct Arguments {
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -67,6 +70,17 @@ pub struct Arguments {
     pub(super) json: bool,
     #[command(subcommand)]
     pub(super) command: Command,
+}
+
+/// Lets the cluster paths of a command have names that are not UTF-8. They are escaped as a copy escapes them.
+fn accept_any_names(command: clap::Command) -> clap::Command {
+    command.mut_args(|argument| {
+        let is_path = argument.is_positional() || argument.get_id() == "to";
+        match is_path && argument.get_value_parser().type_id() == TypeId::of::<String>() {
+            true => argument.value_parser(OsStringValueParser::new().map(|typed| escape_typed(&typed))),
+            false => argument,
+        }
+    })
 }
 
 /// How to reach the cluster.
@@ -280,13 +294,17 @@ pub(super) enum Command {
     /// moment, also while others change it.
     ///
     /// If a file cannot be copied, the others are still copied; the exit code is that of the first error.
-    /// Special files and names that are not UTF-8 are skipped and counted.
+    /// A pipe or device is streamed if you name it, and is an error in a directory. Links below DESTINATION are never
+    /// followed.
     Cp(Cp),
     /// Make a directory equal to another one, and copy only what differs
     ///
     /// One or both of the directories are in the cluster: write them as minfs:/path. The content of SOURCE goes into
     /// DESTINATION. A file with the same size and modification time is not copied. You can run it again after an
     /// interruption: it goes on with what is missing.
+    ///
+    /// Modes, times and symbolic links are kept, and as root also owners. Links below DESTINATION are never followed. The exit
+    /// code is 0 only if everything arrived.
     Sync(Sync),
     /// Copy a tree from a cluster of the first MinFS server (Go) to the same path in this cluster
     ///

@@ -1,10 +1,8 @@
 //! `append`, `truncate`, `join`: changes of a part of a file.
 
-use std::io;
 use std::path::PathBuf;
 
 use clap::Args;
-use minfs_client::files::Content;
 use minfs_client::{AttributeChange, Client, Error, Target};
 use serde_json::json;
 
@@ -12,7 +10,7 @@ use super::arguments::Blocks;
 use super::nodes::target;
 use super::output::{Output, printable};
 use super::progress::Progress;
-use super::transfer::files;
+use super::transfer::{files, open_named};
 use super::{Exit, Failure, glob};
 
 /// The arguments of `append`.
@@ -20,7 +18,7 @@ use super::{Exit, Failure, glob};
 pub(super) struct Append {
     #[command(flatten)]
     blocks: Blocks,
-    /// Local file, or - for the standard input
+    /// Local file, pipe or device, or - for the standard input
     local: PathBuf,
     /// Absolute path
     pub(super) remote: String,
@@ -28,10 +26,7 @@ pub(super) struct Append {
 
 impl Append {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let mut content = match self.local.as_os_str() == "-" {
-            true => Content::new(Box::new(io::stdin()), None, "the input"),
-            false => Content::open(&self.local).await?,
-        };
+        let mut content = open_named(&self.local).await?;
         // The file keeps its permissions, and its new time is now.
         content.attributes = AttributeChange::default();
         let progress = Progress::new(out);

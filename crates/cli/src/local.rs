@@ -1,11 +1,8 @@
-//! Local directories for `mirror`, `diff` and `cp`, and which of their entries MinFS can store.
+//! Local directories for `mirror` and `diff`, and the types of local entries.
 
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use minfs_client::AttributeChange;
-use minfs_client::files::time_of;
 use serde::Serialize;
 
 use super::Failure;
@@ -111,17 +108,6 @@ fn read(path: &Path) -> io::Result<Listing> {
     listing.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     listing.non_utf8.sort_unstable();
     Ok(listing)
-}
-
-/// Gives a directory these permissions and this modification time.
-pub(super) fn set_attributes(path: &Path, attributes: &AttributeChange) -> io::Result<()> {
-    if let Some(mtime_ms) = attributes.mtime_ms {
-        fs::File::open(path)?.set_modified(time_of(mtime_ms))?;
-    }
-    match attributes.mode {
-        Some(mode) => fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o777)),
-        None => Ok(()),
-    }
 }
 
 /// Checks that `path` is a directory or a link to one.

@@ -122,9 +122,15 @@ impl Ln {
             Ok(_) | Err(Error::NotFound(_)) => self.link.clone(),
             Err(error) => return Err(error.into()),
         };
-        match client.create_link(&path, &self.to).await {
-            Err(Error::AlreadyExists(_)) if self.force => replace_by_link(client, &path, &self.to).await?,
-            created => created?,
+        let create = v1::Create {
+            target: Some(target(&path)?),
+            kind: Kind::Symlink.into(),
+            link_to: self.to.clone(),
+            attributes: None,
+        };
+        match client.change(Operation::Create(create.clone())).await {
+            Err(Error::AlreadyExists(_)) if self.force => replace_by_link(client, &path, create).await?,
+            created => drop(created?),
         }
         if out.json() {
             out.document(&json!({"created": [path]}));
@@ -134,20 +140,15 @@ impl Ln {
 }
 
 /// Puts a link in the place of a file or link, in one step.
-pub(super) async fn replace_by_link(client: &Client, path: &str, to: &str) -> Result<(), Error> {
-    let delete = v1::Delete {
-        target: Some(target(path)?),
-        recursive: false,
-    };
-    let create = v1::Create {
-        target: Some(target(path)?),
-        kind: Kind::Symlink.into(),
-        link_to: to.to_owned(),
-        attributes: None,
-    };
-    if client.stat_link(path).await?.kind() == Kind::Directory {
+pub(super) async fn replace_by_link(client: &Client, path: &str, create: v1::Create) -> Result<(), Error> {
+    let target = create.target.clone().unwrap_or_default();
+    if client.stat_link(target.clone()).await?.kind() == Kind::Directory {
         return Err(Error::AlreadyExists(format!("a directory is there: {path}")));
     }
+    let delete = v1::Delete {
+        target: Some(target),
+        recursive: false,
+    };
     let changes = vec![Operation::Delete(delete), Operation::Create(create)];
     client.change_all(changes).await.map(drop)
 }

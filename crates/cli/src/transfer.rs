@@ -1,17 +1,27 @@
 //! `put`, `get`, `cat`: single files. `-` stands for the standard input or output.
+//!
+//! A link that the user names is followed, and a pipe or device is streamed. In a directory that the user names, a link is
+//! replaced.
 
-use std::ffi::OsStr;
+use std::collections::HashMap;
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use minfs_client::files::{Content, Files, Stored, TransferError, TransferOptions};
+use minfs_client::files::{
+    self, Content, Destination, Fetched, Files, LocalPath, Preserve, Stored, TransferError, TransferOptions,
+};
+use minfs_client::names::{escape, unescape};
 use minfs_client::proto::refusals;
 use minfs_client::proto::v1::Condition;
-use minfs_client::{Client, Error, Kind};
+use minfs_client::{Client, Error, Kind, Node};
 use serde_json::{Value, json};
 
 use super::arguments::Blocks;
+use super::batch::Problem;
 use super::moment::At;
 use super::nodes::clean;
 use super::output::{Output, join, name_of, parent_of, printable};
@@ -29,13 +39,71 @@ pub(super) fn files(client: &Client, jobs: usize) -> Files {
     Files::new(client.clone(), options)
 }
 
-/// The kind of what is at `path`; `None` when it does not exist.
-async fn kind_of(client: &Client, path: &str) -> Result<Option<Kind>, Error> {
-    match client.stat(path).await {
-        Ok(node) => Ok(Some(node.kind())),
+/// `None` for what does not exist.
+fn existing(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
+    match node {
+        Ok(node) => Ok(Some(node)),
         Err(Error::NotFound(_)) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Whether `path` leads to a pipe, a device or a socket.
+async fn is_stream(path: &Path) -> bool {
+    let there = tokio::fs::metadata(path).await;
+    there.is_ok_and(|there| !there.is_file() && !there.is_dir())
+}
+
+/// Whether `path` leads to the file or pipe that is the standard output, as `/dev/stdout` does. Then nothing but the content
+/// may be printed.
+pub(super) fn is_output(path: &Path) -> bool {
+    let output = io::stdout().as_fd().try_clone_to_owned();
+    match (
+        output.and_then(|output| File::from(output).metadata()),
+        path.metadata(),
+    ) {
+        (Ok(output), Ok(there)) => {
+            (output.dev(), output.ino()) == (there.dev(), there.ino()) && !there.file_type().is_char_device()
+        }
+        _ => false,
+    }
+}
+
+/// The content of what the user has named: a file, a pipe, a device, or `-`.
+pub(super) async fn open_named(local: &Path) -> Result<Content, Failure> {
+    if local.as_os_str() == "-" {
+        return Ok(Content::new(Box::new(io::stdin()), None, "the input"));
+    }
+    match is_stream(local).await {
+        true => open_stream(local).await,
+        false => Ok(Content::open(local).await?),
+    }
+}
+
+/// Opens a pipe or device. It has no size, and its attributes say nothing about the content.
+pub(super) async fn open_stream(path: &Path) -> Result<Content, Failure> {
+    let opened = tokio::fs::File::open(path).await;
+    let stream = opened.map_err(|error| local_failure(path, error))?;
+    Ok(Content::new(Box::new(stream.into_std().await), None, path))
+}
+
+/// Downloads a file. If the user has named a pipe or device, the content is written to it.
+pub(super) async fn download(
+    files: &Files,
+    remote: &str,
+    local: &LocalPath,
+    preserve: Preserve,
+    moved: files::Progress<'_>,
+) -> Result<Fetched, Failure> {
+    let path = local.path();
+    if !local.is_root() || !is_stream(&path).await {
+        return Ok(files.get_to(remote, local, preserve, moved).await?);
+    }
+    let opened = tokio::fs::File::options().write(true).open(&path).await;
+    let stream = opened.map_err(|error| local_failure(&path, error))?;
+    Ok(files
+        .read_to(remote, stream.into_std().await, &path, moved)
+        .await?)
 }
 
 /// The arguments of `put`.
@@ -49,7 +117,7 @@ pub(super) struct Put {
     /// Create missing parent directories
     #[arg(short, long)]
     parents: bool,
-    /// Local file, or - for the standard input
+    /// Local file, pipe or device, or - for the standard input
     local: PathBuf,
     /// Absolute path of the file, or of a directory that receives it (a slash at the end always means a
     /// directory)
@@ -64,11 +132,8 @@ impl Put {
 
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let Put { local, remote, .. } = self;
-        let mut content = match self.reads_input() {
-            true => Content::new(Box::new(io::stdin()), None, "the input"),
-            false => Content::open(local).await?,
-        };
-        let (path, there) = target_path(client, local, remote, self.parents).await?;
+        let mut content = open_named(local).await?;
+        let (path, there, to) = target_path(client, local, remote, self.parents).await?;
         if there == Some(Kind::Directory) {
             return Err(Error::from(refusals::directory_is_there(path)).into());
         }
@@ -80,12 +145,13 @@ impl Put {
         let progress = Progress::new(out);
         progress.expect(content.size.unwrap_or(0));
         progress.name(&printable(&path));
-        let moved = |bytes| match self.reads_input() {
+        let is_pipe = content.size.is_none();
+        let moved = |bytes| match is_pipe {
             true => progress.moved_from_pipe(bytes),
             false => progress.moved(bytes),
         };
         let files = files(client, self.blocks.get());
-        let stored = files.put(content, &path, &moved).await;
+        let stored = files.put_to(content, &to, &moved).await;
         let size = stored.as_ref().map_or(0, |stored| stored.size);
         let rate = progress.finish(size);
         let Stored {
@@ -125,21 +191,21 @@ fn refuse_existing(exists: bool, path: &str) -> Result<(), Error> {
     }
 }
 
-/// The target path for `local`, and what is there: `remote`, or a file in `remote` when that is a directory.
+/// The path for `local`, what is there, and how to write it: `remote`, or an entry of `remote` when that is a directory.
 async fn target_path(
     client: &Client,
     local: &Path,
     remote: &str,
     parents: bool,
-) -> Result<(String, Option<Kind>), Failure> {
-    let there = kind_of(client, remote).await?;
+) -> Result<(String, Option<Kind>, Destination), Failure> {
+    let there = existing(client.stat(remote).await)?.map(|node| node.kind());
     let is_directory = there.map(|there| there == Kind::Directory);
     let directory_meant = remote.ends_with('/');
     match is_directory {
         Some(false) if directory_meant => {
             return Err(Error::from(refusals::not_a_directory(remote)).into());
         }
-        Some(false) => return Ok((remote.to_string(), there)),
+        Some(false) => return Ok((remote.to_string(), there, Destination::path(remote))),
         Some(true) => (),
         None if parents && directory_meant => drop(client.create_with_parents(remote).await?),
         None if directory_meant => {
@@ -149,21 +215,17 @@ async fn target_path(
             if parents {
                 client.create_with_parents(parent_of(remote)).await?;
             }
-            return Ok((remote.to_string(), None));
+            return Ok((remote.to_string(), None, Destination::path(remote)));
         }
     }
     if local.as_os_str() == "-" {
         let message = format!("the standard input has no name: give that of the file in {remote}");
         return Err(Failure::Usage(message));
     }
-    let name = local.file_name().and_then(OsStr::to_str);
-    let name = name.ok_or_else(|| {
-        let message = "its name is not UTF-8: give the name of the remote file";
-        local_failure(local, io::Error::new(io::ErrorKind::InvalidInput, message))
-    })?;
-    let path = join(remote, name);
-    let there = kind_of(client, &path).await?;
-    Ok((path, there))
+    let path = join(remote, &escape(local.file_name().unwrap_or_default()));
+    let there = existing(client.stat_link(path.as_str()).await)?;
+    let to = Destination::entry(path.as_str().into(), there.as_ref());
+    Ok((path, there.map(|node| node.kind()), to))
 }
 
 pub(super) fn local_failure(path: &Path, source: io::Error) -> Failure {
@@ -185,7 +247,7 @@ pub(super) struct Get {
     at: At,
     /// Absolute path
     pub(super) remote: String,
-    /// Local file, a directory that receives it, or - for the standard output
+    /// Local file, pipe or device, a directory that receives it, or - for the standard output
     #[arg(default_value = ".")]
     local: PathBuf,
 }
@@ -195,32 +257,70 @@ impl Get {
         let client = self.at.client(client).await?;
         let remotes = glob::expand(&client, std::slice::from_ref(&self.remote)).await?;
         let files = files(&client, self.blocks.get());
-        if self.local.as_os_str() == "-" {
+        if self.local.as_os_str() == "-" || is_output(&self.local) {
             return print_content(&files, out, &remotes).await;
         }
+        let local = LocalPath::new(&self.local);
         let into = tokio::fs::metadata(&self.local)
             .await
             .is_ok_and(|there| there.is_dir());
-        if remotes.len() > 1 && !into {
-            let shown = self.local.display();
-            let message = format!("several files need a directory as destination: {shown}");
-            return Err(Failure::Usage(message));
-        }
-        let mut documents = Vec::new();
-        for remote in &remotes {
-            let local = match into {
-                // The clean path has no `..`, so the file stays inside the directory.
-                true => self.local.join(name_of(&clean(remote)?)),
-                false => self.local.clone(),
-            };
-            documents.push(self.fetch(&files, out, remote, &local).await?);
-        }
-        match documents.as_slice() {
-            _ if !out.json() => (),
-            [single] => out.document(single),
-            documents => out.document(&json!({ "files": documents })),
+        let local = match into {
+            true => local.held().map_err(|error| local_failure(&self.local, error))?,
+            false => local,
+        };
+        let document = match &remotes[..] {
+            [remote] if into => self.fetch(&files, out, remote, &file_in(&local, remote)?).await?,
+            [remote] => self.fetch(&files, out, remote, &local).await?,
+            _ if into => return Ok(self.fetch_all(&files, out, &remotes, &local).await),
+            _ => {
+                let shown = self.local.display();
+                let message = format!("several files need a directory as destination: {shown}");
+                return Err(Failure::Usage(message));
+            }
+        };
+        if out.json() {
+            out.document(&document);
         }
         Ok(Exit::Ok)
+    }
+
+    /// Downloads files into a directory. One that fails stops no other. Returns the exit code of the first failure.
+    async fn fetch_all(&self, files: &Files, out: &mut Output, remotes: &[String], into: &LocalPath) -> Exit {
+        let (mut documents, mut failed, mut first) = (Vec::new(), Vec::new(), None);
+        let mut made = HashMap::new();
+        for remote in remotes {
+            let fetched = async {
+                let local = file_in(into, remote)?;
+                if let Some(earlier) = made.get(&local.path()) {
+                    let message = format!("{} is already the copy of {earlier}", local.path().display());
+                    return Err(Error::AlreadyExists(message).into());
+                }
+                let document = self.fetch(files, out, remote, &local).await?;
+                made.insert(local.path(), remote);
+                Ok::<_, Failure>(document)
+            };
+            match fetched.await {
+                Ok(document) => documents.push(document),
+                Err(failure) => {
+                    out.remark(printable(&format!("{remote}: {failure}")));
+                    failed.push(Problem::new(remote.clone(), &failure));
+                    let stops = failure.is_cluster_unavailable();
+                    first.get_or_insert(failure);
+                    if stops {
+                        break;
+                    }
+                }
+            }
+        }
+        if out.json() {
+            let mut document = json!({ "files": documents });
+            if let Some(first) = &first {
+                document["error"] = first.document();
+                document["failed"] = json!(failed);
+            }
+            out.document(&document);
+        }
+        first.map_or(Exit::Ok, |failure| failure.exit())
     }
 
     /// Downloads one file. Returns its JSON document.
@@ -229,8 +329,9 @@ impl Get {
         files: &Files,
         out: &mut Output,
         remote: &str,
-        local: &Path,
+        to: &LocalPath,
     ) -> Result<Value, Failure> {
+        let local = &to.path();
         let size = files.stat_file(remote).await?.size;
         if self.no_clobber {
             let exists = tokio::fs::symlink_metadata(local).await.is_ok();
@@ -239,7 +340,7 @@ impl Get {
         let progress = Progress::new(out);
         progress.expect(size);
         progress.name(&printable(remote));
-        let fetched = files.get(remote, local, &|bytes| progress.moved(bytes)).await;
+        let fetched = download(files, remote, to, Preserve::Time, &|bytes| progress.moved(bytes)).await;
         let rate = progress.finish(fetched.as_ref().map_or(0, |fetched| fetched.size));
         let fetched = fetched?;
         let (shown, size) = (local.to_string_lossy(), fetched.size);
@@ -259,6 +360,11 @@ impl Get {
             "bytes_per_second": rate.bytes_per_second,
         }))
     }
+}
+
+/// Where the file `remote` goes in a local directory. The clean path has no `..`, so the file stays inside.
+fn file_in(directory: &LocalPath, remote: &str) -> Result<LocalPath, Error> {
+    Ok(directory.join(&unescape(name_of(&clean(remote)?))))
 }
 
 /// The arguments of `cat`.
@@ -281,7 +387,11 @@ impl Cat {
     }
 }
 
-async fn print_content(files: &Files, out: &mut Output, paths: &[String]) -> Result<Exit, Failure> {
+pub(super) async fn print_content(
+    files: &Files,
+    out: &mut Output,
+    paths: &[String],
+) -> Result<Exit, Failure> {
     if out.json() {
         let message = "--json is not possible here: the output is the content of files";
         return Err(Failure::Usage(message.to_string()));

@@ -1,53 +1,50 @@
 //! Copies one file, link or directory.
 
-use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use minfs_client::files::{self, Content};
+use minfs_client::files::{self, Content, Destination, LocalPath, Preserve};
 use minfs_client::proto::blocks::MAX_BLOCK_BYTES;
-use minfs_client::proto::v1::SetAttributes;
-use minfs_client::{Error, Kind as RemoteKind, Node, Operation};
+use minfs_client::proto::v1::{Condition, Create};
+use minfs_client::{Error, Kind as RemoteKind, Operation, Outcome};
 
-use super::{Copying, Done, Existing, Found, Location, Report, Task};
+use super::local_tree::{self, blocking};
+use super::location::{Place, destination, listed};
+use super::{Copying, Done, Existing, Found, Location, Task, There};
 use crate::Failure;
-use crate::batch::MAX_CHANGES;
-use crate::local::{self, Kind};
-use crate::nodes::{replace_by_link, target};
+use crate::local::Kind;
+use crate::nodes::{clean, replace_by_link};
 use crate::output::{name_of, printable};
-use crate::transfer::local_failure;
+use crate::transfer::{download, open_stream};
 
 impl Copying<'_> {
     pub(super) async fn perform(&self, mut task: Task) -> (Task, Result<Done, Failure>) {
-        let done = match (&task.from, &task.to) {
-            (Location::Remote(from), Location::Remote(to)) if self.inside => {
-                // Each has many requests under way.
-                match self.large_files.acquire().await {
-                    Ok(_permit) => Box::pin(self.copy_inside(&task, from, to)).await,
-                    Err(_stopped) => Ok(Done::default()),
-                }
-            }
-            _ => match task.kind {
-                Kind::Directory => self.directory(&mut task).await,
-                Kind::Symlink => self.link(&task).await,
-                Kind::File | Kind::Special => self.file(&task).await,
-            },
-        };
+        let done = self.copy_entry(&mut task).await;
         (task, done)
     }
 
-    /// What is at the source of a task.
-    async fn found(&self, task: &Task) -> Result<Found, Failure> {
-        if let Some(found) = &task.found {
-            return Ok(found.clone());
+    async fn copy_entry(&self, task: &mut Task) -> Result<Done, Failure> {
+        if let Location::Remote(to) = &task.to {
+            // By inodes the servers would take a path that is too long to be read.
+            clean(&to.path)?;
         }
-        let follow = task.kind != Kind::Symlink;
-        let found = task.from.stat(self.source.client(), follow).await?;
-        found.ok_or_else(|| task.from.missing())
+        match (&task.from, &task.to) {
+            (Location::Remote(from), Location::Remote(to)) if self.inside => {
+                // Each has many requests under way.
+                match self.large_files.acquire().await {
+                    Ok(_permit) => Box::pin(self.copy_inside(&task.found, &from.path, to)).await,
+                    Err(_stopped) => Ok(Done::default()),
+                }
+            }
+            _ => match task.found.kind {
+                Kind::Directory => self.directory(task).await,
+                Kind::Symlink => self.link(task).await,
+                Kind::File | Kind::Special => self.file(task).await,
+            },
+        }
     }
 
     async fn file(&self, task: &Task) -> Result<Done, Failure> {
-        let size = self.found(task).await?.size;
+        let size = task.found.size;
         let is_large = size > MAX_BLOCK_BYTES as u64;
         let Ok(_permit) = self.large_files.acquire_many(is_large.into()).await else {
             // The whole copy has stopped, and its report says so.
@@ -59,94 +56,122 @@ impl Copying<'_> {
             moved.fetch_add(bytes, Ordering::Relaxed);
             self.progress.moved(bytes);
         };
-        let done = self.transfer(task, &count).await;
+        let done = match (&task.from, &task.to) {
+            (_, Location::Remote(to)) => self.store(task, to, &count).await,
+            (Location::Remote(from), Location::Local(to)) => self.fetch(task, from, to, &count).await,
+            (Location::Local(_), Location::Local(_)) => Err(Failure::Usage(format!(
+                "{} is not in the cluster",
+                task.from.shown()
+            ))),
+        };
         // The bar expected the whole file, also if it was skipped or could not be copied.
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         self.progress.moved(size.saturating_sub(moved.into_inner()));
         done
     }
 
-    pub(super) async fn transfer(&self, task: &Task, moved: files::Progress<'_>) -> Result<Done, Failure> {
-        let keep = match self.existing {
-            Existing::Replace => false,
-            Existing::Keep => task.to.stat(self.target.client(), false).await?.is_some(),
-            Existing::Compare { replace } => self.is_copied(task, replace, moved).await?,
+    /// What is at the destination itself.
+    async fn there(&self, task: &Task) -> Result<Option<Found>, Failure> {
+        match &task.there {
+            There::Named => task.to.itself().stat(self.target.client()).await,
+            There::Unknown => task.to.stat(self.target.client()).await,
+            There::Seen(there) => Ok(there.as_deref().cloned()),
+        }
+    }
+
+    /// Writes a file to the cluster.
+    async fn store(&self, task: &Task, place: &Place, moved: files::Progress<'_>) -> Result<Done, Failure> {
+        let there = self.there(task).await?;
+        let keep = match (self.existing, &there) {
+            (Existing::Replace, _) | (_, None) => false,
+            (Existing::Keep, Some(_)) => true,
+            (Existing::Compare { replace }, Some(there)) => {
+                self.is_copied(task, there, replace, moved).await?
+            }
         };
         if keep {
-            return Ok(Done {
-                already_there: 1,
-                ..Done::default()
-            });
+            return Ok(Done::entry(false));
         }
-        let stored = match (&task.from, &task.to) {
-            (Location::Local(from), Location::Remote(to)) => {
-                let content = Content::open(from).await?;
-                self.target.put(content, to, moved).await?
-            }
-            (Location::Remote(from), Location::Remote(to)) => {
-                self.target.copy(self.source, from, to, moved).await?
-            }
-            (Location::Remote(from), Location::Local(to)) => {
-                let fetched = self.source.get(from, to, moved).await?;
-                return Ok(Done {
-                    files: 1,
-                    bytes: fetched.size,
-                    unverified: !fetched.verified,
-                    ..Done::default()
-                });
-            }
-            (Location::Local(from), Location::Local(_)) => {
-                let message = format!("{} is not in the cluster", from.display());
-                return Err(Failure::Usage(message));
+        let to = match task.there {
+            There::Named if !self.keeps_existing() => Destination::path(&place.path),
+            There::Named | There::Unknown | There::Seen(_) => destination(place, there.as_ref()),
+        };
+        let stored = match &task.from {
+            Location::Remote(from) => self.target.copy_to(self.source, &from.path, &to, moved).await,
+            Location::Local(from) => {
+                let mut content = match task.found.kind {
+                    Kind::Special => open_stream(&from.path()).await?,
+                    _ => Content::open_local(from, self.owners).await?,
+                };
+                content.condition = self.keeps_existing().then_some(Condition::MISSING);
+                self.target.put_to(content, &to, moved).await
             }
         };
+        match stored.map_err(Failure::from) {
+            Err(Failure::Client(Error::AlreadyExists(_))) if self.keeps_existing() => Ok(Done::entry(false)),
+            Err(failure) => Err(failure),
+            Ok(stored) => Ok(Done {
+                bytes: stored.size,
+                under_replicated_blocks: stored.under_replicated_blocks,
+                ..Done::entry(true)
+            }),
+        }
+    }
+
+    /// Writes a local file.
+    async fn fetch(
+        &self,
+        task: &Task,
+        from: &Place,
+        to: &LocalPath,
+        moved: files::Progress<'_>,
+    ) -> Result<Done, Failure> {
+        if self.keeps_existing() && self.there(task).await?.is_some() {
+            return Ok(Done::entry(false));
+        }
+        let preserve = match (self.archive, self.owners) {
+            (false, _) => Preserve::Time,
+            (true, false) => Preserve::Mode,
+            (true, true) => Preserve::Owner,
+        };
+        let fetched = download(self.source, &from.path, to, preserve, moved).await?;
         Ok(Done {
-            files: 1,
-            bytes: stored.size,
-            under_replicated_blocks: stored.under_replicated_blocks,
-            ..Done::default()
+            bytes: fetched.size,
+            unverified: !fetched.verified,
+            ..Done::entry(true)
         })
     }
 
     async fn link(&self, task: &Task) -> Result<Done, Failure> {
-        let to = self.found(task).await?.link_to;
+        let (link, owners, replace) = (task.found.clone(), self.owners, !self.keeps_existing());
         let made = match &task.to {
-            Location::Remote(path) => match self.target.client().create_link(path, &to).await {
-                Err(Error::AlreadyExists(_)) if !self.keeps_existing() => {
-                    replace_by_link(self.target.client(), path, &to)
+            Location::Local(local) => {
+                blocking(local, move |it| local_tree::make_link(it, &link, owners, replace)).await?
+            }
+            Location::Remote(place) => {
+                let (client, create) = (
+                    self.target.client(),
+                    self.creation(place, RemoteKind::Symlink, &link),
+                );
+                match client.change(Operation::Create(create.clone())).await {
+                    Err(Error::AlreadyExists(_)) if replace => replace_by_link(client, &place.path, create)
                         .await
-                        .map(|()| true)?
-                }
-                Err(Error::AlreadyExists(_)) => false,
-                created => created.map(|()| true)?,
-            },
-            Location::Local(path) => {
-                let replaced = match self.keeps_existing() {
-                    true => Ok(()),
-                    false => match tokio::fs::remove_file(path).await {
-                        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                        _ => Ok(()),
-                    },
-                };
-                let linked = match replaced {
-                    Ok(()) => tokio::fs::symlink(&to, path).await,
-                    error => error,
-                };
-                match linked {
-                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists && self.keeps_existing() => {
-                        false
-                    }
-                    linked => linked
-                        .map(|()| true)
-                        .map_err(|error| local_failure(path, error))?,
+                        .map(|()| true)?,
+                    Err(Error::AlreadyExists(_)) => false,
+                    created => created.map(|_| true)?,
                 }
             }
         };
-        Ok(Done {
-            files: u64::from(made),
-            already_there: u64::from(!made),
-            ..Done::default()
-        })
+        Ok(Done::entry(made))
+    }
+
+    fn creation(&self, place: &Place, kind: RemoteKind, source: &Found) -> Create {
+        Create {
+            target: Some(place.target.clone()),
+            kind: kind.into(),
+            link_to: source.link_to.clone(),
+            attributes: Some(source.attributes(self.owners)),
+        }
     }
 
     pub(super) fn keeps_existing(&self) -> bool {
@@ -160,120 +185,76 @@ impl Copying<'_> {
     async fn directory(&self, task: &mut Task) -> Result<Done, Failure> {
         let mut done = Done::default();
         if task.rest.is_none() {
-            let attributes = self.found(task).await?.attributes;
-            if self.make(&task.to).await? {
-                let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
-                directories.push((task.to.clone(), attributes));
-            }
+            (task.to, task.there) = self.make(&task.to, &task.found).await?;
             done.directories = 1;
         }
-        let child = |name: &str, kind, found| Task {
-            from: task.from.child(name),
-            to: task.to.child(name),
-            kind,
-            found,
-            rest: None,
-        };
-        match &task.from {
-            Location::Local(path) => {
-                let listing = local::read_directory(path.clone()).await;
-                let listing = listing.map_err(|error| local_failure(path, error))?;
-                for (name, kind) in listing.entries {
-                    match kind {
-                        Kind::Directory | Kind::File | Kind::Symlink => {
-                            done.below.push(child(&name, kind, None));
-                        }
-                        Kind::Special => done.skipped.count(kind),
-                    }
-                }
-                done.skipped.non_utf8_names = listing.non_utf8;
-            }
-            Location::Remote(path) => {
+        let (entries, rest) = match &task.from {
+            Location::Local(_) => (task.from.list(self.source.client()).await?, None),
+            Location::Remote(place) => {
                 let mut pages = match task.rest.take() {
                     Some(pages) => pages,
-                    None => self.source.client().pages(path, "")?,
+                    None => self.source.client().pages(&place.path, "")?,
                 };
-                if let Some(nodes) = pages.next().await? {
-                    for node in nodes {
-                        check_name(path, &node)?;
-                        let (name, found) = (node.name.clone(), Found::from(node));
-                        done.below.push(child(&name, found.kind, Some(found)));
-                    }
-                    done.below.push(Task {
-                        from: task.from.clone(),
-                        to: task.to.clone(),
-                        kind: Kind::Directory,
-                        found: None,
-                        rest: Some(pages),
-                    });
-                }
+                let Some(nodes) = pages.next().await? else {
+                    return Ok(done);
+                };
+                let entries = nodes.into_iter().map(|node| listed(&place.path, node));
+                (entries.collect(), Some(pages))
             }
+        };
+        for (name, found) in entries {
+            let (from, to) = (task.from.child(&name), task.to.child(&name));
+            match found {
+                Ok(found) if found.kind == Kind::Special => done.skip_special(&from),
+                Ok(found) => done.below.push(Task::new(from, to, found, task.there.clone())),
+                Err(failure) => done.failed.push((from.shown(), failure)),
+            }
+        }
+        if rest.is_some() {
+            let (from, to) = (task.from.clone(), task.to.clone());
+            let same = Task::new(from, to, task.found.clone(), task.there.clone());
+            done.below.push(Task { rest, ..same });
         }
         // The last entry leaves the stack first.
         done.below.reverse();
         Ok(done)
     }
 
-    /// Creates a directory. Returns whether it did not exist.
-    async fn make(&self, location: &Location) -> Result<bool, Failure> {
-        let taken = match location {
-            Location::Local(path) => match tokio::fs::create_dir(path).await {
-                Ok(()) => return Ok(true),
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => local_failure(path, error),
-                Err(error) => return Err(local_failure(path, error)),
-            },
-            Location::Remote(path) => match self.target.client().create(path, RemoteKind::Directory).await {
-                Ok(()) => return Ok(true),
-                Err(taken @ Error::AlreadyExists(_)) => taken.into(),
-                Err(error) => return Err(error.into()),
-            },
-        };
-        match location.stat(self.target.client(), true).await? {
-            Some(found) if found.kind == Kind::Directory => Ok(false),
-            _ => Err(taken),
-        }
-    }
-
-    /// Sets the permissions and the times of the new directories, those below before those above.
-    pub(super) async fn finish_directories(&self, report: &mut Report) {
-        let directories = {
-            let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
-            std::mem::take(&mut *directories)
-        };
-        let mut remote = Vec::new();
-        for (location, attributes) in directories.into_iter().rev() {
-            match &location {
-                Location::Local(path) => {
-                    if let Err(error) = local::set_attributes(path, &attributes) {
-                        report.fail(location.shown(), &local_failure(path, error));
-                    }
+    /// Creates the copy of a directory, unless a directory is there; a link to one is not enough. Returns it, and what is known
+    /// of the names in it.
+    async fn make(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+        let made = match to {
+            Location::Local(local) => {
+                // The permissions of the group are not for the group that it has until the end.
+                let mode = if self.owners { 0 } else { source.mode };
+                if !blocking(local, move |it| local_tree::make_directory(it, mode)).await? {
+                    self.prepare(to, None, source).await?;
+                    return Ok((to.clone(), There::Unknown));
                 }
-                Location::Remote(path) => match target(path) {
-                    Ok(target) => remote.push(Operation::SetAttributes(SetAttributes {
-                        target: Some(target),
-                        attributes: Some(attributes),
-                    })),
-                    Err(error) => report.fail(location.shown(), &error.into()),
-                },
+                to.clone()
             }
-        }
-        for changes in remote.chunks(MAX_CHANGES) {
-            let results = self.target.client().change_each(changes.to_vec()).await;
-            // A directory that another client deleted meanwhile needs no attributes.
-            if let Err(error) = results {
-                report.fail("the attributes of directories".to_owned(), &error.into());
-                return;
+            Location::Remote(place) => {
+                let create = Operation::Create(self.creation(place, RemoteKind::Directory, source));
+                match self.target.client().change(create).await {
+                    Ok(Outcome::Created(created)) => Location::Remote(place.entered(created.inode)),
+                    Ok(_) | Err(Error::AlreadyExists(_)) => return self.reuse(to, source).await,
+                    Err(error) => return Err(error.into()),
+                }
             }
-        }
+        };
+        self.set_at_end(&made, source.attributes(self.owners));
+        Ok((made, There::Seen(None)))
     }
-}
 
-/// A wrong name from a server must not lead to a write outside the directory.
-pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
-    let name = node.name.as_str();
-    if name.is_empty() || name == "." || name == ".." || name.contains('/') {
-        let message = format!("the listing of {directory} has an invalid name: {name:?}");
-        return Err(Error::FailedPrecondition(message).into());
+    /// The same in the cluster, when the name is taken.
+    async fn reuse(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+        let there = to.stat(self.target.client()).await?;
+        let Some(there) = there.filter(|there| there.kind == Kind::Directory) else {
+            let message = format!("already exists, and is not a directory: {}", to.shown());
+            return Err(Error::AlreadyExists(message).into());
+        };
+        let directory = to.entered(&there);
+        self.prepare(&directory, Some(there.mode), source).await?;
+        Ok((directory, There::Unknown))
     }
-    Ok(())
 }

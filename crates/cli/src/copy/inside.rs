@@ -7,57 +7,51 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::FuturesUnordered;
-use minfs_client::proto::v1::{Copy, SetAttributes};
+use minfs_client::proto::v1::Copy;
 use minfs_client::{
     AttributeChange, Client, Error, Kind as RemoteKind, MAX_OPERATIONS, Moment, Node, Operation, Options,
     Outcome, Pages, Source, Target,
 };
 
-use super::entry::check_name;
-use super::{Copying, Done, Found, Task};
+use super::attributes::set_attributes;
+use super::location::{Place, check_name};
+use super::{Copying, Done, Found};
 use crate::Failure;
 use crate::arguments::REMOTE;
 use crate::local::Kind;
-use crate::output::join;
 
 /// The most directories that are listed, and requests with copies that are sent, at once.
 const LISTS: usize = 16;
 const REQUESTS: usize = 8;
+/// The most directories whose times are read at once.
+const TIMES: usize = 128;
 /// No directory is listed while so many copies wait.
 const MOST_WAITING: usize = 10 * MAX_OPERATIONS;
 
 impl Copying<'_> {
-    pub(super) async fn copy_inside(&self, task: &Task, from: &str, to: &str) -> Result<Done, Failure> {
-        let found = match &task.found {
-            Some(found) => found.clone(),
-            None => Found::from(self.source.client().stat_link(from).await?),
-        };
-        // The servers copy a link as a link.
-        if found.through_link && task.kind != Kind::Directory {
-            return self.transfer(task, &|bytes| self.progress.moved(bytes)).await;
-        }
+    /// `from` has no link on its way.
+    pub(super) async fn copy_inside(&self, found: &Found, from: &str, to: &Place) -> Result<Done, Failure> {
         let replace = !self.keeps_existing();
         let (source, client) = (self.source.client(), self.target.client());
-        let done = if task.kind == Kind::Directory {
-            let mut done = copy_tree(source, client, from, to, replace).await?;
+        let done = if found.kind == Kind::Directory {
+            let mut done = copy_tree_to(source, client, from, to.clone(), replace, self.archive).await?;
             for (path, _) in &mut done.failed {
                 path.insert_str(0, REMOTE);
             }
             done
         } else {
-            let copied = client.at(source.moment()).copy(from, to, replace).await;
+            let copied = client
+                .at(source.moment())
+                .copy(from, to.target.clone(), replace)
+                .await;
             match copied {
                 Ok(()) => Done {
-                    files: 1,
                     bytes: found.size,
-                    ..Done::default()
+                    ..Done::entry(true)
                 },
-                Err(Error::AlreadyExists(_)) if !replace => Done {
-                    already_there: 1,
-                    ..Done::default()
-                },
+                Err(Error::AlreadyExists(_)) if !replace => Done::entry(false),
                 Err(error) => return Err(error.into()),
             }
         };
@@ -78,12 +72,27 @@ pub(crate) async fn copy_tree(
     to: &str,
     replace: bool,
 ) -> Result<Done, Failure> {
-    let (held, source) = HeldMoment::of(source).await?;
+    copy_tree_to(source, target, from, to.into(), replace, false).await
+}
+
+/// The same. With `archive`, an existing directory gets the attributes of its source.
+async fn copy_tree_to(
+    source: &Client,
+    target: &Client,
+    from: &str,
+    to: Place,
+    replace: bool,
+    archive: bool,
+) -> Result<Done, Failure> {
+    let is_present = source.moment() == Moment::PRESENT;
+    let (held, source) = HeldMoment::of(source, from).await?;
     let root = source.stat(from).await?;
     let mut copy = TreeCopy {
         source,
         target: target.clone(),
         replace,
+        archive,
+        is_present,
         waiting: Vec::new(),
         directories: Vec::new(),
         times: Vec::new(),
@@ -92,7 +101,7 @@ pub(crate) async fn copy_tree(
     };
     copy.waiting.push(Item {
         from: Place::from(from),
-        to: Place::from(to),
+        to,
         node: root,
     });
     copy.run().await;
@@ -108,43 +117,10 @@ struct Item {
     node: Node,
 }
 
-/// Where something is.
-struct Place {
-    target: Target,
-    /// For messages.
-    path: String,
-}
-
-impl From<&str> for Place {
-    fn from(path: &str) -> Self {
-        let target = path.into();
-        let path = path.to_owned();
-        Place { target, path }
-    }
-}
-
-/// A directory, for what is in it.
-struct Directory {
-    inode: u64,
-    path: String,
-}
-
-impl Directory {
-    fn place(&self, name: &str) -> Place {
-        Place {
-            target: Target {
-                directory: self.inode,
-                path: name.to_owned(),
-            },
-            path: join(&self.path, name),
-        }
-    }
-}
-
 /// A directory that exists at its new place, and the names in it that were not read yet.
 struct Listing {
-    from: Directory,
-    to: Directory,
+    from: Place,
+    to: Place,
     pages: Pages,
 }
 
@@ -157,11 +133,15 @@ struct TreeCopy {
     source: Client,
     target: Client,
     replace: bool,
+    archive: bool,
+    /// The source is what is there now.
+    is_present: bool,
     /// Their directories exist.
     waiting: Vec<Item>,
     directories: Vec<Listing>,
-    /// The times of new directories, by inode. They are set at the end, because each new file changes them.
-    times: Vec<(u64, i64)>,
+    /// The directories that get the time of their source: each with the inode and the time of that. It is set at the end,
+    /// because each new file changes it.
+    times: Vec<(Place, u64, i64)>,
     done: Done,
     /// The cluster does not answer.
     stopped: bool,
@@ -237,8 +217,8 @@ impl TreeCopy {
                 continue;
             }
             self.waiting.push(Item {
-                from: listing.from.place(&node.name),
-                to: listing.to.place(&node.name),
+                from: listing.from.child(&node.name),
+                to: listing.to.child(&node.name),
                 node,
             });
         }
@@ -260,7 +240,7 @@ impl TreeCopy {
             let is_directory = item.node.kind() == RemoteKind::Directory;
             match result {
                 Ok(Outcome::Created(created)) if is_directory => {
-                    self.times.push((created.inode, item.node.mtime_ms));
+                    self.keep_time(&item, created.inode);
                     self.enter(item, created.inode);
                 }
                 Ok(_) => {
@@ -268,8 +248,10 @@ impl TreeCopy {
                     self.done.bytes += item.node.size;
                 }
                 Err(taken @ Error::AlreadyExists(_)) if is_directory => {
-                    match self.target.stat(item.to.target.clone()).await {
-                        Ok(there) if there.kind() == RemoteKind::Directory => self.enter(item, there.inode),
+                    match self.target.stat_link(item.to.target.clone()).await {
+                        Ok(there) if there.kind() == RemoteKind::Directory => {
+                            self.merge(item, there.inode).await
+                        }
                         Ok(_) => self.fail(item.from.path, taken.into()),
                         Err(error) => self.fail(item.from.path, error.into()),
                     }
@@ -280,17 +262,27 @@ impl TreeCopy {
         }
     }
 
+    fn keep_time(&mut self, Item { to, node, .. }: &Item, copy: u64) {
+        self.times.push((to.entered(copy), node.inode, node.mtime_ms));
+    }
+
+    /// Goes on with a directory that was at its new place before, with the inode `there`.
+    async fn merge(&mut self, item: Item, there: u64) {
+        if self.archive {
+            let attributes = Found::from(item.node.clone()).attributes(true);
+            let set = set_attributes(&item.to.entered(there), attributes);
+            if let Err(error) = self.target.change(set).await {
+                return self.fail(item.from.path, error.into());
+            }
+            self.keep_time(&item, there);
+        }
+        self.enter(item, there);
+    }
+
     /// Goes on with the content of a directory that exists at its new place now, with the inode `copy`.
     fn enter(&mut self, Item { from, to, node }: Item, copy: u64) {
         self.done.directories += 1;
-        let from = Directory {
-            inode: node.inode,
-            path: from.path,
-        };
-        let to = Directory {
-            inode: copy,
-            path: to.path,
-        };
+        let (from, to) = (from.entered(node.inode), to.entered(copy));
         // By its path: in the past, a directory that was renamed since is not found by its inode.
         match self.source.pages(&from.path, "") {
             Ok(pages) => self.directories.push(Listing { from, to, pages }),
@@ -304,23 +296,37 @@ impl TreeCopy {
     }
 
     async fn set_times(&mut self) {
-        for times in self.times.chunks(MAX_OPERATIONS) {
-            let set = times.iter().map(|(directory, mtime_ms)| {
-                Operation::SetAttributes(SetAttributes {
-                    target: Some(Target {
-                        directory: *directory,
-                        path: String::new(),
-                    }),
-                    attributes: Some(AttributeChange {
-                        mtime_ms: Some(*mtime_ms),
-                        ..AttributeChange::default()
-                    }),
-                })
-            });
-            if self.stopped || self.target.change_each(set.collect()).await.is_err() {
+        for times in std::mem::take(&mut self.times).chunks(TIMES) {
+            if self.stopped {
                 return;
             }
+            let set = times.iter().map(async |(to, source, mtime_ms)| {
+                let attributes = AttributeChange {
+                    mtime_ms: Some(self.present_time(*source).await.unwrap_or(*mtime_ms)),
+                    ..AttributeChange::default()
+                };
+                set_attributes(to, attributes)
+            });
+            let results = self.target.change_each(join_all(set).await).await;
+            let results = results.unwrap_or_else(|error| vec![Err(error)]);
+            for ((to, ..), result) in times.iter().zip(results) {
+                match result {
+                    // A directory that another client deleted meanwhile needs no time.
+                    Ok(_) | Err(Error::NotFound(_)) => (),
+                    Err(error) => self.fail(to.path.clone(), error.into()),
+                }
+            }
         }
+    }
+
+    /// The time of a directory of the source, if the present is copied. At a moment, a directory has the time that it was
+    /// created with or given, and not that of the last change in it.
+    async fn present_time(&self, directory: u64) -> Option<i64> {
+        let path = String::new();
+        let asked = self
+            .is_present
+            .then(|| self.target.stat(Target { directory, path }))?;
+        Some(asked.await.ok()?.mtime_ms)
     }
 }
 
@@ -335,8 +341,8 @@ struct HeldMoment {
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HeldMoment {
-    /// Keeps the moment of `client` readable. Also returns a client that reads it.
-    async fn of(client: &Client) -> Result<(Self, Client), Error> {
+    /// Keeps the moment of `client` readable. Also returns a client that reads it. The user may read `directory`.
+    async fn of(client: &Client, directory: &str) -> Result<(Self, Client), Error> {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let name = format!("copying-{}-{}", since_1970.as_millis(), std::process::id());
         let mut held = HeldMoment {
@@ -348,8 +354,16 @@ impl HeldMoment {
             // Snapshots are for administrators. The past is kept for a while without them.
             Err(Error::Denied(_)) => {
                 held.name = None;
-                let now = i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX);
-                Ok((held, client.at(Moment::time(now))))
+                if client.moment() != Moment::PRESENT {
+                    return Ok((held, client.clone()));
+                }
+                // This machine's clock may be behind the servers'. The last change may be older than the past that is kept.
+                let now = Moment::time(i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX));
+                let last = client.last_change(directory).await?;
+                Ok((
+                    held,
+                    client.at(std::cmp::max_by_key(now, last, |moment| moment.number())),
+                ))
             }
             Err(error) => {
                 held.name = None;

@@ -1,25 +1,74 @@
-//! The arguments of `cp`: local paths and cluster paths. As in coreutils' `cp`, the end of a path matters.
+//! Local paths and cluster paths, and what is there. As in coreutils' `cp`, the end of an argument matters.
+//!
+//! Invariant: links are followed in what the user typed, and nowhere below a destination. There, a local entry is opened from
+//! the open root, and an entry in the cluster is named by the inode of its directory.
 
 use std::ffi::OsStr;
 use std::io;
-use std::path::{Path, PathBuf};
 
-use minfs_client::files::attributes_of;
-use minfs_client::{self as client, AttributeChange, Client, Error, Node};
-use minfs_proto::path::CleanPath;
+use minfs_client::files::{Destination, LocalPath};
+use minfs_client::names::{escape, escape_typed, unescape};
+use minfs_client::proto::refusals;
+use minfs_client::{self as client, AttributeChange, Client, Error, Node, Target};
 
+use super::local_tree::{self, blocking};
 use crate::Failure;
 use crate::arguments::REMOTE;
 use crate::local::Kind;
+use crate::nodes::clean;
 use crate::output::{join, name_of};
 use crate::transfer::local_failure;
 
 /// A local path or a cluster path.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone)]
 pub(super) enum Location {
-    Local(PathBuf),
-    /// A clean path.
-    Remote(String),
+    Local(LocalPath),
+    Remote(Place),
+}
+
+/// Where something is in the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    /// For changes.
+    pub(super) target: Target,
+    /// A clean path: for messages, and to read a source.
+    pub(super) path: String,
+}
+
+impl From<&str> for Place {
+    fn from(path: &str) -> Self {
+        let (target, path) = (path.into(), path.to_owned());
+        Place { target, path }
+    }
+}
+
+impl Place {
+    /// The directory with this inode, which is at this place now.
+    pub(super) fn entered(&self, directory: u64) -> Self {
+        let path = String::new();
+        Place {
+            target: Target { directory, path },
+            path: self.path.clone(),
+        }
+    }
+
+    pub(super) fn child(&self, name: &str) -> Self {
+        let path = match self.target.path.as_str() {
+            "" => name.to_owned(),
+            above => join(above, name),
+        };
+        let directory = self.target.directory;
+        Place {
+            target: Target { directory, path },
+            path: join(&self.path, name),
+        }
+    }
+
+    /// A message of the servers, with the path in place of the directory's inode.
+    pub(super) fn explain(&self, message: &str) -> String {
+        let Target { directory, path } = &self.target;
+        message.replace(&format!("{path} in directory {directory}"), &self.path)
+    }
 }
 
 /// A path as it was given.
@@ -39,14 +88,17 @@ pub(crate) fn names_content(path: &[u8]) -> bool {
     matches!(parts.find(|part| !part.is_empty()), None | Some(b"." | b".."))
 }
 
+/// The cluster path in an argument; `None` if it is a local path.
+pub(super) fn remote_path(typed: &OsStr) -> Option<String> {
+    escape_typed(typed).strip_prefix(REMOTE).map(str::to_owned)
+}
+
 impl PathArgument {
     pub(super) fn parse(typed: &OsStr) -> Result<Self, Failure> {
-        let (location, path) = match typed.to_str().and_then(|typed| typed.strip_prefix(REMOTE)) {
-            None => (Location::Local(PathBuf::from(typed)), typed.as_encoded_bytes()),
-            Some(path) => match CleanPath::parse(path) {
-                Ok(clean) => (Location::Remote(clean.as_str().to_string()), path.as_bytes()),
-                Err(refusal) => return Err(Error::InvalidArgument(refusal.to_string()).into()),
-            },
+        let remote = remote_path(typed);
+        let (location, path) = match &remote {
+            None => (Location::Local(LocalPath::new(typed)), typed.as_encoded_bytes()),
+            Some(path) => (Location::Remote(clean(path)?.as_str().into()), path.as_bytes()),
         };
         let content = names_content(path);
         Ok(Self {
@@ -60,8 +112,16 @@ impl PathArgument {
 impl Location {
     pub(super) fn shown(&self) -> String {
         match self {
-            Location::Local(path) => path.to_string_lossy().into_owned(),
-            Location::Remote(path) => format!("{REMOTE}{path}"),
+            Location::Local(local) => local.path().to_string_lossy().into_owned(),
+            Location::Remote(place) => format!("{REMOTE}{}", place.path),
+        }
+    }
+
+    /// Another text for each path. That of a directory sorts before those below it.
+    pub(super) fn key(&self) -> String {
+        match self {
+            Location::Local(local) => escape(local.path().as_os_str()),
+            Location::Remote(_) => self.shown(),
         }
     }
 
@@ -69,91 +129,118 @@ impl Location {
         matches!(self, Location::Local(_))
     }
 
+    /// `name` is a name as the cluster has it.
     pub(super) fn child(&self, name: &str) -> Self {
         match self {
-            Location::Local(path) => Location::Local(path.join(name)),
-            Location::Remote(path) => Location::Remote(join(path, name)),
+            Location::Local(local) => Location::Local(local.join(&unescape(name))),
+            Location::Remote(place) => Location::Remote(place.child(name)),
         }
     }
 
-    /// The last part of the path.
-    pub(super) fn name(&self) -> Result<String, Failure> {
+    /// The last part of the path, as the cluster has it.
+    pub(super) fn name(&self) -> String {
         match self {
-            Location::Remote(path) => Ok(name_of(path).to_string()),
-            Location::Local(path) => match path.file_name().map(OsStr::to_str) {
-                Some(Some(name)) => Ok(name.to_string()),
-                None | Some(None) => {
-                    let error = io::Error::new(io::ErrorKind::InvalidInput, "the name is not UTF-8");
-                    Err(local_failure(path, error))
-                }
-            },
+            Location::Remote(place) => name_of(&place.path).to_string(),
+            Location::Local(local) => escape(local.path().file_name().unwrap_or_default()),
         }
     }
 
-    /// What is there; `None` when nothing is. `follow`: a symbolic link stands for what it points to.
-    pub(super) async fn stat(&self, client: &Client, follow: bool) -> Result<Option<Found>, Failure> {
+    /// For an argument: the entry itself, also if it is a link.
+    pub(super) fn itself(&self) -> Self {
         match self {
-            Location::Remote(path) => {
-                let found = match client.stat_link(path).await {
-                    Ok(node) if follow && !node.link_to.is_empty() => {
-                        let node = client.stat(path).await;
-                        node.map(|node| Found {
-                            through_link: true,
-                            ..Found::from(node)
-                        })
-                    }
-                    node => node.map(Found::from),
-                };
-                match found {
-                    Ok(found) => Ok(Some(found)),
-                    Err(Error::NotFound(_)) => Ok(None),
-                    Err(error) => Err(error.into()),
-                }
+            Location::Local(local) => Location::Local(LocalPath::entry(&local.path())),
+            Location::Remote(_) => self.clone(),
+        }
+    }
+
+    /// For an argument that is written to: what is below it stays there, whatever its path comes to mean.
+    pub(super) async fn held(self) -> Result<Self, Failure> {
+        match &self {
+            Location::Local(local) => Ok(Location::Local(blocking(local, |it| it.clone().held()).await?)),
+            Location::Remote(_) => Ok(self),
+        }
+    }
+
+    /// The directory that was found here, to write into it.
+    pub(super) fn entered(&self, found: &Found) -> Self {
+        match self {
+            Location::Local(_) => self.clone(),
+            Location::Remote(place) => Location::Remote(place.entered(found.inode)),
+        }
+    }
+
+    /// What is there; `None` when nothing is.
+    pub(super) async fn stat(&self, client: &Client) -> Result<Option<Found>, Failure> {
+        match self {
+            Location::Remote(place) => found(client.stat_link(place.target.clone()).await),
+            Location::Local(local) => blocking(local, local_tree::stat).await,
+        }
+    }
+
+    /// For an argument: what it leads to.
+    pub(super) async fn stat_followed(&self, client: &Client) -> Result<Option<Found>, Failure> {
+        match self {
+            Location::Remote(place) => found(client.stat(place.target.clone()).await),
+            Location::Local(_) => self.stat(client).await,
+        }
+    }
+
+    /// The entries of this directory.
+    pub(super) async fn list(&self, client: &Client) -> Result<Vec<Listed>, Failure> {
+        match self {
+            Location::Remote(place) => {
+                let nodes = client.list(place.target.clone()).await?.into_iter();
+                Ok(nodes.map(|node| listed(&place.path, node)).collect())
             }
-            Location::Local(path) => {
-                let read = match follow {
-                    true => tokio::fs::metadata(path).await,
-                    false => tokio::fs::symlink_metadata(path).await,
-                };
-                match read {
-                    Ok(there) => Ok(Some(Found {
-                        kind: Kind::of(there.file_type()),
-                        size: there.len(),
-                        attributes: attributes_of(&there),
-                        through_link: false,
-                        link_to: match there.is_symlink() {
-                            true => link_to(path).await?,
-                            false => String::new(),
-                        },
-                        md5: String::new(),
-                    })),
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                    Err(error) => Err(local_failure(path, error)),
-                }
-            }
+            Location::Local(local) => blocking(local, local_tree::list).await,
         }
     }
 
     pub(super) fn missing(&self) -> Failure {
         match self {
-            Location::Remote(path) => Error::NotFound(format!("not found: {path}")).into(),
-            Location::Local(path) => local_failure(path, io::ErrorKind::NotFound.into()),
+            Location::Remote(place) => Error::NotFound(format!("not found: {}", place.path)).into(),
+            Location::Local(local) => local_failure(&local.path(), io::ErrorKind::NotFound.into()),
         }
     }
 
     pub(super) fn not_a_directory(&self) -> Failure {
-        Error::FailedPrecondition(format!("not a directory: {}", self.shown())).into()
+        Error::from(refusals::not_a_directory(self.shown())).into()
+    }
+
+    /// Why a pipe, socket or device in a tree is not copied.
+    pub(super) fn special(&self) -> Failure {
+        let why = io::Error::other("the cluster cannot store a pipe, socket or device");
+        local_failure(self.shown().as_ref(), why)
     }
 }
 
-/// The path to which a local link points.
-pub(super) async fn link_to(path: &Path) -> Result<String, Failure> {
-    let to = tokio::fs::read_link(path).await;
-    let to = to.map_err(|error| local_failure(path, error))?;
-    to.into_os_string().into_string().map_err(|_| {
-        let message = "the link points to a path that is not UTF-8";
-        local_failure(path, io::Error::new(io::ErrorKind::InvalidInput, message))
-    })
+fn found(node: Result<Node, Error>) -> Result<Option<Found>, Failure> {
+    match node {
+        Ok(node) => Ok(Some(node.into())),
+        Err(Error::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A name in a directory, as the cluster has it, and what is there.
+pub(super) type Listed = (String, Result<Found, Failure>);
+
+/// A node in the listing of `directory`.
+pub(super) fn listed(directory: &str, node: Node) -> Listed {
+    (
+        node.name.clone(),
+        check_name(directory, &node).map(|()| node.into()),
+    )
+}
+
+/// A wrong name from a server must not lead to a write outside the directory.
+pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
+    let name = node.name.as_str();
+    if name.is_empty() || name == "." || name == ".." || name.contains('/') {
+        let message = format!("the listing of {directory} has an invalid name: {name:?}");
+        return Err(Error::FailedPrecondition(message).into());
+    }
+    Ok(())
 }
 
 /// A file, directory or link, local or in the cluster.
@@ -162,14 +249,44 @@ pub(super) struct Found {
     pub(super) kind: Kind,
     /// In bytes. For a directory in the cluster: of everything below it; for a local one it means nothing.
     pub(super) size: u64,
-    /// The permissions and the modification time.
-    pub(super) attributes: AttributeChange,
-    /// The path is that of a link in the cluster, and this is what the link points to.
-    pub(super) through_link: bool,
-    /// The path to which a link points.
+    pub(super) mode: u32,
+    /// The user and the group.
+    pub(super) owner: (u32, u32),
+    pub(super) mtime_ms: i64,
+    /// The path to which a link points, as the cluster has it.
     pub(super) link_to: String,
-    /// The MD5 digest of a file, if the cluster has it.
+    /// Only local: the file has more names, which may be outside the tree.
+    pub(super) has_hard_links: bool,
+    /// Only in the cluster: the MD5 digest of a file if it is known, the inode and the version.
     pub(super) md5: String,
+    pub(super) inode: u64,
+    pub(super) version: u64,
+}
+
+impl Found {
+    /// What a copy gets: the time, the mode unless it is a link, and with `owner` the user and the group.
+    pub(super) fn attributes(&self, owner: bool) -> AttributeChange {
+        AttributeChange {
+            mode: (self.kind != Kind::Symlink).then_some(self.mode),
+            mtime_ms: Some(self.mtime_ms),
+            uid: owner.then_some(self.owner.0),
+            gid: owner.then_some(self.owner.1),
+            ..AttributeChange::default()
+        }
+    }
+}
+
+/// Where a file goes that replaces `there`.
+pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
+    let seen = there.map(|there| {
+        let mut node = Node::default();
+        node.version = there.version;
+        if there.kind == Kind::Symlink {
+            node.set_kind(client::Kind::Symlink);
+        }
+        node
+    });
+    Destination::entry(place.target.clone(), seen.as_ref())
 }
 
 impl From<Node> for Found {
@@ -181,14 +298,14 @@ impl From<Node> for Found {
                 client::Kind::Symlink => Kind::Symlink,
             },
             size: node.size,
-            attributes: AttributeChange {
-                mode: Some(node.mode),
-                mtime_ms: Some(node.mtime_ms),
-                ..AttributeChange::default()
-            },
-            through_link: false,
+            mode: node.mode,
+            owner: (node.uid, node.gid),
+            mtime_ms: node.mtime_ms,
             link_to: node.link_to,
+            has_hard_links: false,
             md5: node.md5,
+            inode: node.inode,
+            version: node.version,
         }
     }
 }

@@ -10,7 +10,8 @@ use minfs_client::files::{self, Files, TransferOptions};
 use minfs_client::{Client, Error, Options, Source};
 use minfs_proto::path::CleanPath;
 
-use super::{AtOnce, Copying, Existing, Location, Report, Task};
+use super::{AtOnce, Copying, Existing, Found, Location, Report, Task, There};
+use crate::local::Kind;
 use crate::output::{Output, parent_of};
 use crate::progress::Progress;
 use crate::{Exit, Failure};
@@ -55,18 +56,18 @@ pub(crate) async fn migrate(
             Progress::new(out),
         )
     };
-    let location = Location::Remote(path.as_str().to_string());
-    let found = location.stat(copying.source.client(), true).await?;
+    let location = Location::Remote(path.as_str().into());
+    let found = location.stat_followed(copying.source.client()).await?;
     let found = found.ok_or_else(|| location.missing())?;
     copying.progress.expect(found.size);
     client.create_with_parents(parent_of(path.as_str())).await?;
-    let task = Task {
-        from: location.clone(),
-        to: location,
-        kind: found.kind,
-        found: Some(found),
-        rest: None,
+    let to = match location.stat_followed(client).await? {
+        Some(there) if there.kind == Kind::Directory && found.kind == Kind::Directory => {
+            location.entered(&there)
+        }
+        Some(_) | None => location.clone(),
     };
+    let task = Task::new(location, to, found, There::Unknown);
     let mut report = Report::default();
     copying.run([task].into(), &mut report).await;
     let rate = copying.progress.finish(report.bytes());
@@ -79,6 +80,7 @@ impl Copying<'_> {
     pub(super) async fn is_copied(
         &self,
         task: &Task,
+        there: &Found,
         replace: bool,
         moved: files::Progress<'_>,
     ) -> Result<bool, Failure> {
@@ -90,7 +92,12 @@ impl Copying<'_> {
             read.fetch_add(bytes, Ordering::Relaxed);
             moved(bytes);
         };
-        match self.target.is_copy(to, self.source, from, &count).await? {
+        let (from, to) = (&from.path, &to.path);
+        let same = match there.kind {
+            Kind::Symlink => Some(false),
+            _ => self.target.is_copy(to, self.source, from, &count).await?,
+        };
+        match same {
             Some(true) => return Ok(true),
             Some(false) if !replace => {
                 let message = format!("exists with other content (--replace replaces it): {to}");

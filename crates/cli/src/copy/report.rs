@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::Task;
+use super::{Location, Task};
 use crate::batch::Problem;
-use crate::local::Skipped;
+use crate::local::{Kind, Skipped};
 use crate::output::{Output, printable};
 use crate::progress::Rate;
 use crate::transfer::{self, UNVERIFIED};
@@ -24,6 +24,23 @@ pub(crate) struct Done {
     pub(super) skipped: Skipped,
     /// What could not be copied, with its path.
     pub(crate) failed: Vec<(String, Failure)>,
+}
+
+impl Done {
+    /// A file or link that was copied, or else kept.
+    pub(super) fn entry(copied: bool) -> Self {
+        Self {
+            files: u64::from(copied),
+            already_there: u64::from(!copied),
+            ..Self::default()
+        }
+    }
+
+    /// A pipe, socket or device in a tree does not arrive.
+    pub(super) fn skip_special(&mut self, special: &Location) {
+        self.skipped.count(Kind::Special);
+        self.failed.push((special.shown(), special.special()));
+    }
 }
 
 /// The JSON document.
@@ -72,6 +89,14 @@ impl Report {
         self.stopped |= failure.is_cluster_unavailable();
     }
 
+    /// The same for a failure that may be about the destination `to`.
+    pub(super) fn fail_at(&mut self, path: String, to: &Location, failure: &Failure) {
+        self.fail(path, failure);
+        if let (Location::Remote(place), Some(problem)) = (to, self.failed.last_mut()) {
+            problem.message = place.explain(&problem.message);
+        }
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -90,10 +115,8 @@ impl Report {
             out.document(&self);
             return exit;
         }
-        for name in &self.skipped.non_utf8_names {
-            out.remark(format!("skipped: {}: the name is not UTF-8", printable(name)));
-        }
         for Problem { path, message, .. } in &self.failed {
+            let message = message.strip_prefix(&format!("{path}: ")).unwrap_or(message);
             out.remark(printable(&format!("{path}: {message}")));
         }
         if self.stopped {

@@ -1,14 +1,16 @@
 //! The progress bar of a copy. `crate::tests::copy` tests the copied files.
 
+use std::ffi::OsString;
 use std::fs;
 
 use indicatif::ProgressBar;
 use minfs_client::testing::{Cluster, DataServer};
-use minfs_client::{Options, Source};
+use minfs_client::{Client, Options, Source};
 use tempfile::TempDir;
 
 use super::*;
 use crate::progress::tests::Terminal;
+use crate::transfer;
 
 #[tokio::test]
 async fn all_files_are_expected_while_the_first_one_is_copied() {

@@ -76,6 +76,21 @@ async fn everything_is_copied_once() {
 }
 
 #[tokio::test]
+async fn links_in_the_new_cluster_are_not_followed() {
+    let (old, new) = clusters().await;
+    new.minfs(&["mkdir", "/outside"]).await;
+    new.minfs(&["ln", "-s", "/outside", "/a"]).await;
+    new.minfs(&["ln", "-s", "/outside/missing", "/shorter"]).await;
+    for (more, failed) in [(&[][..], 2), (&["--replace"], 1)] {
+        let (exit, report) = migrate(&old, &new, more).await;
+        let count = report["failed"].as_array().unwrap().len();
+        assert_eq!((exit, count), (Exit::AlreadyExists, failed), "{report}");
+        assert_eq!(new.cluster.paths(), ["/a", "/nothing", "/outside", "/shorter"]);
+    }
+    assert_eq!(new.cluster.node("/shorter").kind(), Kind::File);
+}
+
+#[tokio::test]
 async fn a_failed_file_is_named_and_a_later_run_copies_it() {
     let (old, new) = clusters().await;
     let block = old.cluster.blocks("/a/f")[0].id;

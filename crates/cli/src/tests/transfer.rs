@@ -164,12 +164,11 @@ async fn every_failure_has_its_exit_code_and_leaves_no_file() {
     for (arguments, exit, kind) in [
         (&["put", "/no/such/file", "/g"][..], Exit::LocalIo, "local_io"),
         (&["put", local_directory(&scene), "/g"], Exit::LocalIo, "local_io"),
-        (&["put", "/dev/null", "/g"], Exit::LocalIo, "local_io"),
         (&["put", &local, "relative"], Exit::Mistake, "invalid_argument"),
         (&["get", "/x", &big], Exit::NotFound, "not_found"),
         (&["get", "/d", &big], Exit::Mistake, "failed_precondition"),
         (&["get", "/f", "/no/such/directory/f"], Exit::LocalIo, "local_io"),
-        (&["get", "/f", "/dev/null"], Exit::LocalIo, "local_io"),
+        (&["get", "/f", "/dev/full"], Exit::LocalIo, "local_io"),
     ] {
         let (code, document) = scene.json(arguments).await;
         assert_eq!(
@@ -203,6 +202,102 @@ async fn every_failure_has_its_exit_code_and_leaves_no_file() {
     assert_eq!((code, printed.len()), (Exit::Damaged, 1), "the bytes are out");
     assert_eq!((scene.names(), scene.read("big").len()), (there, 5000));
     assert_eq!(scene.cluster.paths(), ["/d", "/f"]);
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_be_downloaded_stops_no_other() {
+    let scene = TestEnv::new();
+    for name in ["t/1/a/below", "t/1/b", "t/2/b", "t/2/c"] {
+        scene.write(name, name);
+    }
+    scene.minfs(&["cp", "-r", &scene.local("t"), "minfs:/t"]).await;
+    let (exit, document) = scene.json(&["get", "/t/*/*", local(&scene.root)]).await;
+    let failed = document["failed"].as_array().unwrap().iter();
+    let failed: Vec<_> = failed.map(|problem| problem["path"].as_str().unwrap()).collect();
+    // A directory, and a second file with the same name.
+    assert_eq!((exit, failed), (Exit::Mistake, vec!["/t/1/a", "/t/2/b"]));
+    assert_eq!([scene.read("b"), scene.read("c")], ["t/1/b", "t/2/c"]);
+}
+
+#[tokio::test]
+async fn a_file_that_changes_during_its_upload_is_not_stored() {
+    let scene = TestEnv::new();
+    scene.cluster.state().block_size = 64 << 10;
+    let local = scene.write("f", &"x".repeat(300_000));
+    for arguments in [["put", &local, "/f"], ["cp", &local, "minfs:/f"]] {
+        let (file, before) = (
+            fs::File::options().write(true).open(&local).unwrap(),
+            scene.server.count("Allocate"),
+        );
+        // The file is open when its blocks are allocated, and its end is read when the first block is stored.
+        scene.data.iter().for_each(|server| server.gate(100));
+        let change = async {
+            while scene.server.count("Allocate") == before {
+                tokio::task::yield_now().await;
+            }
+            let time = file.metadata().unwrap().modified().unwrap();
+            (&file).write_all(arguments[0].as_bytes()).unwrap();
+            file.set_modified(time).unwrap();
+            scene.data.iter().for_each(|server| server.gate(0));
+        };
+        let arguments = [&arguments[..], &["--jobs", "1"]].concat();
+        let ((exit, document), ()) = tokio::join!(scene.json(&arguments), change);
+        assert_eq!(exit, Exit::LocalIo);
+        assert!(
+            document.to_string().contains("changed while it was read"),
+            "{document}"
+        );
+        assert_eq!(scene.cluster.paths(), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn names_that_are_not_utf8_can_be_typed() {
+    use std::ffi::OsString;
+    use std::os::unix::ffi::{OsStrExt, OsStringExt};
+
+    let scene = TestEnv::new();
+    let environment = Environment {
+        server: Some(scene.server.addr.clone()),
+        ..Environment::default()
+    };
+    let top = scene.root.path();
+    let name = std::ffi::OsStr::from_bytes(b"caf\xe9");
+    fs::write(top.join(name), "content").unwrap();
+    for directory in ["got", "copied"] {
+        fs::create_dir(top.join(directory)).unwrap();
+    }
+    for line in [
+        &b"mkdir /\xff"[..],
+        b"put ~/caf\xe9 /\xff",
+        b"cp ~/caf\xe9 minfs:/",
+        b"get /\xff/caf\xe9 ~/got",
+        b"cp minfs:/\xff/caf? ~/copied",
+        b"sync minfs:/\xff ~/synced",
+    ] {
+        let words = line
+            .split(|byte| *byte == b' ')
+            .map(|word| match word.strip_prefix(b"~") {
+                Some(rest) => OsString::from_vec([top.as_os_str().as_bytes(), rest].concat()),
+                None => OsString::from_vec(word.to_vec()),
+            });
+        let arguments = Arguments::try_parse_from(["minfs".into()].into_iter().chain(words)).unwrap();
+        let mut out = Output::new(Box::new(Sink::default()));
+        assert_eq!(
+            run(arguments, &environment, &mut out).await,
+            Exit::Ok,
+            "{}",
+            line.escape_ascii()
+        );
+    }
+    assert_eq!(
+        scene.cluster.paths(),
+        ["/caf\u{efe9}", "/\u{efff}", "/\u{efff}/caf\u{efe9}"]
+    );
+    assert_eq!(scene.cat("/caf\u{efe9}").await, "content", "as ls shows it");
+    for directory in ["got", "copied", "synced"] {
+        assert_eq!(fs::read(top.join(directory).join(name)).unwrap(), b"content");
+    }
 }
 
 fn local_directory(scene: &TestEnv) -> &str {
