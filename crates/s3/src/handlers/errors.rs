@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use minfs_client::Error;
 use minfs_client::files::TransferError;
+use minfs_client::{Error, Reason};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use crate::store::error::StoreError;
@@ -68,22 +68,33 @@ fn headers_of_marker(id: &str) -> HeaderMap {
     headers.collect()
 }
 
-/// An answer of the MetaServers that the caller did not expect.
-pub(crate) fn of_client(failure: Error) -> S3Error {
-    let code = match &failure {
-        Error::Denied(_) => S3ErrorCode::AccessDenied,
-        Error::NotFound(_) => S3ErrorCode::NoSuchKey,
-        Error::AlreadyExists(_) => S3ErrorCode::PreconditionFailed,
-        Error::InvalidArgument(_) | Error::Address(_) => S3ErrorCode::InvalidArgument,
-        Error::FailedPrecondition(why) if why.starts_with("quota exceeded") => {
-            return custom_error("QuotaExceeded", StatusCode::FORBIDDEN, why);
-        }
-        // Too few DataServers, for example. That may be over soon.
-        Error::FailedPrecondition(_) | Error::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
-        Error::Unavailable(_) => S3ErrorCode::SlowDown,
-        Error::Server { code, .. } => match code {
-            tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => S3ErrorCode::AccessDenied,
-            tonic::Code::ResourceExhausted => S3ErrorCode::SlowDown,
+/// An answer of the MetaServers that the store has no word for. What cannot succeed when it is repeated is never a 5xx.
+fn of_client(failure: Error) -> S3Error {
+    let code = match failure.reason() {
+        Some(Reason::PermissionDenied) => S3ErrorCode::AccessDenied,
+        Some(Reason::NotFound | Reason::ParentNotFound | Reason::PastExpired) => S3ErrorCode::NoSuchKey,
+        Some(Reason::AlreadyExists | Reason::ConditionFailed) => S3ErrorCode::PreconditionFailed,
+        Some(Reason::InvalidArgument) => S3ErrorCode::InvalidArgument,
+        Some(Reason::NameTooLong) => S3ErrorCode::KeyTooLongError,
+        Some(Reason::AttributesTooLarge) => S3ErrorCode::MetadataTooLarge,
+        Some(Reason::TooManyPieces | Reason::FileTooLarge) => S3ErrorCode::EntityTooLarge,
+        Some(Reason::QuotaExceeded) => return custom_error("QuotaExceeded", StatusCode::FORBIDDEN, failure),
+        Some(
+            Reason::NotADirectory
+            | Reason::IsADirectory
+            | Reason::NotEmpty
+            | Reason::IntoItself
+            | Reason::TooManyLinks,
+        ) => S3ErrorCode::InvalidRequest,
+        // The state of the cluster: too few DataServers, for example. That may be over soon.
+        Some(_) => S3ErrorCode::ServiceUnavailable,
+        None => match &failure {
+            Error::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
+            Error::Unavailable(_)
+            | Error::Server {
+                code: tonic::Code::ResourceExhausted,
+                ..
+            } => S3ErrorCode::SlowDown,
             _ => S3ErrorCode::InternalError,
         },
     };
@@ -91,7 +102,7 @@ pub(crate) fn of_client(failure: Error) -> S3Error {
 }
 
 /// Why content could not be read or written.
-pub(crate) fn of_transfer(failure: TransferError) -> S3Error {
+fn of_transfer(failure: TransferError) -> S3Error {
     match failure {
         TransferError::Meta(failure) => of_client(failure),
         TransferError::Damaged(why) => error(S3ErrorCode::IncompleteBody, why),

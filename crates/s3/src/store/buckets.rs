@@ -2,7 +2,7 @@
 
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
 use minfs_client::proto::v1::{FoundObject, SetRules};
-use minfs_client::{AttributeChange, Error, Kind, Node, Operation};
+use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::Serialize;
 
 use crate::store::directories::{create_directory, delete, set_attributes};
@@ -107,7 +107,8 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
     let uploads = uploads::removal_of(session, &format!("{path}/{UPLOADS}")).await?;
     let _ = session.client().change_each(vec![uploads]).await;
     let mut deleted = session.client().delete(&path, false).await;
-    if let Err(Error::FailedPrecondition(_)) = deleted {
+    let is_not_empty = |failure: &Error| failure.reason() == Some(Reason::NotEmpty);
+    if deleted.as_ref().is_err_and(is_not_empty) {
         remove_directories_below(session, &path).await?;
         deleted = session.client().delete(&path, false).await;
     }
@@ -115,7 +116,7 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
     match deleted {
         Ok(()) => Ok(()),
         Err(Error::NotFound(_)) => Err(StoreError::NoSuchBucket(bucket.to_owned())),
-        Err(Error::FailedPrecondition(_)) => Err(not_empty()),
+        Err(failure) if is_not_empty(&failure) => Err(not_empty()),
         Err(failure) => Err(StoreError::from(failure)),
     }
 }

@@ -339,7 +339,7 @@ fn completed(attributes: Attributes, versioning: Versioning) -> Stored {
 
 /// Makes the object, and removes the upload, in one step.
 async fn join(session: &Session, bucket: &str, key: &str, upload: &str, whole: Compose) -> Result<()> {
-    let (condition, removal) = (whole.condition, uploads::removal_of(session, upload).await?);
+    let removal = uploads::removal_of(session, upload).await?;
     let mut path = session.path(bucket, key);
     for _ in 0..TRIES {
         let compose = Operation::Compose(Compose {
@@ -354,8 +354,8 @@ async fn join(session: &Session, bucket: &str, key: &str, upload: &str, whole: C
             }
             Err(failure) => failure,
         };
-        if !matches!(failure, Error::NotFound(_) | Error::FailedPrecondition(_)) {
-            return Err(write::unfinished(session, &path, failure, condition).await);
+        if !directories::is_about_the_way(&failure) {
+            return Err(write::unfinished(failure));
         }
         match directories::make_way(session, bucket, &path).await? {
             Way::Made => (),
@@ -363,7 +363,7 @@ async fn join(session: &Session, bucket: &str, key: &str, upload: &str, whole: C
             // Somebody else has made the directory that was missing.
             Way::Clear
                 if matches!(failure, Error::NotFound(_)) && session.client().stat(upload).await.is_ok() => {}
-            Way::Clear => return Err(write::unfinished(session, &path, failure, condition).await),
+            Way::Clear => return Err(write::unfinished(failure)),
         }
     }
     Err(StoreError::Contended(format!(

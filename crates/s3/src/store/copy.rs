@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
-use minfs_client::{Error, Kind, Operation};
+use minfs_client::{Error, Kind, Operation, Reason};
 
 use crate::store::attributes::{Attributes, OfContent};
 use crate::store::checksums::{StoredChecksum, Summing};
@@ -93,6 +93,9 @@ pub(crate) async fn compose_of(
     path: &str,
     content: Compose,
 ) -> Result<minfs_client::Result<()>> {
+    let expects_version = content
+        .condition
+        .is_some_and(|condition| condition != Condition::MISSING);
     let mut steps = vec![Operation::Compose(Compose {
         target: Some(path.into()),
         ..content
@@ -101,8 +104,12 @@ pub(crate) async fn compose_of(
         steps.insert(0, require(&source.path, source.node.version));
     }
     let composed = session.client().change_all(steps).await.map(drop);
-    if let Err(Error::FailedPrecondition(_)) = composed
-        && source.files.client().stat(&source.path).await?.version != source.node.version
+    // A refusal does not say which of two conditions failed.
+    if composed
+        .as_ref()
+        .is_err_and(|failure| failure.reason() == Some(Reason::ConditionFailed))
+        && (!expects_version
+            || source.files.client().stat(&source.path).await?.version != source.node.version)
     {
         return Err(StoreError::Contended(
             "the source was changed while it was copied".to_owned(),
@@ -146,7 +153,9 @@ async fn copy_file(
         // One change, so that there is one new version.
         match compose_of(session, source, &path, content).await? {
             Ok(()) => return Ok(()),
-            Err(failure @ (Error::NotFound(_) | Error::FailedPrecondition(_) | Error::AlreadyExists(_))) => {
+            Err(failure)
+                if directories::is_about_the_way(&failure) || matches!(failure, Error::AlreadyExists(_)) =>
+            {
                 match directories::make_way(session, bucket, &path).await? {
                     Way::Made => (),
                     Way::Path(other) => path = other,
@@ -155,7 +164,7 @@ async fn copy_file(
                         let found = source.files.client().stat(&source.path).await;
                         found?;
                     }
-                    Way::Clear => return Err(write::unfinished(session, &path, failure, condition).await),
+                    Way::Clear => return Err(write::unfinished(failure)),
                 }
             }
             Err(failure) => return Err(StoreError::from(failure)),

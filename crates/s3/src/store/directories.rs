@@ -7,13 +7,22 @@ use std::collections::BTreeMap;
 
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, UPLOADS};
 use minfs_client::proto::v1::{Create, Delete, Rename, Require, Restore, SetAttributes, SetRules, Target};
-use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Replace};
+use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Reason, Replace};
 
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
 
 /// How often something is tried again because others change the same directories.
 pub(crate) const TRIES: usize = 8;
+
+/// Whether [`make_way`] may help after this refusal.
+pub(crate) fn is_about_the_way(failure: &Error) -> bool {
+    matches!(failure, Error::NotFound(_))
+        || matches!(
+            failure.reason(),
+            Some(Reason::NotADirectory | Reason::IsADirectory)
+        )
+}
 
 /// What makes room for an object.
 #[derive(Debug, PartialEq, Eq)]
@@ -75,7 +84,7 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
     match session.client().stat(path).await {
         Ok(node) if node.kind() == Kind::Directory => return Ok(Way::Path(format!("{path}/{ITSELF}"))),
         Ok(_) => return Ok(Way::Clear),
-        Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => (),
+        Err(failure) if is_about_the_way(&failure) => (),
         Err(failure) => return Err(StoreError::from(failure)),
     }
     if bring_back_directories(session, bucket, path).await == Some(Way::Made) {
@@ -88,7 +97,11 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
     for result in results {
         match result {
             Ok(_) => made = true,
-            Err(Error::AlreadyExists(_) | Error::FailedPrecondition(_)) => (),
+            Err(failure)
+                if matches!(
+                    failure.reason(),
+                    Some(Reason::AlreadyExists | Reason::NotADirectory)
+                ) => {}
             // The user's right may begin further down.
             Err(failure @ Error::Denied(_)) => denied = Some(StoreError::from(failure)),
             Err(Error::NotFound(_)) => {
@@ -111,12 +124,24 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
                 move_into_directory(session, directory, node.version).await?;
                 return Ok(Way::Made);
             }
+            Ok(node) if node.kind() == Kind::Symlink => check_link(session, directory).await?,
             Ok(_) => (),
             Err(Error::NotFound(_)) => return Ok(Way::Made), // it was there a moment ago
             Err(failure) => return Err(StoreError::from(failure)),
         }
     }
     Ok(Way::Clear)
+}
+
+/// A symbolic link on the way to an object must lead to a directory. It is not an object, so it cannot move aside.
+async fn check_link(session: &Session, link: &str) -> Result<()> {
+    match session.client().stat(link).await {
+        Ok(node) if node.kind() == Kind::Directory => Ok(()),
+        Err(failure) if !is_about_the_way(&failure) => Err(failure.into()),
+        Ok(_) | Err(_) => Err(StoreError::InvalidRequest(format!(
+            "a symbolic link that leads to no directory is in the way: {link}"
+        ))),
+    }
 }
 
 /// A directory takes the place of the object at `path`, which is in it from then on.
@@ -139,8 +164,12 @@ async fn move_into_directory(session: &Session, path: &str, version: u64) -> Res
         steps.push(delete(&hidden, false));
     }
     match session.client().change_all(steps).await {
+        Ok(_) => Ok(()),
         // Somebody else did it, or deleted the object.
-        Ok(_) | Err(Error::NotFound(_) | Error::AlreadyExists(_) | Error::FailedPrecondition(_)) => Ok(()),
+        Err(Error::NotFound(_) | Error::AlreadyExists(_)) => Ok(()),
+        Err(failure) if matches!(failure.reason(), Some(Reason::ConditionFailed | Reason::NotEmpty)) => {
+            Ok(())
+        }
         Err(failure) => Err(StoreError::from(failure)),
     }
 }

@@ -27,7 +27,7 @@ pub(crate) async fn put_folder(
         match created {
             Ok(_) => return Ok(()),
             Err(Error::AlreadyExists(_)) => (),
-            Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => {
+            Err(failure) if directories::is_about_the_way(&failure) => {
                 directories::make_way(session, bucket, &path).await?;
                 continue;
             }

@@ -1,8 +1,8 @@
 //! Lists the objects of a bucket.
 
-use minfs_client::Error;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Position};
 
+use crate::store::directories::is_about_the_way;
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
 
@@ -59,7 +59,7 @@ pub(crate) async fn list(
         };
         let page = match session.client().list_objects(request).await {
             Ok(page) => page,
-            Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => {
+            Err(failure) if is_about_the_way(&failure) => {
                 return Err(StoreError::NoSuchBucket(bucket.to_owned()));
             }
             Err(failure) => return Err(StoreError::from(failure)),

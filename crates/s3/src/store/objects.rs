@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use minfs_client::files::{Files, Opened, TransferError};
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
-use minfs_client::{Error, Kind, Node};
+use minfs_client::{Error, Kind, Node, Reason};
 
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::checksums::StoredChecksum;
@@ -100,7 +100,10 @@ pub(crate) async fn find_with(
 ) -> Result<Option<Object>> {
     let mut path = session.path(bucket, key);
     let mut found = file_at(files, &path, what).await;
-    if let Err(Error::FailedPrecondition(_)) = found {
+    if found
+        .as_ref()
+        .is_err_and(|failure| failure.reason() == Some(Reason::IsADirectory))
+    {
         path = format!("{path}/{ITSELF}");
         found = file_at(files, &path, what).await;
     }
@@ -118,6 +121,8 @@ pub(crate) async fn find_with(
             files: files.clone(),
         })),
         Err(Error::NotFound(_)) => Ok(None),
+        // A loop of links is no object, like a link that leads nowhere.
+        Err(failure) if failure.reason() == Some(Reason::TooManyLinks) => Ok(None),
         Err(failure) => Err(StoreError::from(failure)),
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use minfs_client::files::Files;
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::object_keys;
-use minfs_client::{Client, Error, Kind, Node};
+use minfs_client::{Client, Error, Kind, Node, Reason};
 use tokio::sync::Semaphore;
 
 use crate::store::error::{Result, StoreError};
@@ -116,7 +116,10 @@ impl Session {
         match self.client().stat(&self.bucket_path(bucket)).await {
             Ok(node) if node.kind() == Kind::Directory => Ok(node),
             Ok(_) | Err(Error::NotFound(_)) => Err(StoreError::NoSuchBucket(bucket.to_owned())),
-            Err(failure) => Err(StoreError::from(failure)),
+            Err(failure) if failure.reason() == Some(Reason::TooManyLinks) => {
+                Err(StoreError::NoSuchBucket(bucket.to_owned()))
+            }
+            Err(failure) => Err(failure.into()),
         }
     }
 

@@ -229,7 +229,7 @@ pub(crate) async fn uploads(session: &Session, bucket: &str) -> Result<Vec<(Uplo
                     .into_iter()
                     .filter_map(|node| Some((Upload::of(&node)?, node))),
             ),
-            Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => (),
+            Err(failure) if directories::is_about_the_way(&failure) => (),
             Err(Error::Denied(_)) if places.len() > 1 => (),
             Err(failure) => return Err(StoreError::from(failure)),
         }

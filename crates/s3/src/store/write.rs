@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use futures::Stream;
-use minfs_client::Error;
 use minfs_client::files::{Begun, TransferError, Written};
 use minfs_client::proto::v1::Condition;
+use minfs_client::{Error, Reason};
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
 use crate::store::clock::new_id;
 use crate::store::conditions::{Expected, condition_of};
-use crate::store::directories::{self, TRIES, Way};
+use crate::store::directories::{self, TRIES, Way, is_about_the_way};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
 use crate::store::session::Session;
@@ -96,8 +96,7 @@ async fn make_way_after(
     tries: usize,
     failure: Error,
 ) -> Result<minfs_client::Result<()>> {
-    let may_be_missing = matches!(failure, Error::NotFound(_) | Error::FailedPrecondition(_));
-    if !may_be_missing || tries >= TRIES {
+    if !is_about_the_way(&failure) || tries >= TRIES {
         return Ok(Err(failure));
     }
     match directories::make_way(session, bucket, path).await? {
@@ -166,26 +165,17 @@ async fn finish(
                 .await
                 .is_none()
         {
-            return Err(unfinished(session, &path, failure, condition).await);
+            return Err(unfinished(failure));
         }
     }
 }
 
 /// Why an object did not get new content.
-pub(crate) async fn unfinished(
-    session: &Session,
-    path: &str,
-    failure: Error,
-    condition: Option<Condition>,
-) -> StoreError {
-    match (&failure, condition) {
-        (Error::AlreadyExists(_), Some(_)) => StoreError::ConditionFailed,
-        (Error::FailedPrecondition(_), Some(wanted)) => match session.client().stat(path).await {
-            Ok(now) if now.version == wanted.version => StoreError::from(failure),
-            _ => StoreError::ConditionFailed,
-        },
-        // The directory was deleted, or became another one. The client sends everything again.
-        (Error::NotFound(why), _) => StoreError::Contended(why.clone()),
-        _ => StoreError::from(failure),
+pub(crate) fn unfinished(failure: Error) -> StoreError {
+    match failure.reason() {
+        Some(Reason::AlreadyExists | Reason::ConditionFailed) => StoreError::ConditionFailed,
+        // The directory was deleted, or the key became a directory. The client sends everything again.
+        _ if is_about_the_way(&failure) => StoreError::Contended(failure.to_string()),
+        _ => failure.into(),
     }
 }
