@@ -144,6 +144,8 @@ async fn compare(scene: &Scene, seed: u64) {
     scene.done(user, "sync down :up").await;
     scene.done(user, "cp -a :up :inside").await;
     scene.done(user, "cp -a new :new").await;
+    // For an ordinary user, rsync cannot replace a read-only directory by something else. It sets all modes again.
+    super::unlock(&scene.local("expected"));
     scene.shell(user, "rsync -a --delete new/ expected/");
     let expected = scene.tree("expected").await;
     for (from, to) in [("new", ":up"), (":new", ":inside"), (":new", "down")] {

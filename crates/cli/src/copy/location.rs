@@ -278,13 +278,13 @@ impl Found {
 
 /// Where a file goes that replaces `there`.
 pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
-    let seen = there.map(|there| {
-        let mut node = Node::default();
-        node.version = there.version;
-        if there.kind == Kind::Symlink {
-            node.set_kind(client::Kind::Symlink);
-        }
-        node
+    let seen = there.map(|there| Node {
+        version: there.version,
+        kind: match there.kind {
+            Kind::Symlink => client::Kind::Symlink.into(),
+            Kind::Directory | Kind::File | Kind::Special => client::Kind::File.into(),
+        },
+        ..Node::default()
     });
     Destination::entry(place.target.clone(), seen.as_ref())
 }
