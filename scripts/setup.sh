@@ -7,7 +7,7 @@
 #   scripts/setup.sh network        the command ip, for the tests with network partitions
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
 #   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
-#   scripts/setup.sh s3             an S3 server (moto), for the tests of backups
+#   scripts/setup.sh s3             an S3 server (moto) and a client (boto3), for the tests of backups and of the gateway
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
 # to run. It never installs Rust. The exit code is 0 when nothing is missing.
@@ -89,10 +89,13 @@ if ((${#packages[@]} > 0)); then
 fi
 
 # Not a Debian package. The tests look for it in this directory, and nothing else does.
-if [[ -n "$s3" && ! -e "$s3/complete" && ${#problems[@]} == 0 ]]; then
+# tests/s3/model.py walks all operations of this version of boto3: keep it the newest.
+boto=1.45.8
+if [[ -n "$s3" && ! (-e "$s3/complete" && -d "$s3/botocore-$boto.dist-info") && ${#problems[@]} == 0 ]]; then
     echo "setup.sh: installing moto in $s3"
     rm -rf "$s3"
-    if said="$(python3 -m pip install --no-compile --target "$s3" 'moto[s3]==5.2.7' flask flask-cors 2>&1 </dev/null)"; then
+    modules=('moto[s3]==5.2.7' "boto3==$boto" "botocore==$boto" flask flask-cors)
+    if said="$(python3 -m pip install --no-compile --target "$s3" "${modules[@]}" 2>&1 </dev/null)"; then
         touch "$s3/complete"
     else
         tail -n 20 <<<"$said" >&2

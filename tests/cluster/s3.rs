@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use minfs_client::Error;
+use minfs_client::{AttributeChange, Error};
 use minfs_proto::admin::Right;
 use minfs_proto::dfs::FileType;
 use minfs_security::Role;
@@ -81,6 +81,78 @@ assert [one['Key'] for one in s3.list_objects_v2(Bucket='bucket')['Contents']] =
         log.contains("anna"),
         "it says who replaced the first version: {log}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_operation_of_botocore_is_implemented_or_changes_nothing() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_of(1).await;
+    let gateway = Gateway::start(&cluster.servers(), &[]);
+    if let Some(mut command) = python(&gateway, "tests/s3/model.py") {
+        succeeds(command.arg(&gateway.endpoint));
+    }
+}
+
+/// The settings of a bucket as the release 0.3.0 stored them. It took the first two lifecycle rules for all objects.
+fn settings_of_0_3_0() -> AttributeChange {
+    let rule = |id: &str, prefix: &str, [in_filter, tag]: [&str; 2]| {
+        format!(
+            r#"{{"abort_incomplete_multipart_upload":null,"expiration":{{"date":"2020-01-01T00:00:00.000Z","days":null,
+            "expired_object_delete_marker":null}},"filter":{{"and":null,"object_size_greater_than":null,
+            "object_size_less_than":null,"prefix":{in_filter},"tag":{tag}}},"id":"{id}","noncurrent_version_expiration":null,
+            "noncurrent_version_transitions":null,"prefix":{prefix},"status":"Enabled","transitions":null}}"#
+        )
+    };
+    let rules = [
+        rule("no value", "null", ["null", r#"{"key":"tmp","value":null}"#]),
+        rule("two prefixes", r#""logs/""#, [r#""""#, "null"]),
+        rule("right", "null", [r#""old""#, "null"]),
+    ];
+    let lifecycle = format!(r#"{{"rules":[{}]}}"#, rules.join(","));
+    let cors = r#"{"cors_rules":[{"allowed_headers":null,"allowed_methods":["GET"],"allowed_origins":["*"],
+        "expose_headers":null,"id":null,"max_age_seconds":5}]}"#;
+    let settings = [("s3.lifecycle", lifecycle.as_str()), ("s3.cors", cors)];
+    AttributeChange {
+        set_extended: settings.map(|(name, json)| (name.to_owned(), json.into())).into(),
+        ..AttributeChange::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_are_understood_as_http_and_aws_say_or_refused() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_of(1).await;
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    done(&servers, &["mkdir", "/links", "/quota", "/stored", "/then"]);
+    done(&servers, &["quota", "--bytes", "0", "/quota"]);
+    let local = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&local, b"content").unwrap();
+    for path in ["/links/file", "/stored/kept", "/stored/old", "/then/old"] {
+        put(&servers, local.path(), path);
+    }
+    for (link, target) in [
+        ("to-file", "file"),
+        ("to-nothing", "nothing"),
+        ("to-nowhere", "no/where"),
+        ("loop", "loop"),
+    ] {
+        done(&servers, &["ln", "-s", target, &format!("/links/{link}")]);
+    }
+    for bucket in ["/stored", "/then"] {
+        client.set_attributes(bucket, settings_of_0_3_0()).await.unwrap();
+    }
+
+    // A gateway applies the lifecycle rules when it starts, bucket by bucket.
+    let gateway = Gateway::start(&servers, &[]);
+    until("the right rule is applied", EVENTUALLY, async || {
+        matches!(client.stat("/then/old").await, Err(Error::NotFound(_))).then_some(())
+    })
+    .await;
+    let left = client.list("/stored").await.unwrap();
+    assert_eq!(left.iter().map(|node| &node.name).collect::<Vec<_>>(), ["kept"]);
+    if let Some(mut command) = python(&gateway, "tests/s3/protocol.py") {
+        succeeds(command.arg(&gateway.endpoint));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

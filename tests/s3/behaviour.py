@@ -685,9 +685,9 @@ def run(name, test):
         return f"{name}:\n{traceback.format_exc()}"
 
 
-def main():
+def main(names):
     wanted = sys.argv[2:]
-    tests = {name: test for name, test in globals().items() if name.startswith("test_")}
+    tests = {name: test for name, test in names.items() if name.startswith("test_")}
     tests = {name: test for name, test in tests.items() if not wanted or any(part in name for part in wanted)}
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         results = pool.map(lambda item: run(*item), tests.items())
@@ -698,4 +698,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(globals())

@@ -1,11 +1,11 @@
 //! Access control lists. There is only the private one.
 
+use http::HeaderMap;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::errors::not_implemented;
-use crate::handlers::fields::owner;
+use crate::handlers::fields::{owner, text_of};
 use crate::store::objects::Find;
 use crate::store::versions;
 
@@ -26,8 +26,12 @@ fn private() -> (Option<Owner>, Option<Grants>) {
 }
 
 /// Accepts the canned lists that give nobody else access.
-pub(crate) fn check_acl(canned: Option<&str>, has_others: bool) -> S3Result<()> {
-    match canned {
+pub(crate) fn check_acl(headers: &HeaderMap, has_others: bool) -> S3Result<()> {
+    let mut grants = headers
+        .iter()
+        .filter(|(name, _)| name.as_str().starts_with("x-amz-grant-"));
+    let has_others = has_others || grants.any(|(_, grantees)| !grantees.is_empty());
+    match text_of(headers, "x-amz-acl").as_deref() {
         None | Some("private" | "bucket-owner-full-control" | "bucket-owner-read") if !has_others => Ok(()),
         _ => Err(s3_error!(
             AccessControlListNotSupported,
@@ -38,39 +42,11 @@ pub(crate) fn check_acl(canned: Option<&str>, has_others: bool) -> S3Result<()> 
 
 /// Whether a list names somebody beside the owner.
 fn gives_access(policy: Option<&AccessControlPolicy>) -> bool {
-    let grants = policy.and_then(|policy| policy.grants.as_ref());
-    grants.is_some_and(|grants| {
-        grants.iter().any(|grant| {
-            let id = grant.grantee.as_ref().and_then(|grantee| grantee.id.clone());
-            id != owner().id
-        })
-    })
-}
-
-/// Refuses what the gateway cannot promise: encryption with keys of the client or of a key server, and object lock.
-macro_rules! check_promises {
-    ($input:expr) => {{
-        let input = &$input;
-        let encrypted = input.sse_customer_algorithm.is_some()
-            || input.sse_customer_key.is_some()
-            || input.server_side_encryption.is_some();
-        let locked = input.object_lock_mode.is_some() || input.object_lock_legal_hold_status.is_some();
-        $crate::handlers::acl::check_features(encrypted, locked)?;
-        let grants = input.grant_full_control.is_some()
-            || input.grant_read.is_some()
-            || input.grant_read_acp.is_some()
-            || input.grant_write_acp.is_some();
-        $crate::handlers::acl::check_acl(input.acl.as_ref().map(|acl| acl.as_str()), grants)?;
-    }};
-}
-pub(crate) use check_promises;
-
-pub(crate) fn check_features(encrypted: bool, locked: bool) -> S3Result<()> {
-    match (encrypted, locked) {
-        (true, _) => Err(not_implemented("encryption of single objects")),
-        (_, true) => Err(not_implemented("object lock")),
-        (false, false) => Ok(()),
-    }
+    let grants = policy.iter().flat_map(|policy| policy.grants.iter().flatten());
+    let mut ids = grants.map(|grant| grant.grantee.as_ref().and_then(|grantee| grantee.id.as_ref()));
+    let new_owner = policy.and_then(|policy| policy.owner.as_ref()?.id.as_ref());
+    let ours = owner().id;
+    ids.any(|id| id != ours.as_ref()) || new_owner.is_some_and(|id| Some(id) != ours.as_ref())
 }
 
 pub(crate) async fn get_bucket_acl(
@@ -88,11 +64,10 @@ pub(crate) async fn put_bucket_acl(
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
     let input = request.input;
     call.session.bucket_node(&input.bucket).await?;
-    let others = gives_access(input.access_control_policy.as_ref())
-        || input.grant_read.is_some()
-        || input.grant_write.is_some()
-        || input.grant_full_control.is_some();
-    check_acl(input.acl.as_ref().map(|acl| acl.as_str()), others)?;
+    check_acl(
+        &request.headers,
+        gives_access(input.access_control_policy.as_ref()),
+    )?;
     Ok(S3Response::new(PutBucketAclOutput {}))
 }
 
@@ -132,10 +107,9 @@ pub(crate) async fn put_object_acl(
         Find::Attributes,
     )
     .await?;
-    let others = gives_access(input.access_control_policy.as_ref())
-        || input.grant_read.is_some()
-        || input.grant_write.is_some()
-        || input.grant_full_control.is_some();
-    check_acl(input.acl.as_ref().map(|acl| acl.as_str()), others)?;
+    check_acl(
+        &request.headers,
+        gives_access(input.access_control_policy.as_ref()),
+    )?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }

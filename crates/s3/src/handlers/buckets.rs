@@ -4,7 +4,6 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::errors::not_implemented;
 use crate::handlers::fields::{owner, time_of_change};
 use crate::settings::DEFAULT_REGION;
 use crate::store::buckets::{self, is_bucket_name};
@@ -15,11 +14,18 @@ pub(crate) async fn list_buckets(
     request: S3Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
     let input = request.input;
-    let most = usize::try_from(input.max_buckets.unwrap_or(10_000)).unwrap_or(10_000);
+    let most = match input.max_buckets.unwrap_or(10_000) {
+        most @ 1.. => most.unsigned_abs() as usize,
+        _ => return Err(s3_error!(InvalidArgument, "max-buckets must be more than 0")),
+    };
+    let is_here = input
+        .bucket_region
+        .is_none_or(|region| region == call.settings.region);
     let (prefix, after) = (input.prefix.clone().unwrap_or_default(), input.continuation_token);
     let nodes = buckets::all_buckets(&call.session).await?;
     let buckets = nodes.into_iter().filter(|node| {
-        is_bucket_name(&node.name)
+        is_here
+            && is_bucket_name(&node.name)
             && node.name.starts_with(&prefix)
             && after.as_ref().is_none_or(|after| node.name > *after)
     });
@@ -55,9 +61,7 @@ pub(crate) async fn create_bucket(
             "not a valid name for a new bucket: {bucket}"
         ));
     }
-    if input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(not_implemented("object lock"));
-    }
+
     buckets::create_bucket(&call.session, bucket).await?;
     Ok(S3Response::new(CreateBucketOutput {
         location: Some(format!("/{bucket}")),

@@ -1,7 +1,7 @@
 //! Checksums in headers and in XML.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use s3s::dto::{Checksum, ChecksumType};
+use s3s::dto::{Checksum, ChecksumType, CompletedPart};
 
 use crate::store::checksums::{StoredChecksum, algorithm_named};
 
@@ -15,24 +15,37 @@ pub(crate) fn algorithm_of(header: &str) -> Option<&'static str> {
     )
 }
 
-/// The checksums in an input with the usual fields.
-macro_rules! sent_checksums {
-    ($input:expr) => {{
-        let fields = [
-            ("CRC32", &$input.checksum_crc32),
-            ("CRC32C", &$input.checksum_crc32c),
-            ("CRC64NVME", &$input.checksum_crc64nvme),
-            ("SHA1", &$input.checksum_sha1),
-            ("SHA256", &$input.checksum_sha256),
-        ];
-        let sent = fields.into_iter().filter_map(|(algorithm, value)| {
-            let (algorithm, value) = (algorithm.to_owned(), value.clone()?);
-            Some($crate::store::checksums::StoredChecksum { algorithm, value })
-        });
-        sent.collect::<Vec<_>>()
-    }};
+/// The checksums in the headers of a request.
+pub(crate) fn checksums_in(headers: &HeaderMap) -> Vec<StoredChecksum> {
+    let sent = headers
+        .iter()
+        .filter(|(name, value)| name.as_str().starts_with("x-amz-checksum-") && !value.is_empty());
+    let sent = sent.filter_map(|(name, value)| {
+        Some(StoredChecksum {
+            algorithm: algorithm_of(name.as_str())?.to_owned(),
+            value: String::from_utf8_lossy(value.as_bytes()).into_owned(),
+        })
+    });
+    sent.collect()
 }
-pub(crate) use sent_checksums;
+
+/// The checksums that the end of an upload names for a part.
+pub(crate) fn checksums_of_part(part: &CompletedPart) -> Vec<StoredChecksum> {
+    let fields = [
+        ("CRC32", &part.checksum_crc32),
+        ("CRC32C", &part.checksum_crc32c),
+        ("CRC64NVME", &part.checksum_crc64nvme),
+        ("SHA1", &part.checksum_sha1),
+        ("SHA256", &part.checksum_sha256),
+    ];
+    let sent = fields.into_iter().filter_map(|(algorithm, value)| {
+        Some(StoredChecksum {
+            algorithm: algorithm.to_owned(),
+            value: value.clone().filter(|value| !value.is_empty())?,
+        })
+    });
+    sent.collect()
+}
 
 fn kind_of(checksum: &StoredChecksum) -> &'static str {
     match checksum.is_composite() {

@@ -1,85 +1,149 @@
-//! Conditional requests.
+//! Conditions and ranges, as RFC 9110 has them in sections 13 and 14.
 
 use http::HeaderMap;
-use s3s::dto::*;
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::dto::{Range, Timestamp, TimestampFormat};
+use s3s::{S3Result, s3_error};
+use time::OffsetDateTime;
 
-use crate::handlers::errors::error;
-use crate::handlers::fields::last_modified;
+use crate::handlers::fields::{last_modified, text_of};
 use crate::store::conditions::{ETags, Expected};
+use crate::store::error::StoreError;
 use crate::store::objects::Object;
 
-/// The conditions of a request.
-#[derive(Default)]
-pub(crate) struct Conditions {
-    pub(crate) if_match: Option<IfMatch>,
-    pub(crate) if_none_match: Option<IfNoneMatch>,
-    pub(crate) if_modified_since: Option<Timestamp>,
-    pub(crate) if_unmodified_since: Option<Timestamp>,
+/// Whether a weak ETag can match. No object has one, but a proxy that compresses makes them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Strong,
+    Weak,
 }
 
-/// The ETags that fulfil a condition.
-pub(crate) fn etags_of(condition: &ETagCondition) -> ETags {
-    match condition {
-        ETagCondition::Any => ETags::Any,
-        ETagCondition::ETag(wanted) => ETags::OneOf(vec![wanted.value().to_owned()]),
+/// The ETags in a list. Like AWS, it takes them without quotes, too.
+fn etags_in(list: &str, comparison: Comparison) -> ETags {
+    if list.trim() == "*" {
+        return ETags::Any;
     }
+    let mut is_quoted = false;
+    let entries = list.split(|c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    let etags = entries.filter_map(|entry| {
+        let etag = match entry.trim().strip_prefix("W/") {
+            Some(weak) => Some(weak).filter(|_| comparison == Comparison::Weak)?,
+            None => entry.trim(),
+        };
+        let unquoted = etag.strip_prefix('"').and_then(|etag| etag.strip_suffix('"'));
+        Some(unquoted.unwrap_or(etag).to_owned())
+    });
+    ETags::OneOf(etags.collect())
+}
+
+/// A date in one of the three forms of HTTP, in Unix seconds.
+fn seconds_in(date: &str) -> Option<i64> {
+    // Only s3s takes years before 1970, and only httpdate the two old forms.
+    let time = Timestamp::parse(TimestampFormat::HttpDate, date).ok();
+    time.or_else(|| Some(httpdate::parse_http_date(date).ok()?.into()))
+        .map(seconds)
+}
+
+fn seconds(time: Timestamp) -> i64 {
+    OffsetDateTime::from(time).unix_timestamp()
+}
+
+/// The header `If-Match`.
+pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
+    text_of(headers, "if-match").map(|list| etags_in(&list, Comparison::Strong))
 }
 
 /// What a write expects at its key.
-pub(crate) fn expected_by(
-    if_match: Option<&ETagCondition>,
-    if_none_match: Option<&ETagCondition>,
-) -> S3Result<Expected> {
-    match (if_match, if_none_match) {
+pub(crate) fn expected_by(headers: &HeaderMap) -> S3Result<Expected> {
+    match (if_match(headers), text_of(headers, "if-none-match").as_deref()) {
         (None, None) => Ok(Expected::Anything),
-        (None, Some(ETagCondition::Any)) => Ok(Expected::Nothing),
-        (Some(wanted), None) => Ok(Expected::Object(etags_of(wanted))),
-        (Some(_), Some(_)) | (None, Some(ETagCondition::ETag(_))) => Err(s3_error!(
+        (None, Some("*")) => Ok(Expected::Nothing),
+        (Some(wanted), None) => Ok(Expected::Object(wanted)),
+        (_, Some(_)) => Err(s3_error!(
             NotImplemented,
             "a write can have the condition If-Match, or If-None-Match with *"
         )),
     }
 }
 
-impl Conditions {
-    /// As RFC 9110 says: ETags count more than times.
-    ///
-    /// # Errors
-    /// `PreconditionFailed`, or `NotModified` if the client has the object already.
-    pub(crate) fn check(&self, object: &Object) -> S3Result<()> {
-        let (etag, modified) = (object.etag(), seconds(&last_modified(&object.node)));
-        let failed = match (&self.if_match, &self.if_unmodified_since) {
-            (Some(wanted), _) => !etags_of(wanted).includes(&etag),
-            (None, Some(time)) => modified > seconds(time),
-            (None, None) => false,
-        };
-        if failed {
-            let why = "a condition of the request is not fulfilled";
-            return Err(error(S3ErrorCode::PreconditionFailed, why));
+/// Whether the client lacks this version of the object. `prefix`: what comes before `if-` in the names of the headers. ETags
+/// count more than dates, and a date that is not valid is ignored.
+///
+/// # Errors
+/// `PreconditionFailed`
+pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<bool> {
+    let text = |name: &str| text_of(headers, &format!("{prefix}{name}"));
+    let is_later_than = |date: String| Some(seconds(last_modified(&object.node)) > seconds_in(&date)?);
+    let is_another = match text("if-match") {
+        Some(list) => !etags_in(&list, Comparison::Strong).includes(&object.etag()),
+        None => text("if-unmodified-since")
+            .and_then(is_later_than)
+            .unwrap_or(false),
+    };
+    if is_another {
+        return Err(StoreError::ConditionFailed.into());
+    }
+    Ok(match text("if-none-match") {
+        Some(list) => !etags_in(&list, Comparison::Weak).includes(&object.etag()),
+        None => text("if-modified-since").and_then(is_later_than).unwrap_or(true),
+    })
+}
+
+/// Checks the conditions for the source of a copy.
+pub(crate) fn check_source(headers: &HeaderMap, source: &Object) -> S3Result<()> {
+    // No standard says to ignore these dates.
+    for name in [
+        "x-amz-copy-source-if-modified-since",
+        "x-amz-copy-source-if-unmodified-since",
+    ] {
+        if text_of(headers, name).is_some_and(|date| seconds_in(&date).is_none()) {
+            return Err(s3_error!(InvalidArgument, "{name} is not a date of HTTP"));
         }
-        let has_it = match (&self.if_none_match, &self.if_modified_since) {
-            (Some(known), _) => etags_of(known).includes(&etag),
-            (None, Some(time)) => modified <= seconds(time),
-            (None, None) => false,
-        };
-        match has_it {
-            true => Err(not_modified(object)),
-            false => Ok(()),
-        }
+    }
+    match is_modified(headers, "x-amz-copy-source-", source)? {
+        true => Ok(()),
+        false => Err(StoreError::ConditionFailed.into()),
     }
 }
 
-fn seconds(time: &Timestamp) -> i64 {
-    time::OffsetDateTime::from(time.clone()).unix_timestamp()
+/// The range that a read gets. `None`: the whole object, also if the header is not one valid range of bytes, or if
+/// `If-Range` names another version.
+pub(crate) fn range_of(headers: &HeaderMap, object: &Object) -> Option<Range> {
+    let range = range_in(&text_of(headers, "range")?)?;
+    let is_this_version = |validator: String| match seconds_in(&validator) {
+        Some(date) => date == seconds(last_modified(&object.node)),
+        None => etags_in(&validator, Comparison::Strong) == ETags::OneOf(vec![object.etag()]),
+    };
+    text_of(headers, "if-range")
+        .is_none_or(is_this_version)
+        .then_some(range)
 }
 
-fn not_modified(object: &Object) -> S3Error {
-    let mut answer = S3Error::new(S3ErrorCode::NotModified);
-    let mut headers = HeaderMap::new();
-    if let Ok(etag) = ETag::Strong(object.etag()).to_http_header() {
-        headers.insert(http::header::ETAG, etag);
+fn range_in(header: &str) -> Option<Range> {
+    let (_, ranges) = header
+        .split_once('=')
+        .filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
+    // A number that is too large is valid, and behind the end.
+    let number = |digits: &str| {
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        is_number.then(|| digits.parse().unwrap_or(u64::MAX))
+    };
+    match ranges.trim_matches([' ', '\t', ',']).split_once('-')? {
+        ("", length) => Some(Range::Suffix {
+            length: number(length)?,
+        }),
+        (first, "") => Some(Range::Int {
+            first: number(first)?,
+            last: None,
+        }),
+        (first, last) => {
+            let (first, last) = (number(first)?, number(last)?);
+            (first <= last).then_some(Range::Int {
+                first,
+                last: Some(last),
+            })
+        }
     }
-    answer.set_headers(headers);
-    answer
 }

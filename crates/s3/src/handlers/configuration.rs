@@ -6,6 +6,7 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use time::{OffsetDateTime, UtcOffset};
 
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
@@ -130,7 +131,19 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
     request: S3Request<PutBucketLifecycleConfigurationInput>,
 ) -> S3Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
     let input = request.input;
-    let mut lifecycle: RawRules = translated(input.lifecycle_configuration.unwrap_or_default())?;
+    let mut sent = input.lifecycle_configuration.unwrap_or_default();
+    for date in sent
+        .rules
+        .iter_mut()
+        .filter_map(|rule| rule.expiration.as_mut()?.date.as_mut())
+    {
+        // s3s writes the local time of a date as if it were UTC.
+        let utc = OffsetDateTime::from(date.clone()).checked_to_offset(UtcOffset::UTC);
+        *date = utc
+            .ok_or_else(|| s3_error!(InvalidArgument, "a Date is out of range"))?
+            .into();
+    }
+    let mut lifecycle: RawRules = translated(sent)?;
     if lifecycle.rules.is_empty() || lifecycle.rules.len() > MAX_RULES {
         return Err(s3_error!(
             MalformedXML,

@@ -8,21 +8,23 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
+use http::HeaderMap;
+use md5::{Digest, Md5};
 use minfs_client::files::{Files, Written};
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, StdError, TrailingHeaders, s3_error};
+use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, TrailingHeaders, s3_error};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::handlers::call::Call;
-use crate::handlers::checksums::algorithm_of;
-use crate::handlers::errors::{Failed, error};
+use crate::handlers::checksums::{algorithm_of, checksums_in};
+use crate::handlers::errors::{Failed, custom_error, error};
+use crate::handlers::fields::text_of;
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::write::{Content, MAX_PUT};
 
 /// What the client says about the content, in headers before or behind it.
-#[derive(Default)]
 pub(crate) struct Announced {
     /// In Base64.
     md5: Option<String>,
@@ -33,8 +35,7 @@ pub(crate) struct Announced {
 }
 
 impl Announced {
-    /// `fields`: checksums that are not in headers, because the request is a form.
-    pub(crate) fn new<T>(request: &S3Request<T>, md5: Option<String>, fields: Vec<StoredChecksum>) -> Self {
+    pub(crate) fn new(headers: &HeaderMap, trailer: Option<TrailingHeaders>) -> Self {
         let mut checksums: Vec<(Summing, Option<String>)> = Vec::new();
         // Some clients name the algorithm, and send the value as well.
         let mut add = |algorithm: &str, value: Option<String>| {
@@ -44,29 +45,99 @@ impl Announced {
                 None => checksums.extend(Summing::new(algorithm).map(|summing| (summing, value))),
             }
         };
-        for StoredChecksum { algorithm, value } in fields {
+        for StoredChecksum { algorithm, value } in checksums_in(headers) {
             add(&algorithm, Some(value));
         }
-        for (name, value) in &request.headers {
-            let value = value.to_str().unwrap_or_default();
-            match (name.as_str(), algorithm_of(name.as_str())) {
-                (_, Some(algorithm)) => add(algorithm, Some(value.to_owned())),
-                ("x-amz-checksum-algorithm" | "x-amz-sdk-checksum-algorithm", None) => add(value, None),
-                ("x-amz-trailer", None) => {
-                    value
-                        .split(',')
-                        .filter_map(algorithm_of)
-                        .for_each(|algorithm| add(algorithm, None));
-                }
-                _ => (),
-            }
+        for name in ["x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"] {
+            add(&text_of(headers, name).unwrap_or_default(), None);
+        }
+        let behind = text_of(headers, "x-amz-trailer").unwrap_or_default();
+        for algorithm in behind.split(',').filter_map(algorithm_of) {
+            add(algorithm, None);
         }
         Self {
-            md5,
+            md5: text_of(headers, "content-md5"),
             checksums,
-            trailer: request.trailing_headers.clone(),
+            trailer,
         }
     }
+
+    /// For a request whose other checksums are not about its body.
+    pub(crate) fn only_md5(self) -> Self {
+        Self {
+            checksums: Vec::new(),
+            ..self
+        }
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        for (summing, _) in &mut self.checksums {
+            summing.add(bytes);
+        }
+    }
+
+    /// Compares the checksums of what has arrived with those that the client sent. Returns the one to keep.
+    fn verify(self, arrived_md5: &str) -> S3Result<Option<StoredChecksum>> {
+        let Announced {
+            md5,
+            checksums,
+            trailer,
+        } = self;
+        if let Some(md5) = md5 {
+            let digest = BASE64_STANDARD.decode(&md5).unwrap_or_default();
+            if digest.len() != 16 {
+                return Err(s3_error!(InvalidDigest, "Content-MD5 is not valid: {md5}"));
+            }
+            let sent: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+            if sent != arrived_md5 {
+                let why = "the content has another MD5 than Content-MD5 says";
+                return Err(error(S3ErrorCode::BadDigest, why));
+            }
+        }
+        let behind = |algorithm: &str| {
+            let name = format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase());
+            let read = |headers: &HeaderMap| Some(headers.get(name)?.to_str().ok()?.to_owned());
+            trailer.as_ref()?.read(read)?
+        };
+        let mut kept = None;
+        for (summing, sent) in checksums {
+            let sent = sent.or_else(|| behind(summing.algorithm()));
+            let checksum = summing.end();
+            let StoredChecksum { algorithm, value } = &checksum;
+            if let Some(sent) = sent.filter(|sent| sent != value) {
+                return Err(s3_error!(
+                    BadDigest,
+                    "the content has the {algorithm} {value}, not {sent}"
+                ));
+            }
+            kept = Some(checksum);
+        }
+        Ok(kept)
+    }
+}
+
+/// The most bytes of an XML body, as in s3s.
+const MAX_XML: usize = 20 << 20;
+
+/// Reads a body that is not content, and verifies its checksums.
+pub(crate) async fn whole_body(body: Body, mut announced: Announced) -> S3Result<Vec<u8>> {
+    let (mut body, mut whole) = (StreamingBlob::from(body), Vec::new());
+    while let Some(bytes) = body.next().await {
+        whole.extend_from_slice(&bytes.map_err(|failure| of_body(&failure))?);
+        if whole.len() > MAX_XML {
+            return Err(s3_error!(
+                MaxMessageLengthExceeded,
+                "the body has more than {MAX_XML} bytes"
+            ));
+        }
+    }
+    announced.add(&whole);
+    let md5: String = Md5::digest(&whole)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    announced.verify(&md5)?;
+    Ok(whole)
 }
 
 /// The length of the content, when all transfer encodings are removed. `announced`: the header `Content-Length`, which programs
@@ -124,7 +195,7 @@ impl Arriving {
             ));
         }
         Ok(Self {
-            blob: blob.unwrap_or_else(|| s3s::Body::empty().into()),
+            blob: blob.unwrap_or_else(|| Body::empty().into()),
             size,
             announced,
             stall: call.settings.stall,
@@ -153,45 +224,6 @@ impl Arriving {
             self.waited += since.elapsed();
         }
     }
-
-    /// Compares the checksums of what has arrived with those that the client sent. Returns the one to keep.
-    fn verified(self, written: &Written) -> S3Result<Option<StoredChecksum>> {
-        let Announced {
-            md5,
-            checksums,
-            trailer,
-        } = self.announced;
-        if let Some(md5) = md5 {
-            let digest = BASE64_STANDARD.decode(&md5).unwrap_or_default();
-            if digest.len() != 16 {
-                return Err(s3_error!(InvalidDigest, "Content-MD5 is not valid: {md5}"));
-            }
-            let sent: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-            if sent != written.md5() {
-                let why = "the content has another MD5 than Content-MD5 says";
-                return Err(error(S3ErrorCode::BadDigest, why));
-            }
-        }
-        let behind = |algorithm: &str| {
-            let name = format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase());
-            let read = |headers: &http::HeaderMap| Some(headers.get(name)?.to_str().ok()?.to_owned());
-            trailer.as_ref()?.read(read)?
-        };
-        let mut kept = None;
-        for (summing, sent) in checksums {
-            let sent = sent.or_else(|| behind(summing.algorithm()));
-            let checksum = summing.end();
-            let StoredChecksum { algorithm, value } = &checksum;
-            if let Some(sent) = sent.filter(|sent| sent != value) {
-                return Err(s3_error!(
-                    BadDigest,
-                    "the content has the {algorithm} {value}, not {sent}"
-                ));
-            }
-            kept = Some(checksum);
-        }
-        Ok(kept)
-    }
 }
 
 impl Content for Arriving {
@@ -202,7 +234,7 @@ impl Content for Arriving {
     }
 
     fn verify(self, written: &Written) -> Result<Option<StoredChecksum>, Failed> {
-        self.verified(written).map_err(Failed)
+        self.announced.verify(written.md5()).map_err(Failed)
     }
 }
 
@@ -220,9 +252,7 @@ impl Stream for Arriving {
         };
         self.stop_waiting();
         if let Some(Ok(bytes)) = &next {
-            for (summing, _) in &mut self.announced.checksums {
-                summing.add(bytes);
-            }
+            self.announced.add(bytes);
             self.arrived += bytes.len();
             if self.arrived >= PROGRESS {
                 (self.arrived, self.waited) = (0, Duration::ZERO);
@@ -233,16 +263,11 @@ impl Stream for Arriving {
 }
 
 /// What is wrong with a body. s3s keeps these errors to itself, except for their texts.
-fn of_body(failure: &StdError) -> S3Error {
+pub(crate) fn of_body(failure: &StdError) -> S3Error {
     let why = failure.to_string();
     if why.contains("Sha256Mismatch") {
-        let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
-        let mut mismatch = error(
-            code,
-            "the content has another SHA-256 than x-amz-content-sha256 says",
-        );
-        mismatch.set_status_code(http::StatusCode::BAD_REQUEST);
-        return mismatch;
+        let why = "the content has another SHA-256 than x-amz-content-sha256 says";
+        return custom_error("XAmzContentSHA256Mismatch", http::StatusCode::BAD_REQUEST, why);
     }
     let code = match why.contains("SignatureMismatch") {
         true => S3ErrorCode::SignatureDoesNotMatch,

@@ -3,19 +3,15 @@
 use std::time::SystemTime;
 
 use http::HeaderMap;
-use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use s3s::dto::*;
-use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::acl::check_promises;
 use crate::handlers::call::Call;
 use crate::handlers::checksums::checksum_fields;
-use crate::handlers::conditions::{Conditions, expected_by};
+use crate::handlers::conditions::{check_source, expected_by};
 use crate::handlers::errors::not_implemented;
-use crate::handlers::properties::{check_class, headers, metadata_of};
-use crate::handlers::tags::tags_of_header;
+use crate::handlers::properties::attributes_of;
 use crate::store::attributes::Attributes;
-use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::{copy, copy_part, versions};
 
@@ -31,29 +27,13 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
     }
 }
 
-/// A condition for what the copy replaces. s3s reads only those for the source.
-fn condition_in(headers: &HeaderMap, name: HeaderName) -> S3Result<Option<ETagCondition>> {
-    let Some(value) = headers.get(&name) else {
-        return Ok(None);
-    };
-    let condition = ETagCondition::parse_http_header(value.as_bytes());
-    condition
-        .map(Some)
-        .map_err(|_| s3_error!(InvalidArgument, "{name} must have an ETag or *"))
-}
-
 /// Finds the source of a copy, and checks the conditions for it.
-async fn source(call: &Call, source: &CopySource, conditions: Conditions, what: Find) -> S3Result<Object> {
+async fn source(call: &Call, source: &CopySource, headers: &HeaderMap, what: Find) -> S3Result<Object> {
     let (bucket, key, version) = source_of(source)?;
     call.session.bucket(bucket).await?;
     let object = versions::existing(&call.session, bucket, key, version, what).await?;
-    match conditions.check(&object) {
-        // For a copy, this is an error as well.
-        Err(failure) if *failure.code() == S3ErrorCode::NotModified => {
-            Err(StoreError::ConditionFailed.into())
-        }
-        checked => checked.map(|()| object),
-    }
+    check_source(headers, &object)?;
+    Ok(object)
 }
 
 /// Whether a directive says that the copy gets what the request has, not what the source has.
@@ -66,7 +46,7 @@ fn is_replaced(what: &str, directive: Option<&str>) -> S3Result<bool> {
 }
 
 /// The headers, the metadata and the tags of a copy.
-fn attributes_of(input: &CopyObjectInput, source: &Object) -> S3Result<Attributes> {
+fn attributes_of_copy(input: &CopyObjectInput, headers: &HeaderMap, source: &Object) -> S3Result<Attributes> {
     let has_new_metadata = is_replaced(
         "metadata",
         input.metadata_directive.as_ref().map(MetadataDirective::as_str),
@@ -75,8 +55,13 @@ fn attributes_of(input: &CopyObjectInput, source: &Object) -> S3Result<Attribute
         "tagging",
         input.tagging_directive.as_ref().map(TaggingDirective::as_str),
     )?;
+    let mut sent = attributes_of(headers, input.metadata.clone().filter(|_| has_new_metadata))?;
+    if !has_new_metadata {
+        // They are not metadata, so the directive is not about them.
+        sent.headers.retain(|name, _| name.starts_with("x-amz-"));
+    }
     let is_same = source_of(&input.copy_source)? == (&input.bucket, &input.key, None);
-    if is_same && !has_new_metadata && !has_new_tags && input.storage_class.is_none() {
+    if is_same && !has_new_metadata && !has_new_tags && sent.headers.is_empty() {
         return Err(s3_error!(
             InvalidRequest,
             "an object can only be copied to itself with new metadata, tags or another storage class"
@@ -84,16 +69,13 @@ fn attributes_of(input: &CopyObjectInput, source: &Object) -> S3Result<Attribute
     }
     let mut attributes = source.attributes.clone();
     if has_new_metadata {
-        attributes.headers = headers!(input);
-        attributes.metadata = metadata_of(input.metadata.clone())?;
-    } else if let Some(class) = &input.storage_class {
-        let class = class.as_str().to_owned();
-        attributes.headers.insert("x-amz-storage-class".to_owned(), class);
+        (attributes.headers, attributes.metadata) = (sent.headers, sent.metadata);
+    } else {
+        attributes.headers.extend(sent.headers);
     }
     if has_new_tags {
-        attributes.tags = tags_of_header(input.tagging.as_deref())?;
+        attributes.tags = sent.tags;
     }
-    check_class(&attributes.headers)?;
     Ok(attributes)
 }
 
@@ -101,22 +83,15 @@ pub(crate) async fn copy_object(
     call: &Call,
     request: S3Request<CopyObjectInput>,
 ) -> S3Result<S3Response<CopyObjectOutput>> {
-    let if_match = condition_in(&request.headers, IF_MATCH)?;
-    let if_none_match = condition_in(&request.headers, IF_NONE_MATCH)?;
     let input = request.input;
-    check_promises!(input);
+
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     call.session.bucket(bucket).await?;
-    let conditions = Conditions {
-        if_match: input.copy_source_if_match.clone(),
-        if_none_match: input.copy_source_if_none_match.clone(),
-        if_modified_since: input.copy_source_if_modified_since.clone(),
-        if_unmodified_since: input.copy_source_if_unmodified_since.clone(),
-    };
-    let source = source(call, &input.copy_source, conditions, Find::Attributes).await?;
-    let expected = expected_by(if_match.as_ref(), if_none_match.as_ref())?;
+
+    let source = source(call, &input.copy_source, &request.headers, Find::Attributes).await?;
+    let expected = expected_by(&request.headers)?;
     let (_, _, from_version) = source_of(&input.copy_source)?;
-    let attributes = attributes_of(&input, &source)?;
+    let attributes = attributes_of_copy(&input, &request.headers, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let stored = copy::copy(
         &call.session,
@@ -152,13 +127,7 @@ pub(crate) async fn upload_part_copy(
 ) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
 
-    let conditions = Conditions {
-        if_match: input.copy_source_if_match.clone(),
-        if_none_match: input.copy_source_if_none_match.clone(),
-        if_modified_since: input.copy_source_if_modified_since.clone(),
-        if_unmodified_since: input.copy_source_if_unmodified_since.clone(),
-    };
-    let source = source(call, &input.copy_source, conditions, Find::Content).await?;
+    let source = source(call, &input.copy_source, &request.headers, Find::Content).await?;
     let size = source.size();
     let range = match &input.copy_source_range {
         None => 0..size,

@@ -4,7 +4,7 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::conditions::etags_of;
+use crate::handlers::conditions::if_match;
 use crate::store::conditions::ETags;
 use crate::store::delete::{self, Deleted, Deletion};
 
@@ -19,7 +19,7 @@ pub(crate) async fn delete_object(
     let deletion = Deletion {
         key: input.key,
         version: input.version_id,
-        etags: input.if_match.as_ref().map(etags_of),
+        etags: if_match(&request.headers),
     };
     let deleted = delete::delete_named(&call.session, &input.bucket, &deletion).await?;
     let output = DeleteObjectOutput {

@@ -1,5 +1,6 @@
 //! Fields that many requests and answers have.
 
+use http::{HeaderMap, Uri};
 use minfs_client::files::time_of;
 use minfs_client::{Moment, Node};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -31,6 +32,20 @@ pub(crate) fn limit(wanted: Option<i32>) -> S3Result<i32> {
         )),
         wanted => Ok(wanted.min(MAX_KEYS)),
     }
+}
+
+/// The names and values in the query of a request.
+pub(crate) fn parameters_of(uri: &Uri) -> form_urlencoded::Parse<'_> {
+    form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+}
+
+/// The value of a header. Several lines are one list (RFC 9110, section 5.3). `None`: it is missing or empty.
+pub(crate) fn text_of(headers: &HeaderMap, name: &str) -> Option<String> {
+    let lines = headers.get_all(name).iter().filter(|line| !line.is_empty());
+    let lines: Vec<_> = lines
+        .map(|line| String::from_utf8_lossy(line.as_bytes()))
+        .collect();
+    (!lines.is_empty()).then(|| lines.join(","))
 }
 
 /// A key as it is in a URL.

@@ -6,11 +6,11 @@
 //! 2. `fields`: what many requests and answers have
 //! 3. `call`: what a handler knows beside the request
 //! 4. `checksums`: checksums in headers and in XML
-//! 5. `conditions`: conditional requests
+//! 5. `conditions`: conditions and ranges
 //! 6. `content`: what arrives from a client
-//! 7. `properties`: the headers and metadata of an object
-//! 8. `acl`: access control lists
-//! 9. `tags`: tags of objects and buckets
+//! 7. `acl`: access control lists
+//! 8. `tags`: tags of objects and buckets
+//! 9. `properties`: the headers and metadata of an object
 //! 10. `read`: gets objects
 //! 11. `write`: puts objects
 //! 12. `copy`: copies objects and parts

@@ -3,14 +3,12 @@
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 
-use crate::handlers::acl::check_promises;
 use crate::handlers::call::Call;
-use crate::handlers::checksums::{checksum_fields, checksum_headers, sent_checksums};
+use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in, checksums_of_part};
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::{Announced, Arriving};
 use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
-use crate::handlers::properties::{check_class, headers, metadata_of};
-use crate::handlers::tags::tags_of_header;
+use crate::handlers::properties::attributes_of;
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::complete::{self, Completion, NamedPart};
 use crate::store::uploads::{self, Upload};
@@ -20,24 +18,19 @@ pub(crate) async fn create_multipart_upload(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
-    check_promises!(input);
 
     let upload = Upload {
         key: input.key.clone(),
         algorithm: input
             .checksum_algorithm
             .as_ref()
-            .map(|name| name.as_str().to_owned()),
-        checksum_type: input.checksum_type.as_ref().map(|name| name.as_str().to_owned()),
-        attributes: Attributes {
-            headers: headers!(input),
-            metadata: metadata_of(input.metadata)?,
-            tags: tags_of_header(input.tagging.as_deref())?,
-            version: None,
-            content: None,
-        },
+            .map(|name| name.as_str().to_ascii_uppercase()),
+        checksum_type: input
+            .checksum_type
+            .as_ref()
+            .map(|name| name.as_str().to_ascii_uppercase()),
+        attributes: attributes_of(&request.headers, input.metadata)?,
     };
-    check_class(&upload.attributes.headers)?;
     let id = uploads::create_upload(&call.session, &input.bucket, &upload).await?;
     Ok(S3Response::new(CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
@@ -53,11 +46,7 @@ pub(crate) async fn upload_part(
     call: &Call,
     request: S3Request<UploadPartInput>,
 ) -> S3Result<S3Response<UploadPartOutput>> {
-    let announced = Announced::new(
-        &request,
-        request.input.content_md5.clone(),
-        sent_checksums!(request.input),
-    );
+    let announced = Announced::new(&request.headers, request.trailing_headers.clone());
     let input = request.input;
     let content = Arriving::new(call, input.body, input.content_length, announced)?;
     let stored = uploads::put_part(
@@ -87,14 +76,15 @@ pub(crate) async fn complete_multipart_upload(
     let parts = input.multipart_upload.and_then(|upload| upload.parts);
     let parts = parts.into_iter().flatten().map(|part| NamedPart {
         number: part.part_number.unwrap_or(0),
-        checksums: sent_checksums!(part),
+        checksums: checksums_of_part(&part),
         etag: part.e_tag.map(ETag::into_value),
     });
     let wanted = Completion {
         parts: parts.collect(),
         size: input.mpu_object_size,
-        checksums: sent_checksums!(input),
-        expected: expected_by(input.if_match.as_ref(), input.if_none_match.as_ref())?,
+        checksum_type: input.checksum_type.map(|name| name.as_str().to_ascii_uppercase()),
+        checksums: checksums_in(&request.headers),
+        expected: expected_by(&request.headers)?,
     };
     let stored = complete::complete(
         &call.session,

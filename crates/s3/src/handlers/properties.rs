@@ -1,60 +1,76 @@
-//! The headers and the metadata that are stored with an object.
+//! The headers, the metadata and the tags that are stored with an object.
 
 use std::collections::BTreeMap;
 
-use s3s::dto::*;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use s3s::dto::Metadata;
 use s3s::{S3Result, s3_error};
 
-use crate::store::attributes::MAX_METADATA;
+use crate::handlers::acl::check_acl;
+use crate::handlers::fields::text_of;
+use crate::handlers::tags::tags_of_header;
+use crate::store::attributes::{Attributes, MAX_METADATA};
 
-/// The headers that are stored with an object, from an input with the usual fields.
-macro_rules! headers {
-    ($input:expr) => {{
-        let input = &$input;
-        let expires = input
-            .expires
-            .as_ref()
-            .map($crate::handlers::properties::http_date);
-        let all = [
-            ("cache-control", input.cache_control.clone()),
-            ("content-disposition", input.content_disposition.clone()),
-            (
-                "content-encoding",
-                input
-                    .content_encoding
-                    .as_deref()
-                    .and_then($crate::handlers::properties::without_chunks),
-            ),
-            ("content-language", input.content_language.clone()),
-            ("content-type", input.content_type.clone()),
-            ("expires", expires),
-            (
-                "x-amz-storage-class",
-                input
-                    .storage_class
-                    .as_ref()
-                    .map(|class| class.as_str().to_owned()),
-            ),
-            (
-                "x-amz-website-redirect-location",
-                input.website_redirect_location.clone(),
-            ),
-        ];
-        all.into_iter()
-            .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|value| !value.is_empty())?)))
-            .collect::<std::collections::BTreeMap<String, String>>()
-    }};
+/// The headers that are stored as they come, and sent back with the object.
+pub(crate) const STORED_HEADERS: [&str; 8] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+    "x-amz-storage-class",
+    "x-amz-website-redirect-location",
+];
+
+/// Everything is stored in the same way. But a program that puts something into an archive expects that it must be restored.
+const STORAGE_CLASSES: [&str; 6] = [
+    "STANDARD",
+    "REDUCED_REDUNDANCY",
+    "STANDARD_IA",
+    "ONEZONE_IA",
+    "INTELLIGENT_TIERING",
+    "GLACIER_IR",
+];
+
+/// What a request says about a new object. s3s decodes the `metadata`.
+pub(crate) fn attributes_of(headers: &HeaderMap, metadata: Option<Metadata>) -> S3Result<Attributes> {
+    check_acl(headers, false)?;
+    Ok(Attributes {
+        headers: stored_headers(headers)?,
+        metadata: metadata_of(metadata)?,
+        tags: tags_of_header(text_of(headers, "x-amz-tagging").as_deref())?,
+        ..Attributes::default()
+    })
 }
-pub(crate) use headers;
 
-pub(crate) fn http_date(time: &Timestamp) -> String {
-    let mut text = Vec::new();
-    let _ = time.format(TimestampFormat::HttpDate, &mut text);
-    String::from_utf8(text).unwrap_or_default()
+fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
+    let mut stored = BTreeMap::new();
+    for name in STORED_HEADERS {
+        if headers
+            .get_all(name)
+            .iter()
+            .any(|line| std::str::from_utf8(line.as_bytes()).is_err())
+        {
+            return Err(s3_error!(InvalidArgument, "the header {name} is not UTF-8"));
+        }
+        let value = match (name, text_of(headers, name)) {
+            ("content-encoding", Some(encoding)) => without_chunks(&encoding),
+            ("x-amz-storage-class", Some(class)) if !STORAGE_CLASSES.contains(&class.as_str()) => {
+                return Err(s3_error!(
+                    InvalidStorageClass,
+                    "there is no storage class {class}"
+                ));
+            }
+            (_, value) => value,
+        };
+        stored.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    Ok(stored)
 }
 
 /// `aws-chunked` says how the content was sent, not what it is.
-pub(crate) fn without_chunks(encoding: &str) -> Option<String> {
+fn without_chunks(encoding: &str) -> Option<String> {
     let others = encoding
         .split(',')
         .map(str::trim)
@@ -63,7 +79,7 @@ pub(crate) fn without_chunks(encoding: &str) -> Option<String> {
 }
 
 /// The user's metadata, if there is not too much.
-pub(crate) fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
+fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
     let metadata: BTreeMap<_, _> = metadata.unwrap_or_default().into_iter().collect();
     let bytes: usize = metadata
         .iter()
@@ -78,21 +94,25 @@ pub(crate) fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<Strin
     }
 }
 
-/// Everything is stored in the same way. But a program that puts something into an archive expects that it must be restored.
-pub(crate) fn check_class(headers: &BTreeMap<String, String>) -> S3Result<()> {
-    const KNOWN: [&str; 6] = [
-        "STANDARD",
-        "REDUCED_REDUNDANCY",
-        "STANDARD_IA",
-        "ONEZONE_IA",
-        "INTELLIGENT_TIERING",
-        "GLACIER_IR",
-    ];
-    match headers.get("x-amz-storage-class") {
-        Some(class) if !KNOWN.contains(&class.as_str()) => Err(s3_error!(
-            InvalidStorageClass,
-            "there is no storage class {class}"
-        )),
-        _ => Ok(()),
-    }
+/// The stored headers of an object. Other programs may have stored what cannot be a header: that is left out.
+pub(crate) fn headers_of(attributes: &Attributes) -> HeaderMap {
+    let stored = STORED_HEADERS.into_iter().filter_map(|name| {
+        let value = attributes
+            .headers
+            .get(name)
+            .filter(|value| (name, value.as_str()) != ("x-amz-storage-class", "STANDARD"));
+        Some((HeaderName::from_static(name), HeaderValue::from_str(value?).ok()?))
+    });
+    let mut headers: HeaderMap = stored.collect();
+    headers
+        .entry(http::header::CONTENT_TYPE)
+        .or_insert(HeaderValue::from_static("binary/octet-stream"));
+    headers
+}
+
+/// The same for the user's metadata.
+pub(crate) fn metadata_in(attributes: &Attributes) -> Option<Metadata> {
+    let all = attributes.metadata.clone().into_iter();
+    let valid = all.filter(|(name, value)| HeaderName::try_from(name).is_ok() && value.len() <= MAX_METADATA);
+    Some(valid.collect::<Metadata>()).filter(|metadata| !metadata.is_empty())
 }

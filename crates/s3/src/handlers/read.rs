@@ -7,19 +7,19 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use minfs_client::files::TransferError;
 use s3s::dto::*;
 use s3s::stream::{ByteStream, RemainingLength};
-use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, StdError, s3_error};
+use s3s::{S3Request, S3Response, S3Result, StdError, s3_error};
 use sync_wrapper::SyncWrapper;
 
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_attribute, checksum_fields, checksum_headers};
-use crate::handlers::conditions::Conditions;
-use crate::handlers::errors::error;
-use crate::handlers::fields::{last_modified, limit};
-use crate::store::attributes::Attributes;
+use crate::handlers::conditions::{is_modified, range_of};
+use crate::handlers::errors::custom_error;
+use crate::handlers::fields::{last_modified, limit, parameters_of};
+use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::uploads::part_number;
@@ -49,10 +49,11 @@ fn wanted_part(
             return Ok(Some(0..size));
         }
         let length = sizes.get(index).ok_or_else(|| {
-            let code = S3ErrorCode::Custom("InvalidPartNumber".into());
-            let mut refused = error(code, format!("the object has no part {part}"));
-            refused.set_status_code(http::StatusCode::RANGE_NOT_SATISFIABLE);
-            refused
+            custom_error(
+                "InvalidPartNumber",
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                format!("the object has no part {part}"),
+            )
         })?;
         let begins: u64 = sizes[..index].iter().sum();
         return Ok(Some(begins..begins + length));
@@ -64,7 +65,7 @@ fn wanted_part(
         let mut refused = s3_error!(InvalidRange, "the object has {size} bytes");
         let mut headers = HeaderMap::new();
         if let Ok(value) = format!("bytes */{size}").parse() {
-            headers.insert(http::header::CONTENT_RANGE, value);
+            headers.insert(header::CONTENT_RANGE, value);
         }
         refused.set_headers(headers);
         refused
@@ -83,35 +84,55 @@ macro_rules! describe {
         let range = |part: &Range<u64>| format!("bytes {}-{}/{size}", part.start, part.end.saturating_sub(1));
         $output {
             accept_ranges: Some("bytes".to_owned()),
-            cache_control: attributes.header("cache-control"),
-            content_disposition: attributes.header("content-disposition"),
-            content_encoding: attributes.header("content-encoding"),
-            content_language: attributes.header("content-language"),
             content_length: i64::try_from(length).ok(),
             content_range: part.as_ref().filter(|part| !part.is_empty()).map(range),
-            content_type: Some(content_type(attributes)),
+
             e_tag: Some(ETag::Strong(object.etag())),
-            expires: attributes
-                .header("expires")
-                .and_then(|time| Timestamp::parse(TimestampFormat::HttpDate, &time).ok()),
             last_modified: Some(last_modified(&object.node)),
-            metadata: (!attributes.metadata.is_empty())
-                .then(|| attributes.metadata.clone().into_iter().collect()),
+            metadata: metadata_in(attributes),
             parts_count: (parts > 0).then(|| i32::try_from(parts).unwrap_or(i32::MAX)),
-            storage_class: attributes
-                .header("x-amz-storage-class")
-                .filter(|class| class != "STANDARD")
-                .map(StorageClass::from),
             version_id: object.version_id($versioning),
-            website_redirect_location: attributes.header("x-amz-website-redirect-location"),
+
             ..$output::default()
         }
     }};
 }
 
-fn content_type(attributes: &Attributes) -> String {
-    let stored = attributes.header("content-type");
-    stored.unwrap_or_else(|| "binary/octet-stream".to_owned())
+/// The stored headers of an object, and those that the query wants in their place: `response-expires`, for example.
+fn wanted_headers(object: &Object, uri: &Uri) -> S3Result<HeaderMap> {
+    let mut headers = headers_of(&object.attributes);
+    for (name, value) in parameters_of(uri) {
+        let header = name
+            .strip_prefix("response-")
+            .filter(|header| !header.starts_with("x-amz-"));
+        if let Some(header) = STORED_HEADERS.into_iter().find(|stored| Some(*stored) == header) {
+            let invalid = |_| s3_error!(InvalidArgument, "the parameter {name} has control characters");
+            headers.insert(header, HeaderValue::from_str(&value).map_err(invalid)?);
+        }
+    }
+    Ok(headers)
+}
+
+/// Checks the conditions of a read. `headers`: those that the answer would have.
+///
+/// # Errors
+/// `PreconditionFailed`, or `NotModified` with the headers that a cache needs (RFC 9110, section 15.4.5).
+fn check_conditions(request: &HeaderMap, object: &Object, headers: &HeaderMap) -> S3Result<()> {
+    if is_modified(request, "", object)? {
+        return Ok(());
+    }
+    let mut kept = HeaderMap::new();
+    for name in [header::CACHE_CONTROL, header::EXPIRES] {
+        kept.extend(headers.get(&name).map(|value| (name, value.clone())));
+    }
+    kept.extend(
+        ETag::Strong(object.etag())
+            .to_http_header()
+            .map(|etag| (header::ETAG, etag)),
+    );
+    let mut answer = s3_error!(NotModified);
+    answer.set_headers(kept);
+    Err(answer)
 }
 
 /// The checksum of what the client gets, if the client wants it: that of the object, or of the part with this number.
@@ -144,16 +165,16 @@ pub(crate) async fn get_object(
         Find::Content,
     )
     .await?;
-    let conditions = Conditions {
-        if_match: input.if_match,
-        if_none_match: input.if_none_match,
-        if_modified_since: input.if_modified_since,
-        if_unmodified_since: input.if_unmodified_since,
-    };
-    conditions.check(&object)?;
-    let part = wanted_part(&object, input.range, input.part_number)?;
+    let mut headers = wanted_headers(&object, &request.uri)?;
+    check_conditions(&request.headers, &object, &headers)?;
+    let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
-    let headers = wanted_checksum(&object, wants_checksum, part.as_ref(), input.part_number);
+    headers.extend(wanted_checksum(
+        &object,
+        wants_checksum,
+        part.as_ref(),
+        input.part_number,
+    ));
     let output = describe!(GetObjectOutput, object, part, versioning);
     let tags = object.attributes.tags.len();
     let body = content_of(&object, part.unwrap_or(0..object.size())).await?;
@@ -180,25 +201,18 @@ pub(crate) async fn head_object(
         Find::Attributes,
     )
     .await?;
-    let conditions = Conditions {
-        if_match: input.if_match,
-        if_none_match: input.if_none_match,
-        if_modified_since: input.if_modified_since,
-        if_unmodified_since: input.if_unmodified_since,
-    };
-    conditions.check(&object)?;
-    let part = wanted_part(&object, input.range, input.part_number)?;
+    let mut headers = wanted_headers(&object, &request.uri)?;
+    check_conditions(&request.headers, &object, &headers)?;
+    let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
-    let headers = wanted_checksum(&object, wants_checksum, part.as_ref(), input.part_number);
+    headers.extend(wanted_checksum(
+        &object,
+        wants_checksum,
+        part.as_ref(),
+        input.part_number,
+    ));
     let output = describe!(HeadObjectOutput, object, part, versioning);
-    let status = output
-        .content_range
-        .as_ref()
-        .map(|_| http::StatusCode::PARTIAL_CONTENT);
-    Ok(S3Response {
-        status,
-        ..S3Response::with_headers(output, headers)
-    })
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(crate) async fn get_object_attributes(
@@ -210,6 +224,7 @@ pub(crate) async fn get_object_attributes(
     let versioning = call.session.bucket(bucket).await?.versioning;
     let version = input.version_id.as_deref();
     let object = versions::existing(&call.session, bucket, key, version, Find::Attributes).await?;
+    check_conditions(&request.headers, &object, &HeaderMap::new())?;
     let wants = |name: &str| {
         input
             .object_attributes
@@ -230,8 +245,13 @@ pub(crate) async fn get_object_attributes(
         object_size: i64::try_from(object.size())
             .ok()
             .filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
-        storage_class: wants(ObjectAttributes::STORAGE_CLASS)
-            .then(|| StorageClass::from_static(StorageClass::STANDARD)),
+        storage_class: wants(ObjectAttributes::STORAGE_CLASS).then(|| {
+            object
+                .attributes
+                .header("x-amz-storage-class")
+                .unwrap_or_else(|| "STANDARD".to_owned())
+                .into()
+        }),
         version_id: object.version_id(versioning),
         ..GetObjectAttributesOutput::default()
     }))

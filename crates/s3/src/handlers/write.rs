@@ -2,17 +2,15 @@
 
 use http::header::LOCATION;
 use http::{HeaderValue, Method};
+use minfs_client::proto::object_keys::MAX_KEY_BYTES;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::acl::check_promises;
 use crate::handlers::call::{Call, Redirects};
-use crate::handlers::checksums::{checksum_headers, sent_checksums};
+use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::{Announced, Arriving};
-use crate::handlers::properties::{check_class, headers, metadata_of};
-use crate::handlers::tags::tags_of_header;
-use crate::store::attributes::Attributes;
+use crate::handlers::properties::attributes_of;
 use crate::store::write;
 
 /// Where the object will be, for the answer to a form that names no other page.
@@ -28,23 +26,23 @@ pub(crate) async fn put_object(
     call: &Call,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
-    let announced = Announced::new(
-        &request,
-        request.input.content_md5.clone(),
-        sent_checksums!(request.input),
-    );
+    let announced = Announced::new(&request.headers, request.trailing_headers.clone());
     let location = location_of(&request, call);
     let input = request.input;
-    check_promises!(input);
-    let attributes = Attributes {
-        headers: headers!(input),
-        metadata: metadata_of(input.metadata)?,
-        tags: tags_of_header(input.tagging.as_deref())?,
-        ..Attributes::default()
-    };
-    check_class(&attributes.headers)?;
+    // The key of a form is not in a path, so s3s has not looked at it.
+    match input.key.len() {
+        0 => return Err(s3_error!(InvalidArgument, "the key is empty")),
+        1..=MAX_KEY_BYTES => (),
+        _ => {
+            return Err(s3_error!(
+                KeyTooLongError,
+                "a key has {MAX_KEY_BYTES} bytes at most"
+            ));
+        }
+    }
+    let attributes = attributes_of(&request.headers, input.metadata)?;
     let content = Arriving::new(call, input.body, input.content_length, announced)?;
-    let expected = expected_by(input.if_match.as_ref(), input.if_none_match.as_ref())?;
+    let expected = expected_by(&request.headers)?;
     let stored = write::put(
         &call.session,
         (&input.bucket, &input.key),

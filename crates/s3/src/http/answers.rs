@@ -1,22 +1,62 @@
-//! Completes the errors that s3s writes.
+//! Completes the errors that s3s writes, as programs know them from AWS.
 
+use http::{HeaderValue, StatusCode, header};
+use quick_xml::escape::escape;
 use s3s::HttpResponse;
 
-/// Completes an error that s3s has written, as programs know it from AWS: people are told the id of the request, and what
-/// breaks the policy of a form is forbidden.
-pub(crate) fn complete(answer: &mut HttpResponse, id: &str) {
-    let body = answer.body().bytes().filter(|_| !answer.status().is_success());
+/// The message for an error that s3s has written without one.
+fn message_of(code: &str) -> &'static str {
+    match code {
+        "IncompleteBody" => "the content is shorter than Content-Length says",
+        "InvalidBucketName" => {
+            "the name of a bucket has only letters, digits, -, _ and ., and begins with a letter or a digit"
+        }
+        "InvalidPolicyDocument" => "the policy of the form is not valid",
+        "InvalidURI" => "the path or the query is not UTF-8 in percent-encoding",
+        "KeyTooLongError" => "a key has 1024 bytes at most",
+        "MalformedPOSTRequest" => "the body is not valid multipart/form-data",
+        "MalformedXML" => "an XML element is missing, is repeated, or has a wrong value",
+        "MethodNotAllowed" => "this method cannot be used with this path",
+        "MissingContentLength" => "the length of the content is missing",
+        "MissingRequestBodyError" => "the request has no body",
+        "SignatureDoesNotMatch" => "the signature does not match",
+        _ => "the request could not be carried out",
+    }
+}
+
+/// Gives an error a message and the id of the request. `host`: the header of the request.
+pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&HeaderValue>) {
+    let body = answer.body().bytes().filter(|_| answer.status().as_u16() >= 400);
     let text = body.as_deref().map(std::str::from_utf8);
-    let Some(text) = text.and_then(|text| text.ok()?.strip_suffix("</Error>")) else {
+    let (Some(text), Some(code)) = (
+        text.and_then(|text| text.ok()?.strip_suffix("</Error>")),
+        code_of(answer),
+    ) else {
         return;
     };
-    let mut text = format!("{text}<RequestId>{id}</RequestId></Error>");
-    const BROKEN_POLICY: &str = "<Code>InvalidPolicyDocument</Code><Message>Policy condition";
-    if text.contains(BROKEN_POLICY) {
-        text = text.replacen("InvalidPolicyDocument", "AccessDenied", 1);
-        *answer.status_mut() = http::StatusCode::FORBIDDEN;
+    // Messages have keys in them, and XML 1.0 cannot have all that a key can.
+    let is_forbidden = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
+    let mut text = text.replace(is_forbidden, "\u{fffd}");
+    if !text.contains("<Message>") {
+        text = format!("{text}<Message>{}</Message>", message_of(&code));
     }
-    *answer.body_mut() = text.into();
+    if code == "SignatureDoesNotMatch" {
+        let host = String::from_utf8_lossy(host.map_or(b"", HeaderValue::as_bytes));
+        let hint = format!(
+            ": check the secret key, and that the request is signed for the host that the gateway saw, {}</Message>",
+            escape(host)
+        );
+        text = text.replacen("</Message>", &hint, 1);
+    }
+    // What breaks the policy of a form is forbidden. s3s tells that from a policy that is not valid only by its text.
+    if text.contains("<Code>InvalidPolicyDocument</Code><Message>Policy condition") {
+        text = text.replacen("InvalidPolicyDocument", "AccessDenied", 1);
+        *answer.status_mut() = StatusCode::FORBIDDEN;
+    }
+    *answer.body_mut() = format!("{text}<RequestId>{id}</RequestId></Error>").into();
+    answer
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
 }
 
 /// The code in an error that s3s has written.

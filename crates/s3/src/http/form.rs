@@ -1,101 +1,350 @@
-//! Forms that browsers send. s3s does most of the work. This module puts the name of the user's file where the key has
-//! `${filename}`, and sees whether the form names a page to go to.
+//! Forms that browsers send. The fields before the file say what headers say in a put.
+//!
+//! s3s gets each form twice, like other requests (see `service`). First it verifies the signature and the policy. Then it gets
+//! the file with only the fields that it reads correctly.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, stream};
-use http::{Method, Request, header};
-use s3s::access::S3Access;
-use s3s::dto::{PostObjectInput, StreamingBlob};
-use s3s::{Body, S3Request, S3Result};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::dto::{StreamingBlob, Tagging};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::xml::{Deserialize, Deserializer};
+use s3s::{Body, HttpResponse, S3Result, StdError, s3_error};
 
 use crate::handlers::call::Redirects;
-
-/// What stands for the name of the file.
-const NAME: &[u8] = b"${filename}";
+use crate::handlers::content::of_body;
+use crate::handlers::properties::STORED_HEADERS;
+use crate::http::admission::{check_headers, check_query};
+use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
+use crate::http::gateway::Gateway;
+use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
+use crate::http::xml::plain_xml;
 
 /// The most bytes before the file, as in AWS together with their headers.
 const MAX_FIELDS: usize = 64 << 10;
+
+/// The fields of a signature of version 4.
+const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-signature"];
+
+/// The fields that name the page to which the browser goes afterwards.
+const REDIRECTS: [&str; 2] = ["success_action_redirect", "redirect"];
+
+/// Whether a request is a form. True of all that s3s takes for one, because only [`Forms`] has the policy checked.
+pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
+    let is_form = |value: &HeaderValue| {
+        value
+            .as_bytes()
+            .trim_ascii()
+            .to_ascii_lowercase()
+            .starts_with(b"multipart/form-data")
+    };
+    request.method() == Method::POST
+        && request
+            .headers()
+            .get_all(header::CONTENT_TYPE)
+            .iter()
+            .any(is_form)
+}
+
+/// Answers forms.
+#[derive(Clone)]
+pub(crate) struct Forms {
+    policies: S3Service,
+    dispatcher: S3Service,
+}
+
+/// The user whose signature and policy allow a form.
+#[derive(Clone, Default)]
+struct Signer(Arc<OnceLock<String>>);
+
+/// Notes the [`Signer`], and keeps s3s from going on.
+struct AfterPolicy(Arc<Gateway>);
+
+#[async_trait::async_trait]
+impl S3Access for AfterPolicy {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let user = self.0.user_of(request.credentials())?;
+        if request.s3_op().name() == "PostObject"
+            && let Some(Signer(signer)) = request.extensions_mut().get()
+        {
+            signer.get_or_init(|| user);
+        }
+        Err(s3_error!(
+            MalformedPOSTRequest,
+            "the request is not the upload of a form"
+        ))
+    }
+}
+
+impl Forms {
+    pub(crate) fn new(gateway: &Arc<Gateway>, dispatcher: S3Service) -> Self {
+        // Only its policy says how long a form is valid.
+        let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
+        policies.set_auth(gateway.users.clone());
+        policies.set_access(AfterPolicy(gateway.clone()));
+        Self {
+            policies: policies.build(),
+            dispatcher,
+        }
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
+        let (mut parts, body) = request.into_parts();
+        let mut body = StreamingBlob::from(body);
+        let (form, begun) = Form::read(&parts.headers, &mut body).await?;
+        // s3s reads the file only behind a valid signature, and only up to its limit. These are the same bytes in memory.
+        let (file, signer) = (Arc::new(Mutex::new(Vec::new())), Signer::default());
+        let kept = file.clone();
+        let keep = move |bytes: &Bytes| {
+            kept.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(bytes.clone())
+        };
+        let rest = stream::iter([Ok(begun)]).chain(body).inspect_ok(keep);
+        let mut first = Request::from_parts(parts.clone(), form.body(|_| true, rest));
+        first.extensions_mut().insert(signer.clone());
+        let refusal = answer_of(&self.policies, first).await?;
+        let Some(user) = signer.0.get().cloned() else {
+            return Ok(refusal);
+        };
+        let headers = form.headers()?;
+        check_query(&FORM, &parts.uri)?;
+        check_headers(&FORM, &headers)?;
+        check_headers(
+            &Operation {
+                headers: &[],
+                method: Method::POST,
+                ..FORM
+            },
+            &parts.headers,
+        )?;
+        if form
+            .fields
+            .iter()
+            .any(|(name, _)| REDIRECTS.contains(&name.as_str()))
+        {
+            parts.extensions.insert(Redirects);
+        }
+        let admitted = Admitted {
+            user,
+            operation: &FORM,
+            uri: parts.uri.clone(),
+            headers,
+            trailers: None,
+        };
+        parts.extensions.insert(admitted);
+        let file = std::mem::take(&mut *file.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_for_s3s = |name: &str| {
+            ["key", "success_action_status"].contains(&name)
+                || REDIRECTS.contains(&name)
+                || name.starts_with("x-amz-meta-")
+        };
+        let body = form.body(is_for_s3s, stream::iter(file).map(Ok));
+        answer_of(&self.dispatcher, Request::from_parts(parts, body)).await
+    }
+}
+
+/// What comes before the file.
+#[derive(Debug, PartialEq, Eq)]
+struct Form {
+    /// With its two dashes.
+    boundary: String,
+    /// Names in lower case. The name of the file is in place of `${filename}`.
+    fields: Vec<(String, String)>,
+}
 
 fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
     text.windows(wanted.len()).position(|part| part == wanted)
 }
 
-/// The name of the file and where its part begins, if that has arrived.
-fn file_in(form: &[u8]) -> Option<(&[u8], usize)> {
-    let begins = find(form, b"name=\"file\"")?;
-    let line = &form[begins..begins + find(&form[begins..], b"\r\n")?];
-    let name = line.get(find(line, b"filename=\"")? + b"filename=\"".len()..)?;
-    Some((name.split(|byte| *byte == b'"').next()?, begins))
+/// The value of `name` in a header such as `form-data; name="a"; filename="b"`.
+fn parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
+    let mut rest = header.split_once(';')?.1;
+    loop {
+        let (found, value) = rest.split_once('=')?;
+        let (value, behind) = match value.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => value.split_once(';').unwrap_or((value, "")),
+        };
+        if found.trim_matches([';', ' ', '\t']).eq_ignore_ascii_case(name) {
+            return Some(value);
+        }
+        rest = behind;
+    }
 }
 
-/// The form with the name of the file in its fields.
-fn filled(form: &[u8]) -> Option<Vec<u8>> {
-    let (name, mut end) = file_in(form)?;
-    let name = name.rsplit(|byte| *byte == b'/' || *byte == b'\\').next()?;
-    let mut filled = form.to_vec();
-    while let Some(at) = find(&filled[..end], NAME) {
-        filled.splice(at..at + NAME.len(), name.iter().copied());
-        end = end + name.len() - NAME.len();
-    }
-    Some(filled)
-}
-
-/// Puts the name of the file into a form. Other requests stay as they are.
-pub(crate) async fn with_file_name(request: Request<Body>) -> Request<Body> {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    let is_form = content_type.is_some_and(|value| value.as_bytes().starts_with(b"multipart/form-data"));
-    if request.method() != Method::POST || !is_form {
-        return request;
-    }
-    let (parts, body) = request.into_parts();
-    let mut body = StreamingBlob::from(body);
-    let mut begun = BytesMut::new();
-    let mut failed = None;
-    while file_in(&begun).is_none() && begun.len() < MAX_FIELDS {
-        match body.next().await {
-            Some(Ok(bytes)) => begun.extend_from_slice(&bytes),
-            Some(Err(failure)) => {
-                failed = Some(Err(failure));
-                break;
+impl Form {
+    /// Reads the fields. Also returns the first bytes of the file.
+    async fn read(headers: &HeaderMap, body: &mut StreamingBlob) -> S3Result<(Self, Bytes)> {
+        let content_type = headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
+        let Some(boundary) = content_type.and_then(|value| parameter(value, "boundary")) else {
+            return Err(s3_error!(MalformedPOSTRequest, "the form has no boundary"));
+        };
+        let (mut begun, mut parsed) = (BytesMut::new(), 0);
+        while begun.len() < MAX_FIELDS
+            && let Some(bytes) = body.next().await
+        {
+            begun.extend_from_slice(&bytes.map_err(|failure| of_body(&failure))?);
+            // The file begins behind an empty line. Without this, each byte of a slow client would cost a whole pass.
+            let has_empty_line = find(&begun[parsed..], b"\r\n\r\n").is_some();
+            parsed = begun.len().saturating_sub(3);
+            if has_empty_line && let Some((form, file)) = Self::parse(&begun, boundary) {
+                let file = begun.len() - file.len();
+                return Ok((form?, begun.split_off(file).freeze()));
             }
-            None => break,
+        }
+        Err(s3_error!(
+            MalformedPOSTRequest,
+            "the form has no field \"file\" behind at most {MAX_FIELDS} bytes of text"
+        ))
+    }
+
+    /// The fields and what follows them. `None`: the file has not begun.
+    fn parse<'b>(begun: &'b [u8], boundary: &str) -> Option<(S3Result<Self>, &'b [u8])> {
+        let boundary = format!("--{boundary}");
+        let between = format!("\r\n{boundary}\r\n");
+        let mut rest = &begun[find(begun, &between.as_bytes()[2..])? + between.len() - 2..];
+        let mut fields = Vec::new();
+        loop {
+            let (head, behind) = rest.split_at(find(rest, b"\r\n\r\n")? + 4);
+            let head = String::from_utf8_lossy(head);
+            let mut lines = head.lines().filter_map(|line| line.split_once(':'));
+            let (_, disposition) =
+                lines.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
+            let name = parameter(disposition, "name")?.to_ascii_lowercase();
+            if name == "file" {
+                let file = parameter(disposition, "filename").unwrap_or_default();
+                return Some((Self::filled(boundary, fields, file), behind));
+            }
+            let end = find(behind, between.as_bytes())?;
+            fields.push((name, std::str::from_utf8(&behind[..end]).ok()?));
+            rest = &behind[end + between.len()..];
         }
     }
-    let begun = filled(&begun).map_or_else(|| begun.freeze(), Bytes::from);
-    let whole = stream::iter([Ok(begun)]).chain(stream::iter(failed)).chain(body);
-    let body = StreamingBlob::wrap(whole.map(|bytes| bytes.map_err(std::io::Error::other)));
-    Request::from_parts(parts, body.into())
+
+    /// Puts the name of the file into the fields.
+    fn filled(boundary: String, fields: Vec<(String, &str)>, file: &str) -> S3Result<Self> {
+        const NAME: &str = "${filename}";
+        let file = file.rsplit(['/', '\\']).next().unwrap_or_default();
+        let count: usize = fields.iter().map(|(_, value)| value.matches(NAME).count()).sum();
+        if count * file.len() > MAX_FIELDS {
+            return Err(s3_error!(
+                MaxPostPreDataLengthExceededError,
+                "with the name of the file, the fields are too long"
+            ));
+        }
+        let fields = fields
+            .into_iter()
+            .map(|(name, value)| (name, value.replace(NAME, file)));
+        let fields: Vec<_> = fields.collect();
+        // s3s must see these fields and no others when it checks the policy.
+        if let Some((name, _)) = fields
+            .iter()
+            .find(|(name, value)| name.contains('"') || value.contains(&boundary))
+        {
+            return Err(s3_error!(
+                MalformedPOSTRequest,
+                "the field {name} has a quote in its name, or the boundary in its value"
+            ));
+        }
+        Ok(Self { boundary, fields })
+    }
+
+    /// The form with some of its fields. `rest`: what follows the head of the file.
+    fn body(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        rest: impl Stream<Item = Result<Bytes, StdError>> + Send + Sync + 'static,
+    ) -> Body {
+        let head = |name: &str| {
+            format!(
+                "{}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n",
+                self.boundary
+            )
+        };
+        let fields = self.fields.iter().filter(|(name, _)| is_wanted(name));
+        let fields: String = fields
+            .map(|(name, value)| format!("{}{value}\r\n", head(name)))
+            .collect();
+        let whole = stream::iter([Ok(Bytes::from(fields + &head("file")))]).chain(rest);
+        StreamingBlob::wrap(whole.map_err(std::io::Error::other)).into()
+    }
+
+    /// The headers of a put that means the same.
+    fn headers(&self) -> S3Result<HeaderMap> {
+        let mut headers = HeaderMap::new();
+        for (name, value) in &self.fields {
+            let (name, value) = match name.as_str() {
+                "acl" => ("x-amz-acl", value.clone()),
+                "tagging" if !value.is_empty() => ("x-amz-tagging", tags_in(value)?),
+                name if SIGNATURE.contains(&name) => continue,
+                // s3s reads the value, which may have several lines.
+                name if name.starts_with("x-amz-meta-") => (name, String::new()),
+                name if name.starts_with("x-amz-")
+                    || name.starts_with("if-")
+                    || name == "content-md5"
+                    || STORED_HEADERS.contains(&name) =>
+                {
+                    (name, value.clone())
+                }
+                _ => continue,
+            };
+            let (Ok(header), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+                return Err(s3_error!(InvalidArgument, "the field {name} cannot be a header"));
+            };
+            headers.insert(header, value);
+        }
+        Ok(headers)
+    }
 }
 
-/// Sees forms before they are carried out.
-pub(crate) struct Forms;
-
-#[async_trait::async_trait]
-impl S3Access for Forms {
-    async fn post_object(&self, request: &mut S3Request<PostObjectInput>) -> S3Result<()> {
-        if request.input.success_action_redirect.is_some() {
-            request.extensions.insert(Redirects);
-        }
-        Ok(())
-    }
+/// The field `tagging`, which is XML, as the header `x-amz-tagging`.
+fn tags_in(xml: &str) -> S3Result<String> {
+    let xml = plain_xml(xml.as_bytes(), TAG_ELEMENTS)?;
+    let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));
+    let tagging = tagging.map_err(|why| s3_error!(MalformedXML, "the field tagging is not valid: {why}"))?;
+    let tags = tagging
+        .tag_set
+        .into_iter()
+        .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()));
+    Ok(form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(tags)
+        .finish())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// The key of a form, and the beginning of its file.
+    fn parsed(key: &str, file: &str) -> Option<(String, String)> {
+        let part = "--x\r\nContent-Disposition: form-data;";
+        let form = format!("{part} name=Key\r\n\r\n{key}\r\n{part} {file}${{filename}}");
+        let (form, rest) = Form::parse(form.as_bytes(), "x")?;
+        Some((
+            form.unwrap().fields.remove(0).1,
+            String::from_utf8(rest.to_vec()).unwrap(),
+        ))
+    }
+
     #[test]
     fn the_key_has_the_name_of_the_file() {
-        let form = |key: &str| {
-            format!(
-                "--x\r\nname=\"key\"\r\n\r\n{key}\r\n--x\r\nname=\"file\"; filename=\"C:\\b.txt\"\r\n\r\n${{filename}}"
-            )
-        };
-        assert_eq!(
-            filled(form("a/${filename}").as_bytes()),
-            Some(form("a/b.txt").into_bytes())
-        );
-        assert_eq!(filled(form("a").as_bytes()), Some(form("a").into_bytes()));
-        assert_eq!(filled(b"name=\"file\"; filena"), None);
+        for (name, key) in [
+            ("C:\\b;c.txt", "a/b;c.txt"),
+            ("${filename}", "a/${filename}"),
+            ("", "a/"),
+        ] {
+            let file = format!("filename=\"{name}\"; name=\"file\"\r\n\r\n");
+            assert_eq!(
+                parsed("a/${filename}", &file),
+                Some((key.to_owned(), "${filename}".to_owned()))
+            );
+        }
+        assert_eq!(parsed("a", "name=\"file\"; filena"), None);
     }
 }

@@ -3,14 +3,19 @@
 use std::sync::Arc;
 
 use minfs_security::Tls;
-use s3s::{S3Request, S3Result, s3_error};
+use s3s::auth::Credentials;
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::S3ServiceBuilder;
+use s3s::{S3Result, s3_error};
 
-use crate::handlers::call::Call;
 use crate::http::guard::Guard;
-use crate::http::host::is_virtual_host;
+use crate::http::host::{BucketNames, Domains};
 use crate::http::keys::Users;
 use crate::settings::Settings;
 use crate::store::session::Store;
+
+/// The largest object that a browser can send with a form, in bytes. It is in memory until it is complete.
+const MAX_FORM: u64 = 64 << 20;
 
 /// See the [module](self).
 pub(crate) struct Gateway {
@@ -23,16 +28,24 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    /// Begins to answer a request whose signature is verified.
-    pub(crate) fn call<T>(&self, request: &S3Request<T>) -> S3Result<Call> {
-        let credentials = request.credentials.as_ref();
-        let Some(user) = credentials.and_then(|found| self.users.name(&found.access_key)) else {
-            return Err(s3_error!(AccessDenied, "the request is not signed"));
-        };
-        Ok(Call {
-            session: self.store.session(&user),
-            settings: self.settings.clone(),
-            is_virtual_host: is_virtual_host(&request.headers, &self.settings),
-        })
+    /// The user who has signed a request.
+    pub(crate) fn user_of(&self, credentials: Option<&Credentials>) -> S3Result<String> {
+        let user = credentials.and_then(|found| self.users.name(&found.access_key));
+        user.ok_or_else(|| s3_error!(AccessDenied, "the request is not signed"))
+    }
+
+    /// Gives s3s the hosts and the limits. `max_age`: how old a signature may be in seconds, if not 15 minutes.
+    pub(crate) fn set_up(&self, mut service: S3ServiceBuilder, max_age: Option<u32>) -> S3ServiceBuilder {
+        let mut config = S3Config::default();
+        config.post_object_max_file_size = MAX_FORM;
+        config.form_max_fields_size = 1 << 20;
+        config.form_max_field_size = 64 << 10;
+        if let Some(seconds) = max_age {
+            config.presigned_url_max_skew_time_secs = seconds;
+        }
+        service.set_host(Domains(self.settings.domains.clone()));
+        service.set_validation(BucketNames);
+        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        service
     }
 }

@@ -1,12 +1,13 @@
 //! Finds the bucket of a request: it is the beginning of the host's name (`photos.localhost`), or else that of the path. Also
 //! tells programs the region, if they have signed for one that cannot be.
 
-use http::{HeaderMap, Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use s3s::host::{S3Host, VirtualHost};
 use s3s::validation::NameValidation;
 use s3s::{Body, HttpResponse, S3Result};
 
+use crate::http::operations::Level;
 use crate::settings::Settings;
 use crate::store::buckets::is_bucket_name;
 
@@ -57,6 +58,21 @@ pub(crate) fn bucket_of<B>(request: &Request<B>, settings: &Settings) -> Option<
     let first = request.uri().path().split('/').nth(1)?;
     let bucket = percent_decode_str(first).decode_utf8().ok()?;
     Some(bucket.into_owned()).filter(|bucket| !bucket.is_empty())
+}
+
+/// Whether a request is about all buckets, one of them, or an object.
+pub(crate) fn level_of(uri: &Uri, headers: &HeaderMap, settings: &Settings) -> Level {
+    let path = percent_decode_str(uri.path()).decode_utf8_lossy();
+    let path = path.strip_prefix('/').unwrap_or(&path);
+    let key = match is_virtual_host(headers, settings) {
+        true => path,
+        false if path.is_empty() => return Level::Root,
+        false => path.split_once('/').map_or("", |(_, key)| key),
+    };
+    match key.is_empty() {
+        true => Level::Bucket,
+        false => Level::Object,
+    }
 }
 
 /// Whether the host of a request names its bucket.

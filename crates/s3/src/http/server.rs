@@ -20,7 +20,6 @@ use http::{HeaderValue, Method, Request};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use s3s::service::S3Service;
 use s3s::{Body, HttpResponse};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpListener;
@@ -30,10 +29,9 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::http::answers;
 use crate::http::cors::{CrossOrigin, preflight};
-use crate::http::form::with_file_name;
 use crate::http::gateway::Gateway;
 use crate::http::host::other_region;
-use crate::http::service::service_of;
+use crate::http::service::Service;
 use crate::http::unread::close_if_unread;
 
 /// The time for the headers of a request, and for the pause between two requests.
@@ -102,7 +100,7 @@ pub(crate) async fn serve(
     gateway: Arc<Gateway>,
     mut stop: Pin<&mut (dyn Future<Output = ()> + Send)>,
 ) {
-    let service = service_of(&gateway);
+    let service = Service::new(&gateway);
     let (connections, started) = (Arc::new(Connections::default()), Instant::now());
     let tls = gateway
         .tls
@@ -169,7 +167,7 @@ pub(crate) async fn serve(
 #[derive(Clone)]
 struct Handler {
     address: IpAddr,
-    service: S3Service,
+    service: Service,
     gateway: Arc<Gateway>,
     connection: Arc<Connection>,
 }
@@ -221,26 +219,21 @@ impl Handler {
         }
         let began = Instant::now();
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let host = request.headers().get(http::header::HOST).cloned();
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, &self.gateway).await.unwrap_or_else(refused)
         } else if let Some(corrected) = other_region(&request, &self.gateway.settings) {
             corrected
         } else {
             let origin = CrossOrigin::of(&request, &self.gateway);
-            let mut answer = match self.service.call(with_file_name(request).await).await {
-                Ok(answer) => answer,
-                Err(failure) => {
-                    log::error!("{method} {path}: {failure:?}");
-                    refused(s3s::S3ErrorCode::InternalError.into())
-                }
-            };
+            let mut answer = self.service.answer(request).await.unwrap_or_else(refused);
             if let Some(origin) = origin {
                 origin.allow(&self.gateway, answer.headers_mut()).await;
             }
             answer
         };
         let id = format!("{:016X}", rand::random::<u64>());
-        answers::complete(&mut answer, &id);
+        answers::complete(&mut answer, &id, host.as_ref());
         log::debug!("{method} {path}: {}", answer.status());
         if answer.status() == http::StatusCode::FORBIDDEN {
             let code = answers::code_of(&answer).unwrap_or_default();

@@ -1,97 +1,151 @@
-//! Which function carries out which request.
+//! The way of a request from its signature to its handler.
+//!
+//! s3s gets each request twice. First it verifies the signature, which is about the request as the client sent it. Then
+//! `admission` and `xml` check that all of the request is understood, and the headers that s3s reads wrongly are taken aside.
+//! Then s3s parses the rest for the handler.
 
 use std::sync::Arc;
 
-use s3s::config::{S3Config, StaticConfigProvider};
-use s3s::dto::*;
+use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, header};
+use s3s::route::S3Route;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{S3, S3Request, S3Response, S3Result};
+use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result};
 
-use crate::handlers;
-use crate::http::form::Forms;
+use crate::handlers::content::{Announced, whole_body};
+use crate::handlers::properties::STORED_HEADERS;
+use crate::http::admission::{add_headers_of_query, admit, is_of_signature};
+use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
+use crate::http::form::{Forms, is_form};
 use crate::http::gateway::Gateway;
-use crate::http::host::{BucketNames, Domains};
+use crate::http::host::level_of;
+use crate::http::xml::plain_xml;
 
-/// The largest object that a browser can send with a form, in bytes. It is in memory until it is complete.
-const MAX_FORM: u64 = 64 << 20;
-
-/// Sets up s3s, which verifies signatures, parses requests and writes answers.
-pub(crate) fn service_of(gateway: &Arc<Gateway>) -> S3Service {
-    let mut config = S3Config::default();
-    config.post_object_max_file_size = MAX_FORM;
-    config.form_max_fields_size = 1 << 20;
-    config.form_max_field_size = 64 << 10;
-    let mut service = S3ServiceBuilder::new(Requests(gateway.clone()));
-    service.set_auth(gateway.users.clone());
-    service.set_access(Forms);
-    service.set_host(Domains(gateway.settings.domains.clone()));
-    service.set_validation(BucketNames);
-    service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-    service.build()
+/// Answers all requests but those with the method `OPTIONS`.
+#[derive(Clone)]
+pub(crate) struct Service {
+    signatures: S3Service,
+    forms: Forms,
 }
 
-/// The requests of S3. Those that are not here are answered with `NotImplemented`; `docs/s3.md` has the reasons.
-struct Requests(Arc<Gateway>);
-
-macro_rules! requests {
-    ($($module:ident::$name:ident: $input:ident => $output:ident,)*) => {
-        #[async_trait::async_trait]
-        impl S3 for Requests {
-            $(
-                async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                    handlers::$module::$name(&self.0.call(&request)?, request).await
-                }
-            )*
+impl Service {
+    pub(crate) fn new(gateway: &Arc<Gateway>) -> Self {
+        let dispatcher = dispatcher(gateway);
+        let mut signatures = gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
+        signatures.set_auth(gateway.users.clone());
+        signatures.set_route(Verified {
+            gateway: gateway.clone(),
+            dispatcher: dispatcher.clone(),
+        });
+        Self {
+            signatures: signatures.build(),
+            forms: Forms::new(gateway, dispatcher),
         }
-    };
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
+        if is_form(&request) {
+            return self.forms.answer(request).await;
+        }
+        let (mut parts, body) = request.into_parts();
+        add_headers_of_query(&parts.uri, &mut parts.headers)?;
+        answer_of(&self.signatures, Request::from_parts(parts, body)).await
+    }
 }
 
-requests! {
-    acl::get_bucket_acl: GetBucketAclInput => GetBucketAclOutput,
-    acl::get_object_acl: GetObjectAclInput => GetObjectAclOutput,
-    acl::put_bucket_acl: PutBucketAclInput => PutBucketAclOutput,
-    acl::put_object_acl: PutObjectAclInput => PutObjectAclOutput,
-    buckets::create_bucket: CreateBucketInput => CreateBucketOutput,
-    buckets::delete_bucket: DeleteBucketInput => DeleteBucketOutput,
-    buckets::get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput,
-    buckets::get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput,
-    buckets::head_bucket: HeadBucketInput => HeadBucketOutput,
-    buckets::list_buckets: ListBucketsInput => ListBucketsOutput,
-    buckets::put_bucket_versioning: PutBucketVersioningInput => PutBucketVersioningOutput,
-    configuration::delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput,
-    configuration::delete_bucket_lifecycle: DeleteBucketLifecycleInput => DeleteBucketLifecycleOutput,
-    configuration::get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput,
-    configuration::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput,
-    configuration::get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput => GetBucketLifecycleConfigurationOutput,
-    configuration::get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput,
-    configuration::get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput,
-    configuration::get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput,
-    configuration::get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput,
-    configuration::get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput,
-    configuration::get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput,
-    configuration::put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput,
-    configuration::put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput => PutBucketLifecycleConfigurationOutput,
-    copy::copy_object: CopyObjectInput => CopyObjectOutput,
-    copy::upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput,
-    delete::delete_object: DeleteObjectInput => DeleteObjectOutput,
-    delete::delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
-    list::list_objects: ListObjectsInput => ListObjectsOutput,
-    list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output,
-    multipart::abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput,
-    multipart::complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput,
-    multipart::create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput,
-    multipart::list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput,
-    multipart::list_parts: ListPartsInput => ListPartsOutput,
-    multipart::upload_part: UploadPartInput => UploadPartOutput,
-    read::get_object: GetObjectInput => GetObjectOutput,
-    read::get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput,
-    read::head_object: HeadObjectInput => HeadObjectOutput,
-    tags::delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput,
-    tags::delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput,
-    tags::get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput,
-    tags::get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput,
-    tags::put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput,
-    tags::put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput,
-    versions::list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput,
-    write::put_object: PutObjectInput => PutObjectOutput,
+/// Gets each request whose signature s3s has verified.
+struct Verified {
+    gateway: Arc<Gateway>,
+    dispatcher: S3Service,
+}
+
+#[async_trait::async_trait]
+impl S3Route for Verified {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let user = self.gateway.user_of(request.credentials.as_ref())?;
+        let S3Request {
+            input: mut body,
+            method,
+            uri,
+            mut headers,
+            trailing_headers: trailers,
+            ..
+        } = request;
+        let settings = &self.gateway.settings;
+        let operation = admit(&method, level_of(&uri, &headers, settings), &uri, &headers)?;
+        if !operation.elements.is_empty() {
+            let mut announced = Announced::new(&headers, trailers.clone());
+            if operation.name == "CompleteMultipartUpload" {
+                announced = announced.only_md5();
+            }
+            let xml = whole_body(body, announced).await?;
+            body = plain_xml(&xml, operation.elements)?.into();
+        }
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = without_own_parameters(&uri);
+        let own = take_own_headers(&mut headers);
+        *request.headers_mut() = headers;
+        request.extensions_mut().insert(Admitted {
+            user,
+            operation,
+            uri,
+            headers: own,
+            trailers,
+        });
+        let (answer, body) = answer_of(&self.dispatcher, request).await?.into_parts();
+        // s3s answers a HEAD of a range with 200.
+        let is_partial = answer.status.is_success() && answer.headers.contains_key(header::CONTENT_RANGE);
+        Ok(S3Response {
+            status: Some(if is_partial {
+                StatusCode::PARTIAL_CONTENT
+            } else {
+                answer.status
+            }),
+            ..S3Response::with_headers(body, answer.headers)
+        })
+    }
+}
+
+/// Removes the signature, and the headers that handlers read themselves. s3s would refuse values that HTTP allows.
+fn take_own_headers(headers: &mut HeaderMap) -> HeaderMap {
+    headers.remove(header::AUTHORIZATION);
+    let is_own = |name: &str| {
+        name == "range"
+            || name.starts_with("if-")
+            || name.starts_with("x-amz-copy-source-if-")
+            || STORED_HEADERS.contains(&name)
+    };
+    let names: Vec<_> = headers
+        .keys()
+        .filter(|name| is_own(name.as_str()))
+        .cloned()
+        .collect();
+    let mut own = HeaderMap::new();
+    for name in names {
+        for value in headers.get_all(&name) {
+            own.append(&name, value.clone());
+        }
+        headers.remove(name);
+    }
+    own
+}
+
+/// The same for query parameters.
+fn without_own_parameters(uri: &Uri) -> Uri {
+    let Some(query) = uri.query() else {
+        return uri.clone();
+    };
+    let is_own = |pair: &str| {
+        form_urlencoded::parse(pair.as_bytes())
+            .any(|(name, _)| is_of_signature(&name) || name.starts_with("response-"))
+    };
+    let kept: Vec<&str> = query.split('&').filter(|pair| !is_own(pair)).collect();
+    // Parts of a valid URI make a valid one.
+    format!("{}?{}", uri.path(), kept.join("&"))
+        .parse()
+        .unwrap_or_else(|_| uri.clone())
 }

@@ -3,6 +3,7 @@
 //!
 //! Other programs may write the file, and the attribute stays. So what depends on the content says which content that was.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use minfs_client::{AttributeChange, Kind, Node};
@@ -12,6 +13,13 @@ use crate::store::checksums::StoredChecksum;
 
 /// The name of the attribute.
 const NAME: &str = "s3";
+
+/// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
+/// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
+const PART_SIZES: &str = "s3.parts";
+
+/// The most entries of [`OfContent::parts`] in JSON.
+const MAX_LISTED_SIZES: usize = 500;
 
 /// The most bytes of all user metadata of an object, as in AWS.
 pub(crate) const MAX_METADATA: usize = 2 << 10;
@@ -53,6 +61,9 @@ pub(crate) struct OfContent {
     /// The parts of a multipart upload: how many, with how many bytes each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) parts: Vec<(u32, u64)>,
+    /// Only in the stored form: `parts` are in the attribute [`PART_SIZES`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_packed_parts: bool,
     /// The values of the parts' checksums, of the same algorithm as that of the object. Empty if there are very many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) part_checksums: Vec<String>,
@@ -93,16 +104,34 @@ impl Attributes {
             .and_then(|stored| serde_json::from_slice(stored).ok())
             .unwrap_or_default();
         attributes.content = attributes.content.filter(|content| content.is_about(node));
+        if let Some(content) = &mut attributes.content
+            && std::mem::take(&mut content.has_packed_parts)
+        {
+            content.parts = unpacked(node.extended.get(PART_SIZES).map_or(&[], Vec::as_slice));
+        }
         attributes
     }
 
     /// Stores them, in place of all that were there.
     pub(crate) fn change(&self) -> AttributeChange {
-        let mut change = AttributeChange::default();
+        let (mut change, mut json) = (AttributeChange::default(), Cow::Borrowed(self));
+        if self
+            .content
+            .as_ref()
+            .is_some_and(|content| content.parts.len() > MAX_LISTED_SIZES)
+        {
+            change
+                .set_extended
+                .insert(PART_SIZES.to_owned(), packed(&self.part_sizes()));
+            let content = json.to_mut().content.get_or_insert_default();
+            (content.parts, content.has_packed_parts) = (Vec::new(), true);
+        } else {
+            change.remove_extended.push(PART_SIZES.to_owned());
+        }
         match self == &Self::default() {
             true => change.remove_extended.push(NAME.to_owned()),
             false => {
-                let stored = serde_json::to_vec(self).unwrap_or_default();
+                let stored = serde_json::to_vec(&json).unwrap_or_default();
                 change.set_extended.insert(NAME.to_owned(), stored);
             }
         }
@@ -136,6 +165,31 @@ impl Attributes {
     pub(crate) fn header(&self, name: &str) -> Option<String> {
         self.headers.get(name).cloned()
     }
+}
+
+fn packed(sizes: &[u64]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for mut size in sizes.iter().copied() {
+        while size >= 0x80 {
+            bytes.push(size.to_le_bytes()[0] | 0x80);
+            size >>= 7;
+        }
+        bytes.push(size.to_le_bytes()[0]);
+    }
+    bytes
+}
+
+fn unpacked(bytes: &[u8]) -> Vec<(u32, u64)> {
+    let size = |bytes: &[u8]| {
+        bytes
+            .iter()
+            .rev()
+            .fold(0, |size, byte| size << 7 | u64::from(byte & 0x7f))
+    };
+    bytes
+        .split_inclusive(|byte| *byte < 0x80)
+        .map(|bytes| (1, size(bytes)))
+        .collect()
 }
 
 /// The MD5 of nothing, which is the ETag of empty objects.
@@ -198,9 +252,30 @@ mod tests {
     }
 
     #[test]
+    fn the_sizes_of_the_most_and_largest_parts_fit_into_the_attributes_of_a_file() {
+        for largest in [10_000, 5 << 30] {
+            let stored = Attributes {
+                content: Some(OfContent {
+                    crc32c: Some(7),
+                    parts: (0..10_000).map(|less| (1, largest - less)).collect(),
+                    ..OfContent::default()
+                }),
+                ..Attributes::default()
+            };
+            let node = Node {
+                crc32c: Some(7),
+                extended: stored.change().set_extended,
+                ..Node::default()
+            };
+            assert!(node.extended.values().map(Vec::len).sum::<usize>() < 51_000);
+            assert_eq!(Attributes::of(&node), stored);
+        }
+    }
+
+    #[test]
     fn without_attributes_nothing_is_stored() {
         let change = Attributes::default().change();
-        assert_eq!(change.remove_extended, [NAME]);
+        assert_eq!(change.remove_extended, [PART_SIZES, NAME]);
         assert!(change.set_extended.is_empty());
     }
 

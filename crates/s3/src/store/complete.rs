@@ -32,6 +32,8 @@ pub(crate) struct Completion {
     pub(crate) parts: Vec<NamedPart>,
     /// In bytes.
     pub(crate) size: Option<i64>,
+    /// `FULL_OBJECT` or `COMPOSITE`.
+    pub(crate) checksum_type: Option<String>,
     pub(crate) checksums: Vec<StoredChecksum>,
     pub(crate) expected: Expected,
 }
@@ -74,9 +76,9 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Node>) -> Result<Vec<Chose
             .as_ref()
             .and_then(|content| content.checksum.as_ref());
         for StoredChecksum { algorithm, value } in &part.checksums {
-            if stored.is_some_and(|stored| stored.algorithm == *algorithm && stored.value != *value) {
+            if stored.is_none_or(|stored| stored.algorithm != *algorithm || stored.value != *value) {
                 return Err(StoreError::InvalidPart(format!(
-                    "part {number} has another {algorithm}"
+                    "part {number} has no {algorithm}, or another one"
                 )));
             }
         }
@@ -156,7 +158,11 @@ fn part_checksums(parts: &[Chosen], algorithm: &str) -> Vec<String> {
 }
 
 /// The checksum of the object from those of its parts.
-fn checksum_of_parts(upload: &Upload, parts: &[Chosen]) -> Option<StoredChecksum> {
+fn checksum_of_parts(
+    upload: &Upload,
+    checksum_type: Option<&str>,
+    parts: &[Chosen],
+) -> Option<StoredChecksum> {
     let stored = |part: &Chosen| part.content.as_ref()?.checksum.clone();
     let algorithm = match &upload.algorithm {
         Some(algorithm) => algorithm.clone(),
@@ -170,7 +176,7 @@ fn checksum_of_parts(upload: &Upload, parts: &[Chosen]) -> Option<StoredChecksum
         })
         .collect();
     let values = values?;
-    let is_whole = match upload.checksum_type.as_deref() {
+    let is_whole = match checksum_type {
         Some(wanted) => wanted == "FULL_OBJECT",
         None => algorithm == "CRC64NVME",
     };
@@ -302,19 +308,45 @@ fn content_of(id: &str, upload: &Upload, parts: &[Chosen], wanted: &Completion) 
             "the parts have {size} bytes together"
         )));
     }
-    let checksum = checksum_of_parts(upload, parts);
-    for sent in &wanted.checksums {
-        if let Some(StoredChecksum { algorithm, value }) = &checksum
-            && *algorithm == sent.algorithm
-            && sent.value.split('-').next() != value.split('-').next()
-        {
-            let why = format!("the object has the {algorithm} {value}, not {}", sent.value);
-            return Err(StoreError::BadDigest(why));
+    let checksum_type = wanted
+        .checksum_type
+        .as_deref()
+        .or(upload.checksum_type.as_deref());
+    if let Some(begun) = upload
+        .checksum_type
+        .as_deref()
+        .filter(|begun| Some(*begun) != checksum_type)
+    {
+        return Err(StoreError::BadDigest(format!(
+            "the upload began with the checksum type {begun}"
+        )));
+    }
+    let (checksum, crc32c) = (
+        checksum_of_parts(upload, checksum_type, parts),
+        crc32c_of_parts(parts),
+    );
+    let known = [checksum.clone(), crc32c.map(StoredChecksum::of_crc32c)];
+    for StoredChecksum {
+        algorithm,
+        value: sent,
+    } in &wanted.checksums
+    {
+        let Some(StoredChecksum { value, .. }) =
+            known.iter().flatten().find(|known| known.algorithm == *algorithm)
+        else {
+            let why =
+                format!("the {algorithm} of the object does not follow from the checksums of its parts");
+            return Err(StoreError::InvalidRequest(why));
+        };
+        if sent.split('-').next() != value.split('-').next() {
+            return Err(StoreError::BadDigest(format!(
+                "the object has the {algorithm} {value}, not {sent}"
+            )));
         }
     }
     Ok(OfContent {
         size,
-        crc32c: crc32c_of_parts(parts),
+        crc32c,
         mtime_ms: Some(now_ms()),
         etag: Some(etag_of_parts(parts)),
         part_checksums: checksum
@@ -322,6 +354,7 @@ fn content_of(id: &str, upload: &Upload, parts: &[Chosen], wanted: &Completion) 
             .map_or_else(Vec::new, |checksum| part_checksums(parts, &checksum.algorithm)),
         checksum,
         parts: sizes_of(parts),
+        has_packed_parts: false,
         upload: Some(id.to_owned()),
         copied: None,
     })

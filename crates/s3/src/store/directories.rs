@@ -130,6 +130,14 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
             Err(failure) => return Err(StoreError::from(failure)),
         }
     }
+    if session
+        .client()
+        .stat_link(path)
+        .await
+        .is_ok_and(|node| node.kind() == Kind::Symlink)
+    {
+        check_link(session, path).await?;
+    }
     Ok(Way::Clear)
 }
 

@@ -140,6 +140,15 @@ pub(crate) async fn upload(
 /// Begins an upload. Returns its id.
 pub(crate) async fn create_upload(session: &Session, bucket: &str, upload: &Upload) -> Result<String> {
     session.bucket(bucket).await?;
+    let is_crc = upload
+        .algorithm
+        .as_ref()
+        .is_none_or(|algorithm| algorithm.starts_with("CRC"));
+    if upload.checksum_type.as_deref() == Some("FULL_OBJECT") && !is_crc {
+        return Err(StoreError::InvalidRequest(
+            "only a CRC can have the checksum type FULL_OBJECT".to_owned(),
+        ));
+    }
     let id = new_upload_id(session, bucket, &upload.key).await?;
     let path = upload_path(session, bucket, &upload.key, &id)?;
     let stored = serde_json::to_vec(upload).unwrap_or_default();

@@ -1,0 +1,188 @@
+//! Finds the operation of a request, and refuses the request if a part of it would be dropped.
+//!
+//! s3s skips what it does not know. So `PUT /bucket/key?renameObject` would be a put of nothing.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use s3s::{S3Error, S3Result, s3_error};
+
+use crate::handlers::checksums::algorithm_of;
+use crate::handlers::fields::parameters_of;
+use crate::http::operations::{
+    ADDRESSING, CACHE_CONDITIONS, HARMLESS_HEADERS, Level, OPERATIONS, Operation, has,
+};
+use crate::store::checksums::{algorithm_named, checksum_of};
+
+/// The query parameters of presigned URLs, version 4 and version 2.
+const SIGNATURE: &[&str] = &[
+    "X-Amz-Algorithm",
+    "X-Amz-Credential",
+    "X-Amz-Date",
+    "X-Amz-Expires",
+    "X-Amz-Signature",
+    "X-Amz-SignedHeaders",
+    "AWSAccessKeyId",
+    "Expires",
+    "Signature",
+];
+
+/// The headers beside `x-amz-*` that SDKs move into the query of a presigned URL.
+const MOVED: &[&str] = &[
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-md5",
+    "content-type",
+];
+
+/// Whether a query parameter belongs to the signature.
+pub(crate) fn is_of_signature(name: &str) -> bool {
+    SIGNATURE.contains(&name)
+}
+
+/// The header that a query parameter stands for.
+fn header_in_query(name: &str) -> Option<HeaderName> {
+    let header = HeaderName::try_from(name)
+        .ok()
+        .filter(|_| !is_of_signature(name))?;
+    let is_header = is_meaningful(header.as_str()) || MOVED.contains(&header.as_str());
+    is_header.then_some(header)
+}
+
+/// Whether a header may change what a request means, also if nobody knows it yet.
+fn is_meaningful(header: &str) -> bool {
+    header.starts_with("x-amz-") || header.starts_with("if-")
+}
+
+/// Adds the headers that a presigned URL has in its query. Comes before the signature is verified: version 4 signs them in the
+/// query, and version 2 as headers.
+pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
+    for (name, value) in parameters_of(uri) {
+        let Some(header) = header_in_query(&name) else {
+            continue;
+        };
+        // The SDK for JavaScript presigns a put with the checksum of no content. AWS does not look at it.
+        let of_nothing = algorithm_of(&name).and_then(|algorithm| checksum_of(algorithm, b""));
+        // They describe the URL, not the content that is sent to it.
+        let is_of_url = ["x-amz-content-sha256", "x-amz-sdk-checksum-algorithm"].contains(&header.as_str());
+        if is_of_url || of_nothing.is_some_and(|checksum| checksum.value == value) {
+            continue;
+        }
+        let value = HeaderValue::from_str(&value)
+            .map_err(|_| s3_error!(InvalidArgument, "the parameter {name} has control characters"))?;
+        let is_meaningful = is_meaningful(header.as_str());
+        if *headers.entry(header).or_insert_with(|| value.clone()) != value && is_meaningful {
+            return Err(s3_error!(
+                InvalidArgument,
+                "{name} has one value in the query and another one in a header"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The operation of a request, if the gateway understands all of its query and its headers.
+pub(crate) fn admit(
+    method: &Method,
+    level: Level,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> S3Result<&'static Operation> {
+    let parameters: Vec<_> = parameters_of(uri).collect();
+    let is_there = |selector: &&str| match selector.starts_with("x-amz-") {
+        true => headers.contains_key(*selector),
+        false => parameters
+            .iter()
+            .any(|(name, value)| has(&[selector], name, value.as_bytes())),
+    };
+    let mut possible = OPERATIONS
+        .iter()
+        .filter(|operation| operation.level == level && operation.method == method);
+    let Some(operation) = possible.find(|operation| operation.selectors.iter().all(is_there)) else {
+        let path = uri.path_and_query().map_or("", |path| path.as_str());
+        return Err(match *method {
+            Method::POST => s3_error!(NotImplemented, "MinFS does not implement POST {path}"),
+            _ => s3_error!(MethodNotAllowed, "S3 has no operation {method} {}", uri.path()),
+        });
+    };
+    check_query(operation, uri)?;
+    check_headers(operation, headers)?;
+    Ok(operation)
+}
+
+fn not_understood(operation: &Operation, what: &str, name: &str) -> S3Error {
+    s3_error!(
+        NotImplemented,
+        "MinFS does not implement {} with the {what} {name}",
+        operation.name
+    )
+}
+
+/// Refuses a query parameter that may change the meaning of the operation.
+pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
+    for (name, value) in parameters_of(uri) {
+        let is_known = [operation.selectors, operation.parameters]
+            .iter()
+            .any(|list| has(list, &name, value.as_bytes()));
+        // AWS leaves `x-` to its users. It has no name that begins with a digit or a sign.
+        let is_free = name.starts_with("x-") || !name.starts_with(|first: char| first.is_ascii_alphabetic());
+        let is_harmless = is_free
+            || is_of_signature(&name)
+            || header_in_query(&name).is_some()
+            || operation.method.is_safe() && is_cache_buster(&name, &value);
+        if !is_known && !is_harmless {
+            return Err(not_understood(operation, "query parameter", &name));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a read can ignore a parameter that it does not know, as it does in AWS. A word without a value is a subresource,
+/// unless it is an empty parameter of another operation.
+fn is_cache_buster(name: &str, value: &str) -> bool {
+    let is_word = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphabetic() || byte == b'-');
+    let is_parameter = || OPERATIONS.iter().any(|other| other.parameters.contains(&name));
+    match value.is_empty() {
+        true => !is_word || is_parameter(),
+        false => !ADDRESSING.contains(&name),
+    }
+}
+
+/// Refuses a header that may change the meaning of the operation.
+pub(crate) fn check_headers(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
+    // RFC 9110, section 14.5.
+    if operation.method == Method::PUT && headers.contains_key(header::CONTENT_RANGE) {
+        return Err(s3_error!(
+            InvalidRequest,
+            "a put replaces the whole object, so it cannot have Content-Range"
+        ));
+    }
+    for (name, value) in headers {
+        let (name, value) = (name.as_str(), value.as_bytes());
+        // SDKs send an empty header for an empty argument.
+        if !is_meaningful(name) || value.is_empty() {
+            continue;
+        }
+        let mut lists = operation
+            .headers
+            .iter()
+            .chain([&HARMLESS_HEADERS, &operation.selectors]);
+        let is_known = lists.any(|list| has(list, name, value))
+            || operation.method.is_safe() && CACHE_CONDITIONS.contains(&name);
+        if !is_known {
+            return Err(not_understood(operation, "header", name));
+        }
+        let text = String::from_utf8_lossy(value);
+        let is_algorithm_known = match name {
+            "x-amz-checksum-algorithm" | "x-amz-sdk-checksum-algorithm" => algorithm_named(&text).is_some(),
+            "x-amz-trailer" => text.split(',').all(|trailer| algorithm_of(trailer).is_some()),
+            _ => true,
+        };
+        if !is_algorithm_known {
+            return Err(not_understood(operation, "header", &format!("{name}: {text}")));
+        }
+    }
+    Ok(())
+}

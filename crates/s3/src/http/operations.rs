@@ -1,0 +1,305 @@
+//! The operations that the gateway has, each with all that it understands. `admission` refuses everything else.
+//!
+//! An entry of a list is a name, `name=value` if only this value is understood, or `prefix-*`. Before a name is added here, a
+//! handler must carry it out, or it must be without meaning for MinFS.
+
+use http::Method;
+
+use self::Level::{Bucket, Object, Root};
+
+/// What the host and the path of a request name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Level {
+    Root,
+    Bucket,
+    Object,
+}
+
+/// See the [module](self).
+pub(crate) struct Operation {
+    /// As in the API reference of S3.
+    pub(crate) name: &'static str,
+    pub(crate) method: Method,
+    pub(crate) level: Level,
+    /// The query parameters and `x-amz-*` headers that make a request this operation.
+    pub(crate) selectors: &'static [&'static str],
+    /// Other query parameters.
+    pub(crate) parameters: &'static [&'static str],
+    /// Conditions and `x-amz-*` headers, in groups.
+    pub(crate) headers: &'static [&'static [&'static str]],
+    /// The paths of the XML elements with text, below the root element. Those of integers end with `#`. Empty: the body is
+    /// not XML.
+    pub(crate) elements: &'static [&'static str],
+}
+
+/// What every operation takes.
+pub(crate) const HARMLESS_HEADERS: &[&str] = &[
+    // Of signatures, and of content in chunks.
+    "x-amz-content-sha256",
+    "x-amz-date",
+    "x-amz-decoded-content-length",
+    "x-amz-security-token",
+    // What SDKs and proxies say about themselves.
+    "x-amz-api-version",
+    "x-amz-cf-*",
+    "x-amz-id-2",
+    "x-amz-request-id",
+    "x-amz-sdk-*",
+    "x-amz-te",
+    "x-amz-trace-id",
+    "x-amz-user-agent",
+    // True of all that is in MinFS. Programs that are set up with these send them with every request.
+    "x-amz-acl=private",
+    "x-amz-acl=bucket-owner-full-control",
+    "x-amz-acl=bucket-owner-read",
+    "x-amz-expected-bucket-owner=minfs",
+    "x-amz-request-payer",
+    "x-amz-server-side-encryption-bucket-key-enabled=false",
+    "x-amz-source-expected-bucket-owner=minfs",
+    "x-amz-storage-class=STANDARD",
+    // They have a meaning only where they are carried out.
+    "x-amz-checksum-mode",
+    "x-amz-meta-*",
+];
+
+/// What every read takes. Caches add them, and the whole answer is always a right one.
+pub(crate) const CACHE_CONDITIONS: &[&str] = &["if-modified-since", "if-none-match", "if-range"];
+
+/// Query parameters that name something else than the operation is about. No read takes them for a cache buster.
+pub(crate) const ADDRESSING: &[&str] = &["list-type", "partNumber", "uploadId", "versionId"];
+
+const READ_CONDITIONS: &[&str] = &["if-match", "if-unmodified-since"];
+const WRITE_CONDITIONS: &[&str] = &["if-match", "if-none-match"];
+const SOURCE_CONDITIONS: &[&str] = &[
+    "x-amz-copy-source-if-match",
+    "x-amz-copy-source-if-modified-since",
+    "x-amz-copy-source-if-none-match",
+    "x-amz-copy-source-if-unmodified-since",
+];
+
+/// Of the request's body, or of the object that it makes.
+const CHECKSUMS: &[&str] = &[
+    "x-amz-checksum-algorithm",
+    "x-amz-checksum-crc32",
+    "x-amz-checksum-crc32c",
+    "x-amz-checksum-crc64nvme",
+    "x-amz-checksum-md5",
+    "x-amz-checksum-sha1",
+    "x-amz-checksum-sha256",
+    "x-amz-checksum-sha512",
+    "x-amz-checksum-type=COMPOSITE",
+    "x-amz-checksum-type=FULL_OBJECT",
+    "x-amz-checksum-xxhash128",
+    "x-amz-checksum-xxhash3",
+    "x-amz-checksum-xxhash64",
+    "x-amz-trailer",
+];
+
+/// `handlers::acl` refuses those that give access, with the error that AWS has for it.
+const ACL: &[&str] = &["x-amz-acl", "x-amz-grant-*"];
+
+/// Of a new object. Programs repeat them with each request of a multipart upload, where only those of the first one count.
+const PROPERTIES: &[&str] = &[
+    "x-amz-metadata-directive",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+    "x-amz-tagging-directive",
+    "x-amz-website-redirect-location",
+];
+
+/// No object has annotations, so both are true of each copy.
+const ANNOTATIONS: &[&str] = &[
+    "x-amz-object-annotation-directive=COPY",
+    "x-amz-object-annotation-directive=EXCLUDE",
+];
+
+/// No object has a retention.
+const BYPASS: &[&str] = &["x-amz-bypass-governance-retention"];
+
+/// No object is being restored.
+const RESTORE_STATUS: &[&str] = &["x-amz-optional-object-attributes=RestoreStatus"];
+
+const NEW_BUCKET: &[&str] = &[
+    "x-amz-bucket-namespace=global",
+    "x-amz-bucket-object-lock-enabled=false",
+    "x-amz-object-ownership=BucketOwnerEnforced",
+];
+
+const OF_READS: &[&str] = &[
+    "partNumber",
+    "response-cache-control",
+    "response-content-disposition",
+    "response-content-encoding",
+    "response-content-language",
+    "response-content-type",
+    "response-expires",
+    "versionId",
+];
+const VERSION: &[&str] = &["versionId"];
+
+const ACL_ELEMENTS: &[&str] = &[
+    "AccessControlList/Grant/Grantee/DisplayName",
+    "AccessControlList/Grant/Grantee/EmailAddress",
+    "AccessControlList/Grant/Grantee/ID",
+    "AccessControlList/Grant/Grantee/URI",
+    "AccessControlList/Grant/Permission",
+    "Owner/DisplayName",
+    "Owner/ID",
+];
+
+const CORS_ELEMENTS: &[&str] = &[
+    "CORSRule/AllowedHeader",
+    "CORSRule/AllowedMethod",
+    "CORSRule/AllowedOrigin",
+    "CORSRule/ExposeHeader",
+    "CORSRule/ID",
+    "CORSRule/MaxAgeSeconds#",
+];
+
+const LIFECYCLE_ELEMENTS: &[&str] = &[
+    "Rule/AbortIncompleteMultipartUpload/DaysAfterInitiation#",
+    "Rule/Expiration/Date",
+    "Rule/Expiration/Days#",
+    "Rule/Expiration/ExpiredObjectDeleteMarker",
+    "Rule/Filter/And/ObjectSizeGreaterThan#",
+    "Rule/Filter/And/ObjectSizeLessThan#",
+    "Rule/Filter/And/Prefix",
+    "Rule/Filter/And/Tag/Key",
+    "Rule/Filter/And/Tag/Value",
+    "Rule/Filter/ObjectSizeGreaterThan#",
+    "Rule/Filter/ObjectSizeLessThan#",
+    "Rule/Filter/Prefix",
+    "Rule/Filter/Tag/Key",
+    "Rule/Filter/Tag/Value",
+    "Rule/ID",
+    "Rule/NoncurrentVersionExpiration/NewerNoncurrentVersions#",
+    "Rule/NoncurrentVersionExpiration/NoncurrentDays#",
+    "Rule/Prefix",
+    "Rule/Status",
+];
+
+const PART_ELEMENTS: &[&str] = &[
+    "Part/ChecksumCRC32",
+    "Part/ChecksumCRC32C",
+    "Part/ChecksumCRC64NVME",
+    "Part/ChecksumSHA1",
+    "Part/ChecksumSHA256",
+    "Part/ETag",
+    "Part/PartNumber#",
+];
+
+pub(crate) const TAG_ELEMENTS: &[&str] = &["TagSet/Tag/Key", "TagSet/Tag/Value"];
+
+macro_rules! operations {
+    ($($name:ident: $method:ident $level:ident [$($selector:literal),*] $(.$list:ident($value:expr))*;)*) => {
+        &[$({
+            #[allow(unused_mut)]
+            let mut operation = Operation {
+                name: stringify!($name),
+                method: Method::$method,
+                level: $level,
+                selectors: &[$($selector),*],
+                parameters: &[],
+                headers: &[],
+                elements: &[],
+            };
+            $(operation.$list = $value;)*
+            operation
+        }),*]
+    };
+}
+
+/// A request is the first operation whose selectors it has.
+pub(crate) static OPERATIONS: &[Operation] = operations! {
+    GetObjectAcl: GET Object ["acl"] .parameters(VERSION);
+    GetObjectAttributes: GET Object ["attributes"] .parameters(VERSION)
+        .headers(&[READ_CONDITIONS, &["x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"]]);
+    GetObjectTagging: GET Object ["tagging"] .parameters(VERSION);
+    ListParts: GET Object ["uploadId"] .parameters(&["max-parts", "part-number-marker"]);
+    GetObject: GET Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
+    HeadObject: HEAD Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
+
+    PutObjectAcl: PUT Object ["acl"] .parameters(VERSION) .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
+    PutObjectTagging: PUT Object ["tagging"] .parameters(VERSION) .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
+    UploadPartCopy: PUT Object ["partNumber", "uploadId", "x-amz-copy-source"]
+        .headers(&[PROPERTIES, SOURCE_CONDITIONS, &["x-amz-copy-source-range"]]);
+    UploadPart: PUT Object ["partNumber", "uploadId"] .headers(&[CHECKSUMS, PROPERTIES]);
+    CopyObject: PUT Object ["x-amz-copy-source"]
+        .headers(&[ACL, ANNOTATIONS, PROPERTIES, SOURCE_CONDITIONS, WRITE_CONDITIONS, &["x-amz-checksum-algorithm"]]);
+    PutObject: PUT Object [] .headers(&[ACL, CHECKSUMS, PROPERTIES, WRITE_CONDITIONS]);
+
+    CreateMultipartUpload: POST Object ["uploads"] .headers(&[ACL, PROPERTIES, &[
+        "x-amz-checksum-algorithm", "x-amz-checksum-type=COMPOSITE", "x-amz-checksum-type=FULL_OBJECT",
+    ]]);
+    CompleteMultipartUpload: POST Object ["uploadId"]
+        .headers(&[CHECKSUMS, PROPERTIES, WRITE_CONDITIONS, &["x-amz-mp-object-size"]]) .elements(PART_ELEMENTS);
+
+    DeleteObjectTagging: DELETE Object ["tagging"] .parameters(VERSION);
+    AbortMultipartUpload: DELETE Object ["uploadId"];
+    DeleteObject: DELETE Object [] .parameters(VERSION) .headers(&[BYPASS, &["if-match"]]);
+    DeleteObjects: POST Bucket ["delete"] .headers(&[BYPASS, CHECKSUMS])
+        .elements(&["Object/ETag", "Object/Key", "Object/VersionId", "Quiet"]);
+
+    GetBucketAcl: GET Bucket ["acl"];
+    GetBucketCors: GET Bucket ["cors"];
+    GetBucketEncryption: GET Bucket ["encryption"];
+    GetBucketLifecycleConfiguration: GET Bucket ["lifecycle"];
+    GetBucketLocation: GET Bucket ["location"];
+    GetBucketOwnershipControls: GET Bucket ["ownershipControls"];
+    GetBucketPolicy: GET Bucket ["policy"];
+    GetBucketReplication: GET Bucket ["replication"];
+    GetBucketTagging: GET Bucket ["tagging"];
+    GetBucketVersioning: GET Bucket ["versioning"];
+    GetBucketWebsite: GET Bucket ["website"];
+    GetObjectLockConfiguration: GET Bucket ["object-lock"];
+    GetPublicAccessBlock: GET Bucket ["publicAccessBlock"];
+    ListMultipartUploads: GET Bucket ["uploads"]
+        .parameters(&["delimiter", "encoding-type", "key-marker", "max-uploads", "prefix", "upload-id-marker"]);
+    ListObjectVersions: GET Bucket ["versions"] .headers(&[RESTORE_STATUS])
+        .parameters(&["delimiter", "encoding-type", "key-marker", "max-keys", "prefix", "version-id-marker"]);
+    ListObjectsV2: GET Bucket ["list-type=2"] .headers(&[RESTORE_STATUS]) .parameters(&[
+        "continuation-token", "delimiter", "encoding-type", "fetch-owner", "max-keys", "prefix", "start-after",
+    ]);
+    ListObjects: GET Bucket [] .headers(&[RESTORE_STATUS])
+        .parameters(&["delimiter", "encoding-type", "list-type=1", "marker", "max-keys", "prefix"]);
+    HeadBucket: HEAD Bucket [];
+
+    PutBucketAcl: PUT Bucket ["acl"] .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
+    PutBucketCors: PUT Bucket ["cors"] .headers(&[CHECKSUMS]) .elements(CORS_ELEMENTS);
+    // No rule has a transition, so the least size for one says nothing.
+    PutBucketLifecycleConfiguration: PUT Bucket ["lifecycle"] .elements(LIFECYCLE_ELEMENTS)
+        .headers(&[CHECKSUMS, &["x-amz-transition-default-minimum-object-size"]]);
+    PutBucketTagging: PUT Bucket ["tagging"] .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
+    PutBucketVersioning: PUT Bucket ["versioning"] .headers(&[CHECKSUMS]) .elements(&["MfaDelete=Disabled", "Status"]);
+    // The gateway answers for every region.
+    CreateBucket: PUT Bucket [] .headers(&[CHECKSUMS, NEW_BUCKET]) .elements(&["LocationConstraint"]);
+
+    DeleteBucketCors: DELETE Bucket ["cors"];
+    DeleteBucketLifecycle: DELETE Bucket ["lifecycle"];
+    DeleteBucketTagging: DELETE Bucket ["tagging"];
+    DeleteBucket: DELETE Bucket [];
+
+    ListBuckets: GET Root [] .parameters(&["bucket-region", "continuation-token", "max-buckets", "prefix"]);
+};
+
+/// The upload of a browser form. `form` checks its fields as the headers of this operation.
+pub(crate) static FORM: Operation = Operation {
+    name: "PutObject",
+    method: Method::POST,
+    level: Bucket,
+    selectors: &[],
+    parameters: &[],
+    headers: &[ACL, CHECKSUMS, PROPERTIES, WRITE_CONDITIONS],
+    elements: &[],
+};
+
+/// Whether a list has an entry for this name with this value.
+pub(crate) fn has(list: &[&str], name: &str, value: &[u8]) -> bool {
+    list.iter().any(|entry| match entry.strip_prefix(name) {
+        Some("") => true,
+        Some(rest) if rest.starts_with('=') => rest.as_bytes()[1..].eq_ignore_ascii_case(value),
+        _ => entry
+            .strip_suffix('*')
+            .is_some_and(|prefix| name.starts_with(prefix)),
+    })
+}

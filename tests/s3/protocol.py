@@ -1,0 +1,348 @@
+"""HTTP as the RFCs and AWS have it, and requests of which a part is not understood.
+
+Usage: protocol.py ENDPOINT [NAME...], like behaviour.py. PARTS=10000 in the environment makes the upload with uneven parts as
+large as one can be. The buckets `links`, `quota` and `stored` are prepared by `tests/cluster/s3.rs`.
+"""
+
+import base64
+import concurrent.futures
+import datetime
+import hashlib
+import http.client
+import json
+import os
+import urllib.parse
+import xml.etree.ElementTree
+import zlib
+
+import botocore.auth
+from behaviour import ENDPOINT, S3, client, content, keys, main, put, refused
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+
+KEY = Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
+ONCE = client(retries={"total_max_attempts": 1})
+V4 = client(signature_version="s3v4")
+PAST, FUTURE = "Sun, 06 Nov 1994 08:49:37 GMT", "Thu, 01 Jan 2060 00:00:00 GMT"
+
+
+def unsigned(method, url, headers=(), body=b""):
+    """The answer, with `body`, and with the `code` and the `message` of an error."""
+    connection = http.client.HTTPConnection(ENDPOINT.removeprefix("http://"), timeout=60)
+    headers = {name: value.encode() for name, value in dict(headers).items()}
+    connection.request(method, url.removeprefix(ENDPOINT), body, headers)
+    answer = connection.getresponse()
+    answer.body, answer.code = answer.read(), None
+    connection.close()
+    if answer.status >= 400 and method != "HEAD":
+        error = xml.etree.ElementTree.fromstring(answer.body)
+        answer.code, answer.message = error.findtext("Code"), error.findtext("Message")
+        assert answer.message, f"an error without a message: {answer.body}"
+    return answer
+
+
+def send(method, path, headers=(), body=b"", signed_body=None):
+    request = AWSRequest(method, f"{ENDPOINT}/{path}", dict(headers), body if signed_body is None else signed_body)
+    botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(request)
+    return unsigned(method, request.url, request.headers.items(), body)
+
+
+def presigned(method, path):
+    """With all in its query, as the SDK for JavaScript makes it."""
+    request = AWSRequest(method, f"{ENDPOINT}/{path}")
+    botocore.auth.S3SigV4QueryAuth(KEY, "s3", "us-east-1").add_auth(request)
+    return request.url
+
+
+def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None):
+    """Sends a form that was made `age` minutes ago. Its policy has `fields`. `free` is added to them afterwards."""
+    made = datetime.datetime.now(datetime.UTC) - datetime.timedelta(minutes=age)
+    fields = fields | {"x-amz-algorithm": "AWS4-HMAC-SHA256", "x-amz-date": f"{made:%Y%m%dT%H%M%SZ}",
+                       "x-amz-credential": f"{KEY.access_key}/{made:%Y%m%d}/us-east-1/s3/aws4_request"}
+    conditions = [{name: value.replace("${filename}", file)} for name, value in fields.items()]
+    policy = {"expiration": f"{made + datetime.timedelta(minutes=minutes):%Y-%m-%dT%H:%M:%SZ}",
+              "conditions": [{"bucket": bucket}, *conditions]}
+    fields["policy"] = base64.b64encode(json.dumps(policy).encode()).decode()
+    request = AWSRequest()
+    request.context["timestamp"] = fields["x-amz-date"]
+    fields["x-amz-signature"] = botocore.auth.SigV4Auth(KEY, "s3", "us-east-1").signature(fields["policy"], request)
+    head = "--boundary\r\nContent-Disposition: form-data; name="
+    body = "".join(f'{head}"{name}"\r\n\r\n{value}\r\n' for name, value in (fields | (free or {})).items())
+    body += f'{head}"file"; filename="{file}"\r\n\r\nhello\r\n--boundary--\r\n'
+    return unsigned("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=boundary"}, body.encode())
+
+
+def encoded(digest):
+    return base64.b64encode(digest).decode()
+
+
+# --- What is not understood ---
+
+
+def test_what_aws_invents_next_year_is_refused(bucket):
+    put(bucket, "k", body=b"precious")
+    upload = S3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+    requests = [(method, path, {}) for method in ("PUT", "POST", "DELETE", "GET", "HEAD") for path in ("/k?new", "?new")]
+    requests += [(method, "/k", {"x-amz-new": "1"}) for method in ("PUT", "DELETE", "GET", "HEAD")]
+    requests += [(method, path, {}) for method in ("PUT", "DELETE") for path in ("/k?new=1", "/k?X-Amz-New=1", "/k?tagging&new")]
+    requests += [("PUT", "/k", {name: PAST}) for name in ("If-Unmodified-Since", "If-Modified-Since", "If-Range", "If-New")]
+    requests += [
+        ("DELETE", "/k", {"If-None-Match": "*"}), ("DELETE", "/k", {"If-Unmodified-Since": PAST}),
+        ("DELETE", "/k?tagging", {"If-Match": '"a"'}), ("DELETE", "/k?partNumber=1", {}), ("DELETE", "/k?acl", {}),
+        ("DELETE", "?versioning", {}), ("PUT", "/k?partNumber=1", {}), ("PUT", f"/k?uploadId={upload}", {}),
+        ("PUT", "/k?versionId=null", {}), ("PUT", "/k", {"x-amz-sdk-checksum-algorithm": "NEW"}),
+        ("PUT", "/k", {"x-amz-checksum-new": "AA=="}), ("GET", "/k?torrent=1", {}), ("GET", "?list-type=3", {}),
+        ("PUT", "/k", {"x-amz-copy-source": f"{bucket}/k", "x-amz-copy-source-range": "bytes=0-1"}),
+        ("PUT", "-new", {"x-amz-acl": "public-read"}),
+    ]
+    for method, path, headers in requests:
+        assert send(method, bucket + path, headers).status == 501, (method, path, headers)
+    assert send("PUT", f"{bucket}/k", {"Content-Range": "bytes 1-1/8"}, b"x").status == 400
+    assert "x-amz-write-offset-bytes" in unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-write-offset-bytes=8")).message
+    assert post(bucket, {"key": "k", "x-amz-new": "1"}).status == 501
+    assert post(bucket, {"key": "k", "acl": "public-read"}).code == "AccessControlListNotSupported"
+    assert send("POST", f"{bucket}?delete", body=b"<Delete><Object><Key>k</Key></Object><DryRun/></Delete>").status == 501
+    assert content(bucket, "k") == b"precious"
+
+
+def test_harmless_extras_go_on_working(bucket):
+    extras = {"x-amz-user-agent": "a", "x-amzn-trace-id": "Root=1", "amz-sdk-request": "attempt=1", "x-amz-cf-id": "a",
+              "x-amz-request-payer": "requester", "X-Forwarded-For": "127.0.0.1", "x-amz-acl": "private", "x-amz-te": "a",
+              "x-amz-expected-bucket-owner": "minfs", "x-amz-security-token": "a", "x-amz-server-side-encryption": ""}
+    assert send("PUT", f"{bucket}/k?x-id=PutObject&x-job=7", extras, b"content").status == 200
+    for query in ("x-id=GetObject", "_=17", "v=2", "1700000000", "a1b2"):
+        assert send("GET", f"{bucket}/k?{query}", extras).body == b"content", query
+    assert send("GET", f"{bucket}?list-type=2&marker=&metadata=true", extras | {"If-Modified-Since": PAST}).status == 200
+    assert send("DELETE", f"{bucket}/k?x-id=DeleteObject", extras).status == 204
+
+
+def test_headers_in_the_query_of_a_presigned_url_are_carried_out(bucket):
+    query = "x-amz-meta-a=b&x-amz-tagging=c%3Dd&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32"
+    assert unsigned("PUT", presigned("PUT", f"{bucket}/k?{query}"), body=b"content").status == 200
+    found = S3.get_object(Bucket=bucket, Key="k")
+    assert (found["Metadata"], found["TagCount"]) == ({"a": "b"}, 1)
+    assert unsigned("PUT", presigned("PUT", f"{bucket}/copy?x-amz-copy-source={bucket}%2Fk")).status == 200
+    assert content(bucket, "copy") == b"content"
+    assert unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-checksum-crc32=AAAAAQ%3D%3D"), body=b"x").code == "BadDigest"
+    version_2 = S3.generate_presigned_url("put_object", {"Bucket": bucket, "Key": "v2", "Metadata": {"a": "b"}})
+    assert unsigned("PUT", version_2).status == 200
+    assert S3.head_object(Bucket=bucket, Key="v2")["Metadata"] == {"a": "b"}
+    assert unsigned("PUT", f"{version_2}&x-amz-copy-source={bucket}%2Fk").status == 403, "it is not signed"
+
+
+def test_the_checksums_of_xml_and_of_a_whole_upload_are_verified(bucket):
+    put(bucket, "k")
+    body = b"<Delete><Object><Key><![CDATA[k]]></Key></Object></Delete>"
+    for wrong in ({"Content-MD5": encoded(bytes(16))}, {"x-amz-checksum-crc32": encoded(bytes(4))}):
+        assert send("POST", f"{bucket}?delete", wrong, body).code == "BadDigest"
+    assert send("POST", f"{bucket}?delete", {}, body, signed_body=b"other").code == "XAmzContentSHA256Mismatch"
+    assert keys(bucket)[0] == ["k"]
+    assert send("POST", f"{bucket}?delete", {"Content-MD5": encoded(hashlib.md5(body).digest())}, body).status == 200
+    assert keys(bucket)[0] == []
+    upload = {"Bucket": bucket, "Key": "k"}
+    upload["UploadId"] = S3.create_multipart_upload(**upload)["UploadId"]
+    parts = [{"PartNumber": n, "ETag": S3.upload_part(**upload, PartNumber=n, Body=b"x")["ETag"]} for n in (1, 2)]
+    upload["MultipartUpload"] = {"Parts": parts}
+    refused("InvalidRequest", 400, ONCE.complete_multipart_upload, **upload, ChecksumSHA256=encoded(bytes(32)))
+    refused("BadDigest", 400, ONCE.complete_multipart_upload, **upload, ChecksumCRC32C=encoded(bytes(4)))
+    S3.complete_multipart_upload(**upload, ChecksumType="FULL_OBJECT", ChecksumCRC32=encoded(zlib.crc32(b"xx").to_bytes(4)))
+
+
+def test_a_lifecycle_rule_that_is_not_fully_understood_is_refused(bucket):
+    def sent(rule):
+        body = f"<LifecycleConfiguration><Rule><Status>Enabled</Status>{rule}</Rule></LifecycleConfiguration>"
+        return send("PUT", f"{bucket}?lifecycle", body=body.encode())
+
+    def element(name, *inner):
+        return f"<{name}>{''.join(inner)}</{name}>"
+
+    prefix, tag = element("Prefix", "a"), element("Tag", element("Key", "a"), element("Value", "b"))
+    day, marker = element("Days", "1"), element("ExpiredObjectDeleteMarker", "true")
+    large, small = element("ObjectSizeGreaterThan", "9"), element("ObjectSizeLessThan", "5")
+    filters = ["logs/", prefix + prefix, prefix + tag, large + prefix, "<And/>", element("And", tag, tag), "<Tag/>",
+               element("And", large, small), element("And", tag) + prefix, element("Tag", element("Key", "a")),
+               element("Tag", element("Value", "a")), element("ObjectSizeGreaterThan", "-1"),
+               element("ObjectSizeGreaterThan", "1e9")]
+    expirations = ["", element("Days", "0"), element("Days", "1.5"), day + marker, day + element("Date", "2040-01-01T00:00:00Z"),
+                   element("Date", "2040-01-01T00:00:01Z"), element("Date", "2040-01-01T00:00:00+02:00")]
+    spared, week = element("NewerNoncurrentVersions", "3"), element("NoncurrentDays", "7")
+    noncurrent = ["", spared, element("NoncurrentDays", "0"), week + element("NewerNoncurrentVersions", "101")]
+    abort = element("AbortIncompleteMultipartUpload", element("DaysAfterInitiation", "1"))
+    for rule in [
+        *(element("Filter", inner) + element("Expiration", day) for inner in filters),
+        *("<Filter/>" + element("Expiration", inner) for inner in expirations),
+        *("<Filter/>" + element("NoncurrentVersionExpiration", inner) for inner in noncurrent),
+        prefix + "<Filter/>" + element("Expiration", day), prefix, prefix + "<AbortIncompleteMultipartUpload/>",
+        element("Filter", tag) + element("Expiration", marker), element("Filter", tag) + abort,
+        prefix + element("NoncurrentVersionExpiration", week, spared),
+    ]:
+        assert sent(rule).status == 400, rule
+    assert sent(element("Filter", "<Suffix/>") + element("Expiration", day)).status == 501
+    refused("NoSuchLifecycleConfiguration", 404, S3.get_bucket_lifecycle_configuration, Bucket=bucket)
+    assert sent(element("ID", "i") + element("Filter", element("Prefix", "<![CDATA[logs/]]>")) + element("Expiration", marker)
+                + element("NoncurrentVersionExpiration", week, spared)).status == 200
+    assert S3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [{
+        "ID": "i", "Status": "Enabled", "Filter": {"Prefix": "logs/"}, "Expiration": {"ExpiredObjectDeleteMarker": True},
+        "NoncurrentVersionExpiration": {"NoncurrentDays": 7, "NewerNoncurrentVersions": 3}}]
+
+
+def test_what_an_earlier_release_stored_is_returned(_):
+    assert S3.get_bucket_cors(Bucket="stored")["CORSRules"] == [
+        {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"], "MaxAgeSeconds": 5}]
+    rules = S3.get_bucket_lifecycle_configuration(Bucket="stored")["Rules"]
+    assert [rule["Filter"] for rule in rules] == [{"Tag": {"Key": "tmp"}}, {"Prefix": ""}, {"Prefix": "old"}]
+    assert rules[2]["Expiration"] == {"Date": datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)}
+
+
+# --- HTTP ---
+
+
+def test_a_download_is_resumed_only_with_the_same_version(bucket):
+    old = S3.put_object(Bucket=bucket, Key="k", Body=b"aaaaaa")["ETag"]
+    new = S3.put_object(Bucket=bucket, Key="k", Body=b"BBBbbb")["ETag"]
+    date = send("HEAD", f"{bucket}/k").headers["Last-Modified"]
+    for validator, expected in [(new, (206, b"bbb")), (date, (206, b"bbb")),
+                                *((stale, (200, b"BBBbbb")) for stale in (old, "W/" + new, PAST, FUTURE, "*", "nonsense"))]:
+        answer = send("GET", f"{bucket}/k", {"Range": "bytes=3-", "If-Range": validator})
+        assert (answer.status, answer.body) == expected, validator
+    assert send("GET", f"{bucket}/k", {"Range": "bytes=9-", "If-Range": old}).status == 200
+
+
+def test_ranges_and_dates_that_cannot_be_used_are_ignored(bucket):
+    put(bucket, "k", body=b"0123456789")
+    ranges = ["bytes=0-1,4-5", "bytes=7-3", "bytes=", "bytes=-", "bytes=a-b", "bytes=+1-2", "lines=0-1", "0-1", "bytes=ü"]
+    ignored = [{"Range": value} for value in ranges]
+    ignored += [{name: value} for name in ("If-Modified-Since", "If-Unmodified-Since") for value in ("0", f"{PAST}, {PAST}")]
+    for headers in ignored:
+        for method in ("GET", "HEAD"):
+            answer = send(method, f"{bucket}/k", headers)
+            assert (answer.status, answer.headers["Content-Length"]) == (200, "10"), headers
+    for value in ("Bytes=8-9", "bytes=8-" + "9" * 30, "bytes=-2"):
+        for method in ("GET", "HEAD"):
+            answer = send(method, f"{bucket}/k", {"Range": value})
+            assert (answer.status, answer.headers["Content-Range"]) == (206, "bytes 8-9/10"), (method, value)
+    for date in (PAST, "Sunday, 06-Nov-94 08:49:37 GMT", "Sun Nov  6 08:49:37 1994"):
+        assert send("GET", f"{bucket}/k", {"If-Unmodified-Since": date}).status == 412, date
+
+
+def test_lists_of_etags_match(bucket):
+    etag = S3.put_object(Bucket=bucket, Key="k", Body=b"content", CacheControl="max-age=5")["ETag"]
+    with_it, without = f'"a", {etag} ,"b"', f'"a", "b,{etag[1:-1]},c"'
+    for name, value, status in [("If-Match", with_it, 200), ("If-Match", without, 412), ("If-Match", "W/" + etag, 412),
+                                ("If-None-Match", with_it, 304), ("If-None-Match", without, 200),
+                                ("If-None-Match", f'W/"a", W/{etag}', 304)]:
+        assert send("GET", f"{bucket}/k", {name: value}).status == status, (name, value)
+        assert send("GET", f"{bucket}/k?attributes", {name: value, "x-amz-object-attributes": "ETag"}).status == status
+        copy = {"x-amz-copy-source": f"{bucket}/k", f"x-amz-copy-source-{name}": value}
+        assert send("PUT", f"{bucket}/copy", copy).status == (200 if status == 200 else 412), (name, value)
+    cached = send("GET", f"{bucket}/k", {"If-None-Match": etag}).headers
+    assert (cached["ETag"], cached["Cache-Control"]) == (etag, "max-age=5")
+    for method, status in (("PUT", 200), ("DELETE", 204)):
+        body = b"content" if method == "PUT" else b""
+        assert send(method, f"{bucket}/k", {"If-Match": without}, body).status == 412
+        assert send(method, f"{bucket}/k", {"If-Match": with_it}, body).status == status
+
+
+def test_headers_are_stored_as_they_come(bucket):
+    def check(path):
+        for method in ("GET", "HEAD"):
+            found = send(method, f"{bucket}/{path}").headers
+            assert {name: found.get(name, "").encode("latin-1").decode() for name in headers} == headers, (method, path)
+
+    headers = {"Expires": "0", "Content-Disposition": 'attachment; filename="Grüße 日本.pdf"', "Content-Type": "text/x; a=ü"}
+    assert send("PUT", f"{bucket}/put", headers).status == 200
+    put(bucket, "plain")
+    replace = {"x-amz-copy-source": f"{bucket}/plain", "x-amz-metadata-directive": "REPLACE"}
+    assert send("PUT", f"{bucket}/copy", headers | replace).status == 200
+    assert post(bucket, headers | {"key": "form"}).status == 204
+    begun = xml.etree.ElementTree.fromstring(send("POST", f"{bucket}/parts?uploads", headers).body)
+    upload = {"Bucket": bucket, "Key": "parts", "UploadId": begun.findtext("{*}UploadId")}
+    etag = S3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]
+    S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    query = "&".join(f"response-{name.lower()}={urllib.parse.quote(value, safe='')}" for name, value in headers.items())
+    for path in ("put", "copy", "form", "parts", f"plain?{query}"):
+        check(path)
+    assert send("GET", f"{bucket}/plain?response-expires=a%0D%0Ab").status == 400
+
+
+def test_a_form_is_valid_as_long_as_its_policy_says(bucket):
+    assert post(bucket, {"key": "k"}, age=3 * 24 * 60, minutes=4 * 24 * 60).status == 204
+    assert post(bucket, {"key": "late"}, age=5, minutes=4).status == 403
+    assert keys(bucket)[0] == ["k"]
+    request = AWSRequest("GET", f"{ENDPOINT}/{bucket}/k")
+    botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(request)
+    old = {name: value.replace(request.context["timestamp"][:8], "20200101") for name, value in request.headers.items()}
+    assert unsigned("GET", request.url, old).code == "RequestTimeTooSkewed", "other signatures still grow old"
+
+
+def test_the_fields_of_a_form_are_carried_out(bucket):
+    tags = "<Tagging><TagSet><Tag><Key>a b</Key><Value>c&amp;d</Value></Tag></TagSet></Tagging>"
+    fields = {"key": "a/${filename}", "tagging": tags, "acl": "private", "x-amz-meta-a": "b", "success_action_status": "201"}
+    assert post(bucket, fields, file="${filename}").status == 201
+    where = {"Bucket": bucket, "Key": "a/${filename}"}
+    assert S3.get_object_tagging(**where)["TagSet"] == [{"Key": "a b", "Value": "c&d"}]
+    found = S3.get_object(**where)
+    assert (found["Metadata"], found["ContentType"], found["Body"].read()) == ({"a": "b"}, "binary/octet-stream", b"hello")
+    assert post(bucket, {"key": where["Key"], "If-None-Match": "*"}, file="${filename}").status == 412
+    for wrong in ({"key": ""}, {"key": "k" * 1025}, {"Content-Type": "a\nb"}, {"x-amz-meta-a b": "c"},
+                  {"x-amz-checksum-sha512": encoded(bytes(64))}):
+        assert post(bucket, {"key": "k"} | wrong).status == 400, wrong
+    inner = '--boundary\r\nContent-Disposition: form-data; name="key"\r\n\r\nk'
+    assert post(bucket, {"key": "k"}, free={"key": "other", "x-ignore-a": inner}).status == 400
+    assert keys(bucket)[0] == [where["Key"]]
+
+
+def test_many_parts_of_different_sizes(bucket):
+    count, upload = int(os.environ.get("PARTS", "510")), {"Bucket": bucket, "Key": "k"}
+    upload["UploadId"] = S3.create_multipart_upload(**upload)["UploadId"]
+
+    def body(number):
+        return bytes([number % 251]) * (127 + number % 2)
+
+    def part(number):
+        answer = send("PUT", f"{bucket}/k?partNumber={number}&uploadId={upload['UploadId']}", body=body(number))
+        return {"PartNumber": number, "ETag": answer.headers["ETag"]}
+
+    with concurrent.futures.ThreadPoolExecutor(16) as pool:
+        parts = list(pool.map(part, range(1, count + 1)))
+    S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    S3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    for number in (1, 2, count):
+        found = S3.get_object(Bucket=bucket, Key="k", PartNumber=number)
+        assert (found["PartsCount"], found["Body"].read()) == (count, body(number))
+
+
+def test_each_error_has_a_message(bucket):
+    """`unsigned` checks that, and that the error is valid XML."""
+    for method, path, body in [
+        ("GET", "%ff/k", b""), ("GET", "-/k", b""), ("GET", f"{bucket}/{'k' * 1025}", b""), ("GET", f"{bucket}/%01", b""),
+        ("PUT", f"{bucket}?tagging", b""), ("PUT", f"{bucket}?tagging", b"<Tagging/>"), ("PUT", f"{bucket}?cors", b"\xff"),
+        ("PATCH", f"{bucket}/k", b""), ("DELETE", "", b""), ("GET", f"{bucket}?max-keys=x", b""), ("GET", "?max-buckets=-1", b""),
+    ]:
+        assert 400 <= send(method, path, body=body).status < 500, (method, path)
+    assert unsigned("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=a"}, b"b").status == 400
+    answer = unsigned("GET", V4.generate_presigned_url("list_objects_v2", {"Bucket": bucket}), {"Host": "proxy<&>:81"})
+    assert answer.code == "SignatureDoesNotMatch" and answer.message.endswith("proxy<&>:81"), answer.body
+
+
+def test_a_mistake_of_the_caller_is_no_error_of_the_server(_):
+    for size in (1, 100_000):
+        body = bytes(size)
+        refused("QuotaExceeded", 403, ONCE.put_object, Bucket="quota", Key="k", Body=body)
+        for key in ("to-file/k", "to-nothing/k", "loop/k", "loop"):
+            refused("InvalidRequest", 400, ONCE.put_object, Bucket="links", Key=key, Body=body)
+    refused("QuotaExceeded", 403, ONCE.copy_object, Bucket="quota", Key="k", CopySource="links/file")
+    for key in ("to-file/k", "to-nothing/k", "loop/k"):
+        refused("NoSuchKey", 404, ONCE.get_object, Bucket="links", Key=key)
+        refused("InvalidRequest", 400, ONCE.copy_object, Bucket="links", Key=key, CopySource="links/file")
+        refused("InvalidRequest", 400, ONCE.put_object, Bucket="links", Key=key + "/")
+        assert send("DELETE", f"links/{key}").status < 500
+        assert send("GET", f"links?prefix={urllib.parse.quote(key, safe='')}").status == 200
+    for key in ("to-nothing", "to-nowhere"):
+        assert send("PUT", f"links/{key}", body=b"x").status < 500, key
+    rules = [{"AllowedMethods": ["GET"], "AllowedOrigins": ["o" * 1000]}] * 100
+    refused("MetadataTooLarge", 400, ONCE.put_bucket_cors, Bucket="links", CORSConfiguration={"CORSRules": rules})
+
+
+if __name__ == "__main__":
+    main(globals())
