@@ -54,6 +54,7 @@ for what in "$@"; do
     rsync) need rsync rsync ;;
     s3)
         need python3 python3
+        need faketime faketime
         python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
         s3="$HOME/.cache/minfs/s3"
         ;;

@@ -22,13 +22,14 @@ pub use self::commands::{
     drop_newer_fields, format_of, refusal_from_proto, refusal_to_proto,
 };
 pub use self::operations::{
-    moment_from_proto, moment_to_proto, operation_from_proto, operation_to_proto, target_from_proto,
+    key_from_proto, moment_from_proto, moment_to_proto, operation_from_proto, operation_to_proto,
+    target_from_proto,
 };
 pub use self::users::{grant_to_proto, right_from_proto, user_op_from_proto, user_op_to_proto};
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)). `docs/formats.md` says what a change needs.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 
 /// The oldest format that this server reads. It writes this one until all members can read a newer one.
 pub const OLDEST_FORMAT: u32 = 5;

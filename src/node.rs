@@ -32,12 +32,14 @@ use crate::actors::store::{CloseStore, StoreActor};
 use crate::background;
 use crate::config::NodeSettings;
 use crate::connections::{self, Limited, Threads};
+use crate::domain::tables::ReadTables;
+use crate::encoding::FORMAT;
 use crate::raft::admission::{PeerAdmission, connection_limits};
 use crate::raft::identity::Identity;
 use crate::raft::server::{Raft, RaftServer};
 use crate::raft::snapshot_dir;
 use crate::space::{SpaceMonitor, mebibytes};
-use crate::storage::UnverifiedState;
+use crate::storage::{StateReader, UnverifiedState};
 
 mod actors;
 mod core;
@@ -120,6 +122,7 @@ pub struct Node {
     record: Recorder,
     fatal: mpsc::Receiver<String>,
     removed: watch::Receiver<bool>,
+    state: StateReader,
     /// Keeps the data directory locked.
     _identity: Identity,
 }
@@ -189,8 +192,15 @@ impl Node {
             record: core.security.record,
             fatal,
             removed: was_removed,
+            state: core.reader,
             _identity: core.identity,
         })
+    }
+
+    /// Whether the state has the format of this release, and its older records are converted.
+    pub fn has_newest_format(&self) -> bool {
+        let counters = self.state.read(|view| view.counters());
+        counters.is_ok_and(|counters| counters.format == FORMAT && !counters.adoption.is_pending())
     }
 
     /// Completes when this node was removed from its cluster and must stop.

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use minfs_cli::ServerArguments;
 use minfs_client::{Client, Options, Source};
@@ -184,6 +184,9 @@ async fn wait_until_writable(client: &Client) -> Result<()> {
     Ok(())
 }
 
+/// How long the start waits until the state has the newest format. Some requests are refused before that.
+const UPGRADE_WITHIN: Duration = Duration::from_secs(3);
+
 /// The MetaServer in its thread.
 struct MetaServer {
     thread: JoinHandle<()>,
@@ -202,6 +205,10 @@ impl MetaServer {
                 Err(error) => return drop(started.send(Err(error))),
             };
             let removed = node.removed();
+            let until = Instant::now() + UPGRADE_WITHIN;
+            while !node.has_newest_format() && Instant::now() < until {
+                sleep(Duration::from_millis(10)).await;
+            }
             // If nobody waits any more, the process ends.
             let _ = started.send(Ok(()));
             let why = tokio::select! {

@@ -15,7 +15,8 @@ use super::past::Cause;
 use super::state::{Counters, Directory};
 use super::tables::{ReadTables, RequestRecord, Tables};
 use super::{
-    compose, epoch, expiry, forget, format, inline, namespace, replicas, restore, servers, users, writes,
+    compose, epoch, expiry, forget, format, inline, keys, namespace, replicas, restore, servers, users,
+    writes,
 };
 
 /// How long the answer to a request with an id is kept, in milliseconds of the leaders' clocks.
@@ -241,6 +242,18 @@ fn perform_client_op<T: Tables>(
         }
         ClientOp::Require { target, version } => namespace::require(tables, cause, target, *version),
         ClientOp::ForgetChange { target, change } => forget::forget_change(tables, cause, target, *change),
+        ClientOp::MoveInside { target } => keys::move_inside(tables, cause, target),
+        ClientOp::DeleteObject {
+            bucket,
+            key,
+            condition,
+        } => keys::delete_object(tables, cause, (bucket, key), *condition),
+        ClientOp::DeleteVersion {
+            bucket,
+            key,
+            id,
+            expired,
+        } => keys::delete_version(tables, cause, (bucket, key), id, *expired),
     }
 }
 

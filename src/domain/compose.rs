@@ -7,18 +7,20 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
 
 use super::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
-use super::past::{Cause, check_readable};
+use super::past::{Cause, has_versions};
 use super::pieces::{add_references_in, split_before};
 use super::placement::blocks_in;
-use super::state::{Change, Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};
+use super::state::{Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};
 use super::tables::{ReadTables, Tables};
-use super::tree::{LastLink, allowed, assign_inode, place_of};
+use super::tree::{LastLink, allowed, assign_inode};
+use super::versions::place_at;
 use super::writes::{
-    check_condition, check_growth, check_room, close_run, next_version, place_to_write, put_version,
-    staged_run,
+    Successor, check_condition, check_growth, check_room, close_run, next_version, place_to_write,
+    put_version, staged_run,
 };
 
 /// The most runs in a composed file. Each new version and each copy changes the records of all of them. An upload with S3 can
@@ -130,7 +132,8 @@ pub(super) fn compose<T: Tables>(
     if size > i64::MAX as u64 {
         return Ok(Err(refusals::file_too_large(target).into()));
     }
-    allowed!(check_growth(tables, &place, size)?);
+    let successor = Successor::of(place.entry.as_ref(), size, checksums, attributes, condition);
+    allowed!(check_growth(tables, &place, size, successor)?);
     let old = place.entry.as_ref();
     let inode = old.map_or(InodeId::NONE, |old| old.inode);
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
@@ -140,7 +143,7 @@ pub(super) fn compose<T: Tables>(
     take_over(tables, cause.now_ms, &slices)?;
     slices.retain(|slice| slice.bytes > 0);
     entry.set_content(pieces_of(&slices), is_uneven(&slices));
-    put_version(tables, cause, place, entry, None, Change::Replaced)?;
+    put_version(tables, cause, place, entry, None, successor)?;
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 
@@ -170,11 +173,18 @@ fn file_at<T: ReadTables>(
     target: &Target,
     at: Stamp,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
-    if at != Stamp::PRESENT {
-        allowed!(check_readable(tables, at)?);
-    }
-    let found = place_of(tables, cause.access.to(Right::Read), target, at, LastLink::Follow)?;
-    let place = allowed!(found.map_err(|missing| missing.or_not_found(target)));
+    // In older formats every moment is a time, and these are in the future.
+    let at = match VERSION_MOMENTS.contains(&at.0) && !has_versions(tables)? {
+        true => Stamp(VERSION_MOMENTS.end),
+        false => at,
+    };
+    let place = allowed!(place_at(
+        tables,
+        cause.access.to(Right::Read),
+        target,
+        at,
+        LastLink::Follow
+    )?);
     Ok(match place.entry {
         Some(entry) if entry.is_directory() => Err(refusals::is_a_directory(target).into()),
         Some(entry) => Ok(entry),

@@ -1,5 +1,5 @@
 //! How the past ends: past entries expire, and what was below deleted directories goes with them. Snapshots keep their
-//! moment.
+//! moment. The versions of objects in a bucket with versioning do not expire, unless the bucket does.
 //!
 //! Expiring happens in small commands, in the order in which entries ended. [`Counters::horizon`] says how far the past
 //! is no longer promised; the work follows it.
@@ -12,11 +12,12 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
+use super::adoption;
 use super::command::{Applied, Outcome, Refusal};
-use super::past::{Cause, check_readable};
+use super::past::{Cause, check_readable, file_past, release, remove_past};
 use super::pieces::remove_references;
 use super::replicas::discard_open_writes;
-use super::state::{Change, PastEntry, Right, Snapshot, Stamp};
+use super::state::{Change, Entry, PastEntry, Right, Role, Snapshot, Stamp};
 use super::tables::{ExpiryKey, ReadTables, Tables};
 use super::tree::allowed;
 
@@ -69,7 +70,11 @@ pub fn horizon_for_share<T: ReadTables>(tables: &T, share: f64) -> Result<Stamp,
 /// # Errors
 /// Those of the tables.
 pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Error> {
-    let horizon = horizon.max(tables.counters()?.horizon);
+    let counters = tables.counters()?;
+    if counters.adoption.is_pending() {
+        return Ok(true);
+    }
+    let horizon = horizon.max(counters.horizon);
     let next = tables.next_to_expire(&tables.expiry_position()?)?;
     Ok(next.is_some_and(|next| next.until <= horizon) || tables.first_expired_directory()?.is_some())
 }
@@ -96,6 +101,10 @@ pub(super) fn reclaim<T: Tables>(
     let mut records = 0;
     while records < limit {
         let done = match tables.first_expired_directory()? {
+            _ if tables.counters()?.adoption.is_pending() => {
+                adoption::step(tables)?;
+                true
+            }
             Some((directory, deleted)) => {
                 remove_child(tables, now, directory, deleted)?;
                 true
@@ -138,8 +147,7 @@ fn forget<T: Tables>(
     name: &str,
     past: &PastEntry,
 ) -> Result<(), T::Error> {
-    tables.remove_past(directory, name, past.until)?;
-    remove_references(tables, now, &past.entry)?;
+    remove_past(tables, now, directory, name, past)?;
     if !past.entry.is_directory() {
         return Ok(());
     }
@@ -171,7 +179,7 @@ fn remove_child<T: Tables>(
     if entry.is_directory() {
         expire_directory(tables, entry.inode, deleted)?;
     }
-    if !tables.snapshot_in(entry.since, deleted)? {
+    if !tables.snapshot_in(entry.first(), deleted)? {
         return remove_references(tables, now, &entry);
     }
     let past = PastEntry {
@@ -179,6 +187,7 @@ fn remove_child<T: Tables>(
         until: deleted,
         ended_by: Change::Deleted,
         caller: String::new(),
+        role: Role::default(),
     };
     tables.put_past(directory, &name, &past)
 }
@@ -194,24 +203,82 @@ fn expire_next<T: Tables>(tables: &mut T, now: i64, horizon: Stamp) -> Result<bo
         tables.set_expiry_position(&key)?;
         return Ok(true);
     };
-    if tables.snapshot_in(past.entry.since, past.until)? {
-        tables.set_expiry_position(&key)?;
-    } else {
-        tables.remove_past(key.directory, &key.name, key.until)?;
-        remove_references(tables, now, &past.entry)?;
-    }
-    // It may have been restored, and deleted again later.
-    if past.entry.is_directory()
-        && let Some(record) = tables.directory(past.entry.inode)?
-        && record.deleted == Some(key.until)
-    {
-        expire_directory(tables, past.entry.inode, key.until)?;
-    }
+    expire(tables, now, &key, &past, true)?;
     Ok(true)
+}
+
+/// Expiring does not come back to an entry that it has passed. So whoever stops keeping one calls this.
+pub(super) fn expire_if_passed<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: PastEntry,
+) -> Result<(), T::Error> {
+    let key = ExpiryKey {
+        until: past.until,
+        directory,
+        name: name.to_owned(),
+    };
+    match key <= tables.expiry_position()? {
+        true => expire(tables, now, &key, &past, false),
+        false => Ok(()),
+    }
+}
+
+/// Removes what nobody keeps of a past entry that has expired. `is_next`: expiring goes on behind it.
+fn expire<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    key: &ExpiryKey,
+    past: &PastEntry,
+    is_next: bool,
+) -> Result<(), T::Error> {
+    // It may have been restored, and deleted again later.
+    let deleted = match past.entry.is_directory() {
+        true => tables
+            .directory(past.entry.inode)?
+            .filter(|record| record.deleted == Some(key.until)),
+        false => None,
+    };
+    let is_kept = (past.role.kept || deleted.as_ref().is_some_and(|record| record.retained))
+        && tables.directory(key.directory)?.is_some();
+    let is_in_snapshot = past.stood() && tables.snapshot_in(past.entry.first(), past.until)?;
+    if !is_kept && !is_in_snapshot {
+        remove_past(tables, now, key.directory, &key.name, past)?;
+    } else if is_next {
+        tables.set_expiry_position(key)?;
+    }
+    if is_kept && !is_in_snapshot && past.is_marker() && !past.is_version() {
+        strip(tables, now, key.directory, &key.name, past)?;
+    }
+    if let Some(record) = deleted.filter(|_| !is_kept) {
+        expire_directory(tables, past.entry.inode, key.until)?;
+        // Its versions have been passed, and nothing keeps them any more.
+        if record.versions.files > 0 {
+            tables.set_expiry_position(&ExpiryKey::default())?;
+        }
+    }
+    Ok(())
+}
+
+/// Leaves only the delete marker of a past entry.
+pub(super) fn strip<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: &PastEntry,
+) -> Result<(), T::Error> {
+    let mut marker = past.clone();
+    (marker.entry, marker.role.no_version) = (Entry::nothing(past.until), true);
+    remove_references(tables, now, &past.entry)?;
+    file_past(tables, directory, name, Some(past), &marker)
 }
 
 /// Removes the record of a directory, and marks it so that its children are removed, too.
 fn expire_directory<T: Tables>(tables: &mut T, directory: InodeId, deleted: Stamp) -> Result<(), T::Error> {
+    release(tables, directory)?;
     tables.remove_directory(directory)?;
     tables.put_expired_directory(directory, deleted)
 }

@@ -7,12 +7,13 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::command::{Applied, Outcome, Refusal, Target};
-use super::past::Cause;
-use super::pieces::remove_references;
+use super::past::{Cause, file_past, remove_past};
+use super::pieces::{add_references, remove_references};
 use super::replicas::discard_open_writes;
 use super::state::{Change, Entry, EntryKind, PastEntry, Right, Stamp};
 use super::tables::Tables;
-use super::tree::{Growth, LastLink, Place, add_totals, allowed, assign_inode, check_quotas, place_of};
+use super::totals::{Growth, add_totals, check_quotas};
+use super::tree::{LastLink, Place, allowed, assign_inode, place_of};
 
 /// A name in a directory.
 type Name<'n> = (InodeId, &'n str);
@@ -31,15 +32,24 @@ pub(super) fn forget_change<T: Tables>(
         name,
         entry: present,
     } = allowed!(place.map_err(|missing| missing.or_not_found(target)));
-    // What ended with the change.
-    let older = tables.past_before(directory, &name, change)?;
-    let older = older.filter(|older| older.until == change);
     // What stood after it, and has ended.
     let newer = tables.next_past(directory, &name, change)?;
     let newer = newer.filter(|(found, _)| *found == name).map(|(_, newer)| newer);
     let next = newer.as_ref().map(|newer| &newer.entry).or(present.as_ref());
-    let begun = next.filter(|next| next.since == change);
-    if older.is_none() && begun.is_none() {
+    // A version goes together with the time in which it stands in for others.
+    let change = next
+        .filter(|next| next.since == change)
+        .map_or(change, Entry::first);
+    // What ended with the change.
+    let older = tables.past_before(directory, &name, change)?;
+    let older = older.filter(|older| older.until == change);
+    let begun = next.filter(|next| next.first() == change);
+    // What stood at no moment is only a version or a delete marker: `keys` deletes those.
+    let is_timeless = older
+        .iter()
+        .chain(&newer)
+        .any(|past| past.entry.first() == past.until);
+    if older.is_none() && begun.is_none() || is_timeless {
         return Ok(Err(not_found()));
     }
     let mut involved = older.iter().map(|older| &older.entry).chain(begun);
@@ -48,39 +58,32 @@ pub(super) fn forget_change<T: Tables>(
     }
     let place = (directory, name.as_str());
     match (newer, present) {
-        (Some(newer), _) if newer.entry.since == change => {
-            tables.remove_past(directory, &name, newer.until)?;
-            remove_references(tables, cause.now_ms, &newer.entry)?;
+        (Some(newer), _) if newer.entry.first() == change => {
+            remove_past(tables, cause.now_ms, directory, &name, &newer)?;
             if let Some(older) = older {
-                let entry = older.entry;
-                move_past(tables, place, older.until, &PastEntry { entry, ..newer })?;
+                let mut longer = PastEntry {
+                    entry: older.entry.clone(),
+                    ..newer
+                };
+                longer.role.kept |= older.role.kept && longer.is_version();
+                file_past(tables, directory, &name, Some(&older), &longer)?;
             }
         }
         // There was nothing for a time.
-        (Some(PastEntry { entry: next, .. }), _) | (None, Some(next)) if next.since > change => {
+        (Some(PastEntry { entry: next, .. }), _) | (None, Some(next)) if next.first() > change => {
             if let Some(older) = older {
-                let longer = PastEntry {
-                    until: next.since,
+                let mut longer = PastEntry {
+                    until: next.first(),
                     ended_by: Change::Replaced,
-                    ..older
+                    ..older.clone()
                 };
-                move_past(tables, place, change, &longer)?;
+                longer.role.kept &= longer.is_version();
+                file_past(tables, directory, &name, Some(&older), &longer)?;
             }
         }
         (_, present) => return bring_forward(tables, cause, place, older, present),
     }
     Ok(Ok(Outcome::Changed))
-}
-
-/// Files a past entry that had ended at `until`.
-fn move_past<T: Tables>(
-    tables: &mut T,
-    (directory, name): Name<'_>,
-    until: Stamp,
-    past: &PastEntry,
-) -> Result<(), T::Error> {
-    tables.remove_past(directory, name, until)?;
-    tables.put_past(directory, name, past)
 }
 
 /// The change was the last one: what stood before it stands now, or nothing does.
@@ -92,11 +95,14 @@ fn bring_forward<T: Tables>(
     mut present: Option<Entry>,
 ) -> Result<Applied, T::Error> {
     let size = |entry: Option<&Entry>| entry.map_or(0, |entry| entry.size as i64);
-    let growth = Growth {
-        bytes: size(older.as_ref().map(|older| &older.entry)) - size(present.as_ref()),
-        files: i64::from(older.is_some()) - i64::from(present.is_some()),
-    };
-    allowed!(check_quotas(tables, directory, growth, &[])?);
+    let growth = Growth::new(
+        size(older.as_ref().map(|older| &older.entry)) - size(present.as_ref()),
+        i64::from(older.is_some()) - i64::from(present.is_some()),
+    );
+    // A version that is kept has counted already.
+    if !older.as_ref().is_some_and(|older| older.role.kept) {
+        allowed!(check_quotas(tables, directory, growth, &[])?);
+    }
     if let Some(PastEntry { entry, .. }) = &mut older {
         match &mut present {
             Some(present) if present.inode == entry.inode => take_open_writes(present, entry),
@@ -110,7 +116,8 @@ fn bring_forward<T: Tables>(
         remove_references(tables, cause.now_ms, &present)?;
     }
     if let Some(older) = older {
-        tables.remove_past(directory, name, older.until)?;
+        add_references(tables, &older.entry)?;
+        remove_past(tables, cause.now_ms, directory, name, &older)?;
         tables.put_entry(directory, name, &older.entry)?;
     }
     add_totals(tables, directory, growth, Some(cause.now_ms))?;

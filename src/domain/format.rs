@@ -5,14 +5,18 @@
 
 use super::access::SINCE_FORMAT;
 use super::command::{Applied, Outcome};
+use super::state::WITH_VERSIONS;
 use super::tables::Tables;
-use super::users;
+use super::{adoption, users};
 
 /// Lets commands and records use everything that `format` has.
 pub(super) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     if counters.format < SINCE_FORMAT && format >= SINCE_FORMAT {
         users::begin(tables)?;
+    }
+    if counters.format < WITH_VERSIONS && format >= WITH_VERSIONS {
+        counters.adoption = adoption::begin(tables, &counters)?;
     }
     counters.format = counters.format.max(format);
     tables.put_counters(counters)?;

@@ -13,10 +13,10 @@ use minfs_proto::refusals;
 
 use super::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use super::past::Cause;
-use super::state::{BlockRun, Change, Checksums, Piece, UNDELIVERED, UsedRun, WriteState};
+use super::state::{BlockRun, Checksums, Piece, UNDELIVERED, UsedRun, WriteState};
 use super::tables::Tables;
 use super::tree::{allowed, assign_inode};
-use super::writes::{check_condition, check_growth, next_version, place_to_write, put_version};
+use super::writes::{Successor, check_condition, check_growth, next_version, place_to_write, put_version};
 
 /// The MetaServers keep up to so many bytes of contents that DataServers have, too. The oldest go first.
 pub const KEPT_BYTES: u64 = 64 << 20;
@@ -49,7 +49,14 @@ pub(super) fn put<T: Tables>(
     }
     let place = allowed!(place_to_write(tables, cause, target)?);
     allowed!(check_condition(target, &place, new.condition));
-    allowed!(check_growth(tables, &place, size)?);
+    let successor = Successor::of(
+        place.entry.as_ref(),
+        size,
+        new.checksums,
+        new.attributes,
+        new.condition,
+    );
+    allowed!(check_growth(tables, &place, size, successor)?);
     if tables.counters()?.next_block >= ID_LIMIT {
         return Ok(Err(refusals::no_block_numbers().into()));
     }
@@ -68,7 +75,7 @@ pub(super) fn put<T: Tables>(
         None => None,
     };
     entry.set_content(piece.into_iter().collect(), false);
-    put_version(tables, cause, place, entry, None, Change::Replaced)?;
+    put_version(tables, cause, place, entry, None, successor)?;
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 

@@ -8,11 +8,14 @@
 //! - [`access`]: who may do what, and where. [`users`]: who there is.
 //! - [`spread`]: failure domains. [`placement`]: which DataServers get the blocks of a file.
 //! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`pieces`]: who has which blocks.
-//! - [`tree`]: walks paths and keeps the totals of directories. [`past`]: keeps what was deleted or replaced. `restore`:
-//!   brings it back. [`expiry`]: removes it in the end.
-//! - `namespace`: the rules of names. `writes`: the rules of a file's content. [`inline`]: content that comes with the
-//!   command. `compose`: new files of old content. `forget`: takes single changes out of the past.
-//! - [`objects`]: lists directories as an object store does.
+//! - [`tree`]: walks paths. `totals`: what directories count, and their quotas. `buckets`: where versioning applies.
+//! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. `adoption`: finds the versions of
+//!   objects in the past of older formats. [`expiry`]: removes the past in the end.
+//! - [`versions`]: reads the versions of an object. `versioning`: makes and deletes them.
+//! - `restore`: brings back what was deleted. `namespace`: the rules of names. `writes`: the rules of a file's content.
+//!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
+//!   of the past.
+//! - [`keys`]: the commands that name an object by its key. [`objects`]: lists directories as an object store does.
 //! - [`epoch`]: the jump of all numbers after a recovery.
 //! - [`apply`]: applies a command. The same commands in the same order give the same state on every node.
 //!
@@ -24,8 +27,10 @@
 //! [`state_hash`] finds the node whose state differs from that of a majority.
 
 pub mod access;
+mod adoption;
 pub mod apply;
 pub mod balance;
+mod buckets;
 pub mod command;
 mod compose;
 pub mod epoch;
@@ -35,6 +40,7 @@ mod format;
 pub mod fsck;
 pub mod gc;
 pub mod inline;
+pub mod keys;
 mod namespace;
 pub mod objects;
 pub mod open_writes;
@@ -50,6 +56,10 @@ pub mod spread;
 pub mod state;
 pub mod state_hash;
 pub mod tables;
+mod thinning;
+mod totals;
 pub mod tree;
 pub mod users;
+mod versioning;
+pub mod versions;
 mod writes;

@@ -3,6 +3,7 @@
 //! Each rule changes one or two directories, whatever is below them.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::IMPLICIT;
 use minfs_proto::refusals;
 
 use super::access::Demand;
@@ -10,12 +11,11 @@ use super::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replac
 use super::expiry::forget_name;
 use super::past::{Cause, keep_as_it_was, replace, retire};
 use super::replicas::discard_open_writes;
-use super::state::{Attributes, Change, Directory, Entry, EntryKind, Quota, Right, Stamp};
+use super::state::{Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Stamp};
 use super::tables::{ReadTables, Tables};
-use super::tree::{
-    Growth, LastLink, Place, add_totals, allowed, assign_inode, check_quotas, place_of, put_in, weight,
-    with_those_above,
-};
+use super::totals::{Growth, add_totals, check_quotas, weight};
+use super::tree::{LastLink, Place, allowed, assign_inode, continued, place_of, put_in, with_those_above};
+use super::versioning::{deleted, note_versioning, store, what_stays};
 
 /// The most extended attributes of one file or directory.
 const MAX_EXTENDED: usize = 64;
@@ -67,7 +67,7 @@ pub(super) fn new_entry<T: Tables>(
     kind: EntryKind,
     attributes: &AttributeChange,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
-    let growth = Growth { bytes: 0, files: 1 };
+    let growth = Growth::new(0, 1);
     allowed!(check_quotas(tables, directory, growth, &[])?);
     let mut entry = Entry {
         inode: InodeId::NONE,
@@ -76,6 +76,7 @@ pub(super) fn new_entry<T: Tables>(
         size: 0,
         attributes: Attributes::new_for(&kind).owned_by(cause.access.owner()),
         kind,
+        origin: Origin::default(),
     };
     allowed!(set_attributes_of(&mut entry, attributes));
     entry.inode = allowed!(assign_inode(tables)?);
@@ -83,7 +84,7 @@ pub(super) fn new_entry<T: Tables>(
         let record = Directory::new(directory, name, entry.mtime_ms);
         tables.put_directory(entry.inode, &record)?;
     }
-    tables.put_entry(directory, name, &entry)?;
+    store(tables, cause, (directory, name), &mut entry, attributes)?;
     add_totals(tables, directory, growth, Some(cause.now_ms))?;
     Ok(Ok(entry))
 }
@@ -170,6 +171,7 @@ pub(super) fn delete<T: Tables>(
     mark_deleted(tables, cause, &entry)?;
     retire(tables, cause, directory, &name, entry, Change::Deleted)?;
     add_totals(tables, directory, weight.reversed(), Some(cause.now_ms))?;
+    deleted(tables, cause, directory, &name)?;
     Ok(Ok(Outcome::Deleted))
 }
 
@@ -243,17 +245,48 @@ pub(super) fn rename<T: Tables>(
         Some(old) => weight(tables, old)?,
         None => Growth::default(),
     };
-    // What is above both places does not grow.
+    let source_stays = what_stays(tables, directory, &name, Some(&source))?;
+    let old_stays = what_stays(tables, place.directory, &place.name, place.entry.as_ref())?;
+    // What is above both places does not grow, unless a version stays behind.
+    let same = |above, stays| {
+        if stays == Growth::default() {
+            above
+        } else {
+            Vec::new()
+        }
+    };
     let growth = moved.minus(replaced);
-    allowed!(check_quotas(tables, place.directory, growth, &above_source)?);
+    allowed!(check_quotas(
+        tables,
+        place.directory,
+        growth.plus(old_stays),
+        &same(above_source, source_stays)
+    )?);
     if mode == Replace::Exchange {
-        allowed!(check_quotas(tables, directory, growth.reversed(), &above_place)?);
+        let growth = growth.reversed().plus(source_stays);
+        allowed!(check_quotas(
+            tables,
+            directory,
+            growth,
+            &same(above_place, old_stays)
+        )?);
     }
 
-    leave(tables, cause, directory, &name, &source, moved)?;
+    let role = Role {
+        no_marker: mode == Replace::Exchange,
+        ..Role::default()
+    };
+    leave(tables, cause, (directory, &name), &source, moved, role)?;
     match place.entry {
         Some(old) if mode == Replace::Exchange => {
-            leave(tables, cause, place.directory, &place.name, &old, replaced)?;
+            leave(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                &old,
+                replaced,
+                role,
+            )?;
             move_to(tables, cause, directory, &name, old, replaced)?;
         }
         Some(old) => {
@@ -264,6 +297,9 @@ pub(super) fn rename<T: Tables>(
         None => {}
     }
     move_to(tables, cause, place.directory, &place.name, source, moved)?;
+    if mode != Replace::Exchange {
+        deleted(tables, cause, directory, &name)?;
+    }
     Ok(Ok(Outcome::Changed))
 }
 
@@ -298,23 +334,23 @@ fn check_replacement<T: ReadTables>(
 fn leave<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
-    directory: InodeId,
-    name: &str,
+    (directory, name): (InodeId, &str),
     entry: &Entry,
     weight: Growth,
+    role: Role,
 ) -> Result<(), T::Error> {
     tables.remove_entry(directory, name)?;
-    keep_as_it_was(tables, cause, directory, name, entry, Change::Renamed)?;
+    keep_as_it_was(tables, cause, (directory, name), entry, (Change::Renamed, role))?;
     add_totals(tables, directory, weight.reversed(), Some(cause.now_ms))
 }
 
-/// Files an entry that had another place. Its open writes go with it.
+/// Files an entry that had another place. Its open writes go with it. A file is a new object of its new key.
 fn move_to<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     directory: InodeId,
     name: &str,
-    entry: Entry,
+    mut entry: Entry,
     weight: Growth,
 ) -> Result<(), T::Error> {
     if let EntryKind::File { open, .. } = &entry.kind {
@@ -325,7 +361,18 @@ fn move_to<T: Tables>(
             }
         }
     }
-    put_in(tables, cause.stamp, directory, name, entry)?;
+    if entry.is_directory() {
+        put_in(tables, cause.stamp, directory, name, entry)?;
+    } else {
+        entry.origin = Origin::default();
+        store(
+            tables,
+            cause,
+            (directory, name),
+            &mut entry,
+            &AttributeChange::default(),
+        )?;
+    }
     add_totals(tables, directory, weight, Some(cause.now_ms))
 }
 
@@ -338,6 +385,7 @@ pub(super) fn set_attributes<T: Tables>(
     let (directory, name, old) = allowed!(existing(tables, cause.to_write(), target, LastLink::Follow)?);
     let mut entry = Entry {
         since: cause.stamp,
+        origin: continued(tables, &old)?,
         ..old.clone()
     };
     entry.mtime_ms = change.mtime_ms.unwrap_or(old.mtime_ms);
@@ -347,8 +395,20 @@ pub(super) fn set_attributes<T: Tables>(
     {
         tables.put_directory(entry.inode, &Directory { mtime_ms, ..record })?;
     }
-    keep_as_it_was(tables, cause, directory, &name, &old, Change::Modified)?;
-    tables.put_entry(directory, &name, &entry)?;
+    keep_as_it_was(
+        tables,
+        cause,
+        (directory, &name),
+        &old,
+        (Change::Modified, Role::default()),
+    )?;
+    // That is how a directory is put as an object.
+    if entry.is_directory() && change.extended.get(IMPLICIT) == Some(&None) {
+        store(tables, cause, (directory, &name), &mut entry, change)?;
+    } else {
+        note_versioning(tables, &entry)?;
+        tables.put_entry(directory, &name, &entry)?;
+    }
     Ok(Ok(Outcome::Changed))
 }
 

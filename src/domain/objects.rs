@@ -20,6 +20,7 @@ use super::past::children_at;
 use super::state::{Entry, EntryKind, Right, Stamp};
 use super::tables::ReadTables;
 use super::tree::entry_at;
+use super::versions::{self, Versions, View};
 
 /// The most bytes of attributes in an answer.
 const MAX_BYTES: usize = 1 << 20;
@@ -38,8 +39,10 @@ const MAX_VERSIONS: usize = 10_000;
 pub struct Question {
     /// Who asks. It must have the right to read the last directory of the prefix.
     pub access: Access,
-    /// The moment; `None`: all versions.
+    /// The moment; `None`: all that the keys ever stood for.
     pub at: Option<Stamp>,
+    /// Without a moment: the versions and delete markers of S3 instead. The walk then only finds the keys.
+    pub view: Option<View>,
     /// Only keys that begin so.
     pub prefix: String,
     /// What ends a common prefix. Empty: there are none.
@@ -68,8 +71,30 @@ pub struct Position {
 pub struct Found {
     /// The key or the prefix.
     pub key: String,
-    /// `None`: a common prefix.
-    pub version: Option<Version>,
+    /// What it is.
+    pub what: What,
+}
+
+/// What a list has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum What {
+    /// A common prefix.
+    Prefix,
+    /// What the key stands for, or stood for.
+    Stood(Version),
+    /// With [`Question::view`]: a version or a delete marker.
+    Listed(Box<versions::Version>),
+}
+
+impl What {
+    /// Its position among those of its key, and its entry.
+    fn parts(&self) -> (Stamp, Option<&Entry>) {
+        match self {
+            What::Prefix => (Stamp::default(), None),
+            What::Stood(version) => (version.since, Some(&version.entry)),
+            What::Listed(version) => (version.stored, version.entry()),
+        }
+    }
 }
 
 /// What a key stands for, or stood for.
@@ -100,6 +125,7 @@ pub fn list<T: ReadTables>(tables: &T, directory: InodeId, question: &Question) 
     let mut walk = Walk {
         tables,
         question,
+        bucket: directory,
         levels: Vec::new(),
         page: Page::default(),
         last: question.after.clone(),
@@ -164,6 +190,7 @@ struct Level {
 struct Walk<'w, T> {
     tables: &'w T,
     question: &'w Question,
+    bucket: InodeId,
     /// The directories on the way to the present position.
     levels: Vec<Level>,
     page: Page,
@@ -234,7 +261,7 @@ impl<T: ReadTables> Walk<'_, T> {
 
     fn take(&mut self, next: Next) -> Result<ControlFlow<()>, T::Error> {
         match next {
-            Next::Object(key, versions) => return Ok(self.found(key, versions)),
+            Next::Object(key, versions) => return self.object(key, versions),
             Next::Directory(key, versions) => {
                 let places = places_of(&versions);
                 self.enter(key, versions, places)?;
@@ -258,27 +285,43 @@ impl<T: ReadTables> Walk<'_, T> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Adds an object, or its common prefix, if it belongs to the page. Ends the page if that is full.
-    fn found(&mut self, key: String, mut versions: Vec<Version>) -> ControlFlow<()> {
+    /// Adds what a key has behind the position.
+    fn object(&mut self, key: String, mut versions: Vec<Version>) -> Result<ControlFlow<()>, T::Error> {
+        let Question { prefix, after, .. } = self.question;
+        let seen = after.version.filter(|_| key == after.key);
+        let is_passed = key < after.key
+            || (key == after.key && seen.is_none())
+            || (after.whole_prefix && key.starts_with(&after.key));
+        if !key.starts_with(prefix.as_str()) || key.len() > MAX_KEY_BYTES || is_passed {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let all: Vec<What> = match self.question.view {
+            Some(view) => {
+                // One more than fits shows that the page is full.
+                let most = self.question.limit - self.page.found.len() + 1;
+                let page = Versions::of_key(self.bucket, &key, view).page(self.tables, seen, most)?;
+                self.records += page.len();
+                page.into_iter().map(Box::new).map(What::Listed).collect()
+            }
+            None => {
+                versions.retain(|version| seen.is_none_or(|seen| version.since < seen));
+                versions.into_iter().map(What::Stood).collect()
+            }
+        };
+        Ok(match all.is_empty() {
+            true => ControlFlow::Continue(()),
+            false => self.found(key, all),
+        })
+    }
+
+    /// Adds an object, or its common prefix. Ends the page if that is full.
+    fn found(&mut self, key: String, all: Vec<What>) -> ControlFlow<()> {
         let Question {
             prefix,
             delimiter,
-            after,
             limit,
             ..
         } = self.question;
-        if !key.starts_with(prefix.as_str()) || key.len() > MAX_KEY_BYTES || key < after.key {
-            return ControlFlow::Continue(());
-        }
-        if key == after.key {
-            match after.version {
-                Some(seen) => versions.retain(|version| version.since < seen),
-                None => versions.clear(),
-            }
-        }
-        if versions.is_empty() || (after.whole_prefix && key.starts_with(&after.key)) {
-            return ControlFlow::Continue(());
-        }
         let is_full = |page: &Page, bytes| page.found.len() >= *limit || bytes >= MAX_BYTES;
         let ends = match delimiter.is_empty() {
             true => None,
@@ -298,24 +341,25 @@ impl<T: ReadTables> Walk<'_, T> {
             };
             self.page.found.push(Found {
                 key: common,
-                version: None,
+                what: What::Prefix,
             });
             return ControlFlow::Continue(());
         }
-        for version in versions {
+        for what in all {
             if is_full(&self.page, self.bytes) {
                 self.page.next = Some(self.last.clone());
                 return ControlFlow::Break(());
             }
-            self.bytes += weight(&version.entry) + key.len();
+            let (since, entry) = what.parts();
+            self.bytes += entry.map_or(0, weight) + key.len();
             self.last = Position {
                 key: key.clone(),
                 whole_prefix: false,
-                version: self.question.at.is_none().then_some(version.since),
+                version: self.question.at.is_none().then_some(since),
             };
             self.page.found.push(Found {
                 key: key.clone(),
-                version: Some(version),
+                what,
             });
         }
         self.last.version = None;
@@ -682,22 +726,28 @@ fn versions_of<T: ReadTables>(
             }));
             continue;
         }
+        if let Some(view) = question.view {
+            let entries = view.leads(tables, place.directory, name)?.into_iter();
+            let (since, until) = (Stamp::default(), Stamp::PRESENT);
+            versions.extend(entries.map(|entry| Version { entry, since, until }));
+            continue;
+        }
         let mut add = |entry: Entry, until: Stamp| {
-            let (since, until) = (entry.since.max(place.since), until.min(place.until));
+            let (since, until) = (entry.first().max(place.since), until.min(place.until));
             if since < until {
                 versions.push(Version { entry, since, until });
             }
         };
         let mut before = Stamp::PRESENT;
         if let Some(present) = tables.entry(place.directory, name)? {
-            before = present.since;
+            before = present.first();
             add(present, Stamp::PRESENT);
         }
         for _ in 0..MAX_VERSIONS {
             let Some(past) = tables.past_before(place.directory, name, before)? else {
                 break;
             };
-            before = past.entry.since.min(past.until.before());
+            before = past.entry.first().min(past.until.before());
             add(past.entry, past.until);
         }
     }

@@ -4,20 +4,25 @@
 //!
 //! Invariants:
 //! - A past entry keeps its content: each has a reference on its run of blocks.
-//! - Everything that stood at the end of a whole minute, or at the moment of a snapshot, is kept until it expires. So is
-//!   everything that was deleted, and the last version before the present one. Other versions are kept only below a
-//!   directory that keeps all versions.
-//! - A version that is not kept leaves no gap: the version before it or behind it takes its time.
+//! - Everything that stood at the end of a whole minute, or at the moment of a snapshot, stays until it expires. `thinning`
+//!   says which other versions go earlier.
+//! - The totals of directories count the entries that are kept as versions of objects. So every change of a past entry goes
+//!   through [`file_past`] or [`remove_past`].
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::access::{Access, Demand};
+use super::buckets::{Versioning, has_objects, versioning_at};
 use super::command::Refusal;
 use super::pieces::{add_references, remove_references};
 use super::replicas::discard_open_writes;
-use super::state::{Change, Entry, EntryKind, PastEntry, Right, Stamp};
+use super::state::{Change, Directory, Entry, PastEntry, Right, Role, Stamp, WITH_VERSIONS};
 use super::tables::{ReadTables, Tables};
+use super::thinning::unseen_before;
+use super::totals::{Growth, add_totals};
+
+mod older_formats;
 
 /// When a change happens, and who asked for it.
 #[derive(Clone, Copy)]
@@ -36,6 +41,17 @@ impl<'c> Cause<'c> {
     pub(super) fn to_write(self) -> Demand<'c> {
         self.access.to(Right::Write)
     }
+
+    /// The past entry of what this change ends.
+    pub(super) fn past(self, entry: Entry, ended_by: Change, role: Role) -> PastEntry {
+        PastEntry {
+            entry: entry.without_open_writes(),
+            until: self.stamp,
+            ended_by,
+            caller: self.caller.to_owned(),
+            role,
+        }
+    }
 }
 
 /// Moves an entry to the past, which takes over its reference on the content. The caller removes or replaces the present
@@ -48,118 +64,181 @@ pub(super) fn retire<T: Tables>(
     entry: Entry,
     ended_by: Change,
 ) -> Result<(), T::Error> {
-    let past = PastEntry {
-        entry: entry.without_open_writes(),
-        until: cause.stamp,
-        ended_by,
-        caller: cause.caller.to_owned(),
-    };
-    tables.put_past(directory, name, &past)
+    retire_as(
+        tables,
+        cause.now_ms,
+        directory,
+        name,
+        cause.past(entry, ended_by, Role::default()),
+    )
 }
 
-/// The same for an entry that gives way to another one, with its open writes. The version before it goes, if nobody was
-/// promised to see that.
+/// The same with a role that the caller has chosen. In a bucket with versioning, versions and delete markers are kept.
+pub(super) fn retire_as<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    mut past: PastEntry,
+) -> Result<(), T::Error> {
+    if let Some(versioning) = versioning_at(tables, directory, name)? {
+        past.role.kept = past.is_version() || past.is_marker();
+        past.role.null_marker = past.is_marker() && versioning == Versioning::Suspended;
+        retain(tables, &past)?;
+    } else if has_versions(tables)? {
+        // At most the same content with other attributes, and the content before it.
+        for _ in 0..2 {
+            let Some(before) = unseen_before(tables, (directory, name), &past.entry, past.ended_by)? else {
+                break;
+            };
+            remove_past(tables, now, directory, name, &before)?;
+            past.entry.origin.stands_in_from = Some(before.entry.first());
+        }
+    }
+    file_past(tables, directory, name, None, &past)
+}
+
+/// Whether the state has the format [`WITH_VERSIONS`].
+pub(super) fn has_versions<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
+    Ok(tables.counters()?.format >= WITH_VERSIONS)
+}
+
+/// Retires an entry that gives way to another one, with its open writes.
 pub(super) fn replace<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     directory: InodeId,
     name: &str,
-    mut entry: Entry,
+    entry: Entry,
 ) -> Result<(), T::Error> {
     discard_open_writes(tables, cause.now_ms, &entry)?;
-    // Old clients create a file before they write it.
-    let is_new_file = matches!(&entry.kind, EntryKind::File { pieces, .. } if pieces.is_empty());
-    if is_new_file && may_be_forgotten(tables, directory, entry.since, cause.stamp)? {
-        return close_gap(tables, cause, directory, name, entry.since, Change::Replaced);
+    match has_versions(tables)? {
+        true => retire(tables, cause, directory, name, entry, Change::Replaced),
+        false => older_formats::replace(tables, cause, directory, name, entry),
     }
-    if let Some(before) = version_before(tables, directory, name, entry.since)?
-        && may_be_forgotten(tables, directory, before.entry.since, before.until)?
-    {
-        tables.remove_past(directory, name, before.until)?;
-        remove_references(tables, cause.now_ms, &before.entry)?;
-        entry.since = before.entry.since;
-    }
-    retire(tables, cause, directory, name, entry, Change::Replaced)
 }
 
-/// The same for an entry that lives on, under another name or with other attributes.
+/// Retires an entry that lives on, under another name or with other attributes.
 pub(super) fn keep_as_it_was<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
-    directory: InodeId,
-    name: &str,
+    (directory, name): (InodeId, &str),
     entry: &Entry,
-    ended_by: Change,
+    (ended_by, role): (Change, Role),
 ) -> Result<(), T::Error> {
-    if may_be_forgotten(tables, directory, entry.since, cause.stamp)? {
-        return close_gap(tables, cause, directory, name, entry.since, ended_by);
+    if !has_versions(tables)? {
+        return older_formats::keep_as_it_was(tables, cause, directory, name, entry, ended_by);
     }
     add_references(tables, entry)?;
-    retire(tables, cause, directory, name, entry.clone(), ended_by)
+    retire_as(
+        tables,
+        cause.now_ms,
+        directory,
+        name,
+        cause.past(entry.clone(), ended_by, role),
+    )
 }
 
-/// The past version that ended when another one took its place, at `since`. Not a directory that was deleted or moved:
-/// the stamp of its past entry says when, and stays as it is.
-fn version_before<T: ReadTables>(
-    tables: &T,
-    directory: InodeId,
-    name: &str,
-    since: Stamp,
-) -> Result<Option<PastEntry>, T::Error> {
-    let before = tables.past_before(directory, name, since)?;
-    Ok(before.filter(|before| {
-        before.until == since && (before.ended_by == Change::Modified || !before.entry.is_directory())
-    }))
-}
-
-/// Lets the version before `since` stand until now, because the one that stood in between is not kept. So a file that was
-/// there all the time is there at each moment. `ended_by` is the change that ended the one in between.
-fn close_gap<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
-    directory: InodeId,
-    name: &str,
-    since: Stamp,
-    ended_by: Change,
-) -> Result<(), T::Error> {
-    let Some(mut before) = version_before(tables, directory, name, since)? else {
-        return Ok(());
+/// What the directories above count for a past entry.
+fn weight_of(past: &PastEntry) -> Growth {
+    let bytes = if past.is_version() {
+        past.entry.size as i64
+    } else {
+        0
     };
-    tables.remove_past(directory, name, since)?;
-    before.until = cause.stamp;
-    if before.ended_by == Change::Modified {
-        // Both were the same thing.
-        (before.ended_by, before.caller) = (ended_by, cause.caller.to_owned());
+    match past.role.kept {
+        true => Growth::new(bytes, 1).as_versions(),
+        false => Growth::default(),
     }
-    tables.put_past(directory, name, &before)
 }
 
-/// Whether nobody was promised to see what stood in `since..until`.
-fn may_be_forgotten<T: ReadTables>(
+/// Writes a past entry, in place of `old`. The caller sees to the references on their contents.
+pub(super) fn file_past<T: Tables>(
+    tables: &mut T,
+    directory: InodeId,
+    name: &str,
+    old: Option<&PastEntry>,
+    past: &PastEntry,
+) -> Result<(), T::Error> {
+    if let Some(old) = old.filter(|old| old.until != past.until) {
+        tables.remove_past(directory, name, old.until)?;
+    }
+    tables.put_past(directory, name, past)?;
+    let growth = weight_of(past).minus(old.map(weight_of).unwrap_or_default());
+    add_totals(tables, directory, growth, None)
+}
+
+/// Removes a past entry, with its reference on the content.
+pub(super) fn remove_past<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: &PastEntry,
+) -> Result<(), T::Error> {
+    tables.remove_past(directory, name, past.until)?;
+    remove_references(tables, now, &past.entry)?;
+    add_totals(tables, directory, weight_of(past).reversed(), None)
+}
+
+/// If `past` is the deletion of a directory that is an object or has any, these stay as versions.
+pub(super) fn retain<T: Tables>(tables: &mut T, past: &PastEntry) -> Result<(), T::Error> {
+    if past.entry.is_directory()
+        && let Some(record) = tables.directory(past.entry.inode)?
+        && record.deleted == Some(past.until)
+        && has_objects(tables, &past.entry, &record)?
+    {
+        set_retained(tables, past.entry.inode, record, true)?;
+    }
+    Ok(())
+}
+
+/// A deleted directory is ordinary past again.
+pub(super) fn release<T: Tables>(tables: &mut T, directory: InodeId) -> Result<(), T::Error> {
+    match tables.directory(directory)? {
+        Some(record) => set_retained(tables, directory, record, false),
+        None => Ok(()),
+    }
+}
+
+fn set_retained<T: Tables>(
+    tables: &mut T,
+    directory: InodeId,
+    record: Directory,
+    retained: bool,
+) -> Result<(), T::Error> {
+    if record.retained == retained {
+        return Ok(());
+    }
+    let weight = Growth::of_directory(&record).as_versions();
+    add_totals(
+        tables,
+        record.parent,
+        if retained { weight } else { weight.reversed() },
+        None,
+    )?;
+    tables.put_directory(directory, &Directory { retained, ..record })
+}
+
+/// The last past entry of a name that ended at `until` or before, and tells what the name stood for.
+///
+/// # Errors
+/// Those of the tables.
+pub fn last_that_stood<T: ReadTables>(
     tables: &T,
     directory: InodeId,
-    since: Stamp,
-    until: Stamp,
-) -> Result<bool, T::Error> {
-    // The version before it may have expired already. So this one must show what was there since the horizon.
-    let stood_at_horizon = (since..until).contains(&tables.counters()?.horizon);
-    Ok(!Stamp::minute_in(since, until)
-        && !stood_at_horizon
-        && !tables.snapshot_in(since, until)?
-        && !keeps_versions(tables, directory)?)
-}
-
-fn keeps_versions<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<bool, T::Error> {
-    if !tables.counters()?.keeps_versions {
-        return Ok(false);
-    }
-    while let Some(record) = tables.directory(directory)? {
-        if record.keeps_versions {
-            return Ok(true);
+    name: &str,
+    mut until: Stamp,
+) -> Result<Option<PastEntry>, T::Error> {
+    /// The most delete markers in a row that are skipped.
+    const MAX_SKIPPED: usize = 1000;
+    for _ in 0..MAX_SKIPPED {
+        match tables.past_before(directory, name, until)? {
+            Some(past) if !past.stood() => until = past.until.before(),
+            found => return Ok(found),
         }
-        directory = record.parent;
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Checks that a moment can be read.
@@ -205,7 +284,7 @@ pub fn children_at<T: ReadTables>(
         let children = present;
         return Ok(Page { children, next });
     }
-    present.retain(|(_, entry)| entry.since <= at);
+    present.retain(|(_, entry)| entry.first() <= at);
     let mut past = Vec::new();
     // The first entry of each name that ended after `at` is the one that may have stood then.
     let mut found = tables.next_past(directory, from, at)?;
@@ -225,7 +304,7 @@ pub fn children_at<T: ReadTables>(
             tables.next_past(directory, &name, at)?
         } else {
             let found = tables.next_past(directory, &name, Stamp::PRESENT)?;
-            if entry.entry.since <= at {
+            if entry.entry.first() <= at {
                 past.push((name, entry.entry));
             }
             found

@@ -6,15 +6,16 @@
 use minfs_proto::ids::InodeId;
 
 use super::access::real_path;
-use super::command::{Applied, Outcome, Refusal, Target};
-use super::past::{Cause, check_readable, replace, retire};
+use super::command::{Applied, AttributeChange, Outcome, Refusal, Target};
+use super::past::{Cause, check_readable, last_that_stood, release, replace, retire};
 use super::pieces::add_references;
-use super::state::{Change, Directory, Entry, Right, Stamp};
+use super::state::{Change, Directory, Entry, Origin, Right, Stamp};
 use super::tables::{ReadTables, Tables};
+use super::totals::{Growth, add_totals, check_quotas, weight};
 use super::tree::{
-    Growth, LastLink, Place, add_totals, allowed, assign_inode, check_quotas, entry_at, is_in_tree, place_of,
-    put_in, weight,
+    LastLink, Place, allowed, assign_inode, entry_at, is_in_tree, place_of, put_in, with_those_above,
 };
+use super::versioning::{store, what_stays};
 
 /// The most versions of names that a search for something deleted looks at.
 const MAX_SEARCHED: usize = 5000;
@@ -67,26 +68,29 @@ fn put_copy<T: Tables>(
         Some(old) => weight(tables, old)?,
         None => Growth::default(),
     };
-    let growth = Growth {
-        bytes: source.size as i64,
-        files: 1,
-    };
-    let growth = growth.minus(replaced);
-    allowed!(check_quotas(tables, directory, growth, &[])?);
+    let growth = Growth::new(source.size as i64, 1).minus(replaced);
+    let stays = what_stays(tables, directory, &name, old.as_ref())?;
+    allowed!(check_quotas(tables, directory, growth.plus(stays), &[])?);
     let inode = allowed!(assign_inode(tables)?);
     add_references(tables, source)?;
     if let Some(old) = old {
         replace(tables, cause, directory, &name, old)?;
     }
-    let copy = Entry {
+    let mut copy = Entry {
         inode,
-        since: cause.stamp,
+        origin: Origin::default(),
         ..source.clone().without_open_writes()
     };
     if copy.is_directory() {
         tables.put_directory(inode, &Directory::new(directory, &name, cause.now_ms))?;
     }
-    tables.put_entry(directory, &name, &copy)?;
+    store(
+        tables,
+        cause,
+        (directory, &name),
+        &mut copy,
+        &AttributeChange::default(),
+    )?;
     add_totals(tables, directory, growth, Some(cause.now_ms))?;
     Ok(Ok(inode))
 }
@@ -129,12 +133,12 @@ impl Versions {
         let found = match found {
             Some(entry) => Some((entry, ended)),
             None => {
-                let past = tables.past_before(self.directory, name, ended)?;
+                let past = last_that_stood(tables, self.directory, name, ended)?;
                 past.map(|past| (past.entry, past.until))
             }
         };
         if let Some((entry, _)) = &found {
-            self.until = entry.since;
+            self.until = entry.first();
         }
         Ok(found)
     }
@@ -256,7 +260,13 @@ fn put_back<T: Tables>(
     };
     let entry = allowed!(entry.filter(|entry| entry.inode == inode).ok_or_else(not_found));
     let growth = weight(tables, &entry)?;
-    allowed!(check_quotas(tables, place.directory, growth, &[])?);
+    // A retained directory counts where it was.
+    let counted = match tables.directory(deletion.top)?.is_some_and(|top| top.retained) {
+        true => with_those_above(tables, record.parent)?,
+        false => Vec::new(),
+    };
+    allowed!(check_quotas(tables, place.directory, growth, &counted)?);
+    release(tables, inode)?;
     if !was_deleted_itself {
         // Until the deletion it was in the deleted directory, and no longer. If that comes back later, it comes without
         // this one.

@@ -10,8 +10,10 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 #[cfg(test)]
 mod tests;
 mod user;
+mod version;
 
 pub use user::{Key, Right, User};
+pub use version::{Adoption, Origin, Role, WITH_VERSIONS};
 
 /// A position in the order of all changes, which is also a time: milliseconds since 1970 in the upper 48 bits, a number
 /// within the millisecond in the lower 16. Every change gets a later one than the change before, also when the leader's
@@ -102,6 +104,8 @@ pub struct Entry {
     pub attributes: Attributes,
     /// Directory, file or symbolic link.
     pub kind: EntryKind,
+    /// What it has of the time before `since`.
+    pub origin: Origin,
 }
 
 /// The kind of an [`Entry`].
@@ -170,6 +174,11 @@ impl Entry {
     /// Whether it is a directory.
     pub fn is_directory(&self) -> bool {
         matches!(self.kind, EntryKind::Directory)
+    }
+
+    /// Whether it is a file.
+    pub fn is_file(&self) -> bool {
+        matches!(self.kind, EntryKind::File { .. })
     }
 
     /// The blocks of its content.
@@ -258,6 +267,10 @@ pub struct Directory {
     pub mtime_ms: i64,
     /// What is below it.
     pub totals: Totals,
+    /// The noncurrent versions and delete markers below it. They count for quotas, too.
+    pub versions: Totals,
+    /// It was deleted in a bucket with versioning. What was below it counts as noncurrent versions, and does not expire.
+    pub retained: bool,
     /// The most that may be below it.
     pub quota: Quota,
     /// Every version of the files below it is kept, also those that were replaced within a minute.
@@ -273,6 +286,8 @@ impl Directory {
             deleted: None,
             mtime_ms,
             totals: Totals::default(),
+            versions: Totals::default(),
+            retained: false,
             quota: Quota::default(),
             keeps_versions: false,
         }
@@ -308,6 +323,8 @@ pub struct PastEntry {
     pub ended_by: Change,
     /// Who asked for the change: a user, an address, or both (`anna@10.0.0.7`).
     pub caller: String,
+    /// What it is among the versions of an object.
+    pub role: Role,
 }
 
 /// A change that ended a [`PastEntry`].
@@ -562,6 +579,8 @@ pub struct Counters {
     pub epoch_from: u64,
     /// The format that all members can read, see `docs/formats.md`; 0: none was agreed on yet, which means the oldest.
     pub format: u32,
+    /// The past entries of older formats that may be versions of objects, see [`adoption`](super::adoption).
+    pub adoption: Adoption,
 }
 
 impl Default for Counters {
@@ -580,6 +599,7 @@ impl Default for Counters {
             keeps_versions: false,
             epoch_from: 0,
             format: 0,
+            adoption: Adoption::default(),
         }
     }
 }

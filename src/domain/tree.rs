@@ -1,9 +1,6 @@
-//! The shape of the tree: how a path is walked, at any moment, and what the directories above a change record of it.
+//! The shape of the tree: how a path is walked, at any moment.
 //!
 //! The rules in `namespace`, `writes` and `past` use these functions, and gateways read with them.
-//!
-//! Invariant: the totals of a directory are those of everything below it. A deleted directory keeps its own totals, and
-//! those above do not include it.
 
 use std::borrow::Cow;
 
@@ -13,7 +10,7 @@ use minfs_proto::refusals;
 
 use super::access::{Demand, real_path};
 use super::command::{Refusal, Target};
-use super::state::{Directory, Entry, EntryKind, Quota, Stamp, Totals};
+use super::state::{Directory, Entry, EntryKind, Origin, Stamp, WITH_VERSIONS};
 use super::tables::{ReadTables, Tables};
 
 /// The most symbolic links on one path, as on Linux.
@@ -296,7 +293,7 @@ pub(super) fn is_in_tree<T: ReadTables>(tables: &T, mut directory: InodeId) -> R
     Ok(true)
 }
 
-/// What `name` stood for at the moment `at`.
+/// What `name` stood for at the moment `at`. If that was thinned out, it is a later version, whose `since` is after `at`.
 ///
 /// # Errors
 /// Those of the tables.
@@ -307,11 +304,11 @@ pub fn entry_at<T: ReadTables>(
     at: Stamp,
 ) -> Result<Option<Entry>, T::Error> {
     let present = tables.entry(directory, name)?;
-    if at == Stamp::PRESENT || present.as_ref().is_some_and(|entry| entry.since <= at) {
+    if at == Stamp::PRESENT || present.as_ref().is_some_and(|entry| entry.first() <= at) {
         return Ok(present);
     }
     let past = tables.next_past(directory, name, at)?;
-    let past = past.filter(|(found, past)| found == name && past.entry.since <= at);
+    let past = past.filter(|(found, past)| found == name && past.entry.first() <= at);
     Ok(past.map(|(_, past)| past.entry))
 }
 
@@ -359,106 +356,7 @@ pub fn path_of<T: ReadTables>(tables: &T, directory: InodeId) -> Result<String, 
     Ok(path.unwrap_or_else(|| format!("directory {directory}")))
 }
 
-/// A change of [`Totals`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Growth {
-    pub(super) bytes: i64,
-    pub(super) files: i64,
-}
-
-impl Growth {
-    pub(super) fn reversed(self) -> Growth {
-        Growth {
-            bytes: -self.bytes,
-            files: -self.files,
-        }
-    }
-
-    pub(super) fn minus(self, other: Growth) -> Growth {
-        Growth {
-            bytes: self.bytes - other.bytes,
-            files: self.files - other.files,
-        }
-    }
-}
-
-/// What the directory of `entry` has more because of it.
-pub(super) fn weight<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Growth, T::Error> {
-    let below = match entry.kind {
-        EntryKind::Directory => tables.directory(entry.inode)?.map(|record| record.totals),
-        EntryKind::File { .. } | EntryKind::Symlink { .. } => None,
-    };
-    let Totals { bytes, files } = below.unwrap_or(Totals {
-        bytes: entry.size,
-        files: 0,
-    });
-    Ok(Growth {
-        bytes: bytes as i64,
-        files: files as i64 + 1,
-    })
-}
-
-/// Adds `growth` to a directory and to those above it, up to the root or a deleted one. Those are included. With
-/// `touched_ms`, the list of the directory's children changed at that time.
-pub(super) fn add_totals<T: Tables>(
-    tables: &mut T,
-    mut directory: InodeId,
-    growth: Growth,
-    mut touched_ms: Option<i64>,
-) -> Result<(), T::Error> {
-    while growth != Growth::default() || touched_ms.is_some() {
-        let Some(mut record) = tables.directory(directory)? else {
-            break;
-        };
-        record.totals.bytes = record.totals.bytes.saturating_add_signed(growth.bytes);
-        record.totals.files = record.totals.files.saturating_add_signed(growth.files);
-        record.mtime_ms = touched_ms.take().unwrap_or(record.mtime_ms);
-        tables.put_directory(directory, &record)?;
-        if record.deleted.is_some() {
-            break;
-        }
-        directory = record.parent;
-    }
-    Ok(())
-}
-
-/// Checks that a directory and those above it may grow so much. Skips those in `except`, which do not grow.
-pub(super) fn check_quotas<T: ReadTables>(
-    tables: &T,
-    mut directory: InodeId,
-    growth: Growth,
-    except: &[InodeId],
-) -> Result<Result<(), Refusal>, T::Error> {
-    if growth.bytes > 0 && !except.contains(&InodeId::ROOT) {
-        // Clients read the size of the root as a signed 64-bit number.
-        let all = tables
-            .directory(InodeId::ROOT)?
-            .map_or(0, |root| root.totals.bytes);
-        if all.saturating_add_signed(growth.bytes) > i64::MAX as u64 {
-            return Ok(Err(refusals::too_many_bytes().into()));
-        }
-    }
-    if !tables.counters()?.quotas {
-        return Ok(Ok(()));
-    }
-    while let Some(record) = tables.directory(directory)? {
-        let Quota { bytes, files } = record.quota;
-        let over = |limit: Option<u64>, has: u64, growth: i64| {
-            limit.filter(|limit| growth > 0 && has.saturating_add_signed(growth) > *limit)
-        };
-        let exceeded = over(bytes, record.totals.bytes, growth.bytes).map(|limit| (limit, "bytes"));
-        let exceeded =
-            exceeded.or_else(|| over(files, record.totals.files, growth.files).map(|limit| (limit, "files")));
-        if let Some((limit, what)) = exceeded.filter(|_| !except.contains(&directory)) {
-            let path = path_of(tables, directory)?;
-            return Ok(Err(refusals::quota_exceeded(path, limit, what).into()));
-        }
-        directory = record.parent;
-    }
-    Ok(Ok(()))
-}
-
-/// Files an entry under a name. Its directory record, if it has one, says the same. The caller adds the totals.
+/// Files a directory under another name. Its record says the same. The caller adds the totals.
 pub(super) fn put_in<T: Tables>(
     tables: &mut T,
     stamp: Stamp,
@@ -466,9 +364,7 @@ pub(super) fn put_in<T: Tables>(
     name: &str,
     entry: Entry,
 ) -> Result<(), T::Error> {
-    if entry.is_directory()
-        && let Some(record) = tables.directory(entry.inode)?
-    {
+    if let Some(record) = tables.directory(entry.inode)? {
         let record = Directory {
             parent: directory,
             name: name.to_owned(),
@@ -479,9 +375,18 @@ pub(super) fn put_in<T: Tables>(
     }
     let entry = Entry {
         since: stamp,
+        origin: continued(tables, &entry)?,
         ..entry
     };
     tables.put_entry(directory, name, &entry)
+}
+
+/// [`Entry::continued`], if the format of the state has origins.
+pub(super) fn continued<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Origin, T::Error> {
+    Ok(match tables.counters()?.format >= WITH_VERSIONS {
+        true => entry.continued(),
+        false => Origin::default(),
+    })
 }
 
 /// A directory and all those above it.

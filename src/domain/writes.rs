@@ -19,16 +19,19 @@ use super::command::{
     AllocationPlan, Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target,
 };
 use super::namespace::{new_entry, set_attributes_of};
-use super::past::{Cause, keep_as_it_was, replace};
+use super::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
 use super::pieces::runs_of_file;
 use super::placement::blocks_in;
-use super::replicas::discard_run;
+use super::replicas::{discard_open_writes, discard_run};
 use super::state::{
-    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, OpenWrite, Piece,
-    Right, Stamp, UsedRun, WriteState,
+    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, OpenWrite, Origin,
+    Piece, Right, Role, Stamp, UsedRun, WriteState,
 };
 use super::tables::{ReadTables, Tables};
-use super::tree::{Growth, LastLink, Place, add_totals, allowed, assign_inode, check_quotas, place_of};
+use super::thinning::is_unseen;
+use super::totals::{Growth, add_totals, check_quotas};
+use super::tree::{LastLink, Place, allowed, assign_inode, continued, place_of};
+use super::versioning::{store, what_stays};
 
 /// The most plain allocations of one file that are open at once. More are refused. The server must not drop an old one
 /// instead, because a client may still write it.
@@ -210,19 +213,60 @@ pub(super) fn finalize<T: Tables>(
         Some(used) => check_room(target, size, &used.run),
         None => check_unchanged(target, size, old),
     });
-    allowed!(check_growth(tables, &place, size)?);
+    let successor = match ended {
+        Some(_) => Successor::of(old, size, checksums, attributes, content.condition),
+        None => Successor::Modified,
+    };
+    allowed!(check_growth(tables, &place, size, successor)?);
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
-    let (first, ended_by) = match ended {
+    let first = match ended {
         Some(used) => {
             let first = used.run.first;
             let pieces = close_run(tables, cause.now_ms, used, size)?;
             entry.set_content(pieces.into_iter().collect(), false);
-            (Some(first), Change::Replaced)
+            Some(first)
         }
-        None => (None, Change::Modified),
+        None => None,
     };
-    put_version(tables, cause, place, entry, first, ended_by)?;
+    put_version(tables, cause, place, entry, first, successor)?;
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+}
+
+/// What a write is to the file that was there.
+#[derive(Clone, Copy)]
+pub(super) enum Successor<'a> {
+    /// New content, with these attributes.
+    New(&'a AttributeChange),
+    /// The same content in other blocks: the file needed a rewrite.
+    Rewritten,
+    /// The same blocks.
+    Modified,
+}
+
+impl<'a> Successor<'a> {
+    /// That of a write with blocks of its own.
+    pub(super) fn of(
+        old: Option<&Entry>,
+        size: u64,
+        checksums: &Checksums,
+        change: &'a AttributeChange,
+        condition: Condition,
+    ) -> Self {
+        let is_rewrite = old.is_some_and(|old| {
+            let EntryKind::File { checksums: had, .. } = &old.kind else {
+                return false;
+            };
+            let is_same = old.size == size
+                && (had.md5.is_empty() || had.md5 == checksums.md5)
+                && had.crc32c.is_none_or(|had| checksums.crc32c == Some(had));
+            let keeps_the_rest = change.mtime_ms == Some(old.mtime_ms) && change.extended.is_empty();
+            old.needs_rewrite() && condition == Condition::Version(old.since) && is_same && keeps_the_rest
+        });
+        match is_rewrite {
+            true => Successor::Rewritten,
+            false => Successor::New(change),
+        }
+    }
 }
 
 /// Checks that the directories of a file may grow as they do when the file gets `size` bytes.
@@ -230,16 +274,22 @@ pub(super) fn check_growth<T: ReadTables>(
     tables: &T,
     place: &Place,
     size: u64,
+    successor: Successor<'_>,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    check_quotas(tables, place.directory, growth(place.entry.as_ref(), size), &[])
+    let old = place.entry.as_ref();
+    let stays = match successor {
+        Successor::New(_) => what_stays(tables, place.directory, &place.name, old)?,
+        Successor::Rewritten | Successor::Modified => Growth::default(),
+    };
+    check_quotas(tables, place.directory, growth(old, size).plus(stays), &[])
 }
 
 /// What the directory of a file has more when `size` bytes replace its version `old`.
 fn growth(old: Option<&Entry>, size: u64) -> Growth {
-    Growth {
-        bytes: size as i64 - old.map_or(0, |old| old.size) as i64,
-        files: i64::from(old.is_none()),
-    }
+    Growth::new(
+        size as i64 - old.map_or(0, |old| old.size) as i64,
+        i64::from(old.is_none()),
+    )
 }
 
 /// The entry of a new version. It has the content of the version before.
@@ -268,6 +318,7 @@ pub(super) fn next_version(
             None => Attributes::new_for(&kind).owned_by(cause.access.owner()),
         },
         kind,
+        origin: Origin::default(),
     };
     set_attributes_of(&mut entry, change)?;
     Ok(entry)
@@ -395,15 +446,15 @@ fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(
     }
 }
 
-/// Files `entry`, the new version at `place`. The old one, if there is one, moves to the past: `ended_by` says whether it
-/// was replaced or only modified. `ended` is the first block of the write that ends with this.
+/// Files `entry`, the new version at `place`. The old one, if there is one, moves to the past. `ended` is
+/// the first block of the write that ends with this.
 pub(super) fn put_version<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     place: Place,
     mut entry: Entry,
     ended: Option<BlockId>,
-    ended_by: Change,
+    successor: Successor<'_>,
 ) -> Result<(), T::Error> {
     let Place {
         directory,
@@ -420,18 +471,59 @@ pub(super) fn put_version<T: Tables>(
             still_open = std::mem::take(open);
             still_open.retain(|open| Some(*open) != ended);
         }
-        match ended_by {
-            Change::Modified => keep_as_it_was(tables, cause, directory, &name, &old, ended_by)?,
-            Change::Replaced | Change::Deleted | Change::Renamed => {
-                replace(tables, cause, directory, &name, old)?;
-            }
-        }
+        entry.origin = give_way(tables, cause, (directory, &name), old, successor)?;
     }
     if let EntryKind::File { open, .. } = &mut entry.kind {
         *open = still_open;
     }
-    tables.put_entry(directory, &name, &entry)?;
+    match successor {
+        Successor::New(change) => store(tables, cause, (directory, &name), &mut entry, change)?,
+        Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
+    }
     add_totals(tables, directory, growth, Some(cause.now_ms))
+}
+
+/// Moves the old version of a file to the past. Returns the origin of the new one.
+fn give_way<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    old: Entry,
+    successor: Successor<'_>,
+) -> Result<Origin, T::Error> {
+    let (directory, name) = place;
+    let same = continued(tables, &old)?;
+    match successor {
+        Successor::Modified => {
+            keep_as_it_was(tables, cause, place, &old, (Change::Modified, Role::default()))?;
+            return Ok(same);
+        }
+        _ if !has_versions(tables)? => {}
+        Successor::Rewritten => {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            retire_as(
+                tables,
+                cause.now_ms,
+                directory,
+                name,
+                cause.past(old, Change::Replaced, Role::NONE),
+            )?;
+            return Ok(same);
+        }
+        // Old clients create a file before they write it. That needs no past entry.
+        Successor::New(_)
+            if old.pieces().is_empty() && is_unseen(tables, place, old.first(), cause.stamp)? =>
+        {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            return Ok(Origin {
+                stands_in_from: Some(old.first()),
+                ..Origin::default()
+            });
+        }
+        Successor::New(_) => {}
+    }
+    replace(tables, cause, directory, name, old)?;
+    Ok(Origin::default())
 }
 
 /// Frees the blocks of a run beyond `size` bytes and records that the others are written. Returns these.

@@ -1,6 +1,7 @@
 //! Commands and their answers to and from the messages of `raft.proto`.
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::raft as pb;
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation;
@@ -15,10 +16,10 @@ use super::{
 };
 use crate::domain::access::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, Op, Orphan, Outcome, Refusal, RefusalKind,
+    Applied, Caller, ClientOp, Command, Credential, Group, Op, Orphan, Outcome, Part, Refusal, RefusalKind,
     RequestId, Subject, UpkeepOp, UserChange,
 };
-use crate::domain::state::Stamp;
+use crate::domain::state::{Stamp, WITH_VERSIONS};
 
 /// Since this format, commands and records have the CRC-32C of a file's content, files can get more or fewer replicas, and
 /// single changes can be forgotten.
@@ -116,8 +117,16 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
     }
 }
 
+fn is_of_version(part: &Part) -> bool {
+    matches!(part, Part::File { at, .. } if VERSION_MOMENTS.contains(&at.0))
+}
+
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
+            WITH_VERSIONS
+        }
+        ClientOp::Compose { parts, .. } if parts.iter().any(is_of_version) => WITH_VERSIONS,
         ClientOp::Require { .. } => WITH_REQUIRE,
         ClientOp::Put { .. } => WITH_CONTENTS,
         ClientOp::SetReplicas { .. } | ClientOp::ForgetChange { .. } => WITH_CRC32C,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::object_keys::MAX_KEY_BYTES;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation as P;
@@ -179,6 +180,27 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             target: target(at),
             change: change.0,
         }),
+        ClientOp::MoveInside { target: at } => P::MoveInside(v1::MoveInside { target: target(at) }),
+        ClientOp::DeleteObject {
+            bucket,
+            key,
+            condition,
+        } => P::DeleteObject(v1::DeleteObject {
+            bucket: target(bucket),
+            key: key.clone(),
+            condition: condition_to_proto(*condition),
+        }),
+        ClientOp::DeleteVersion {
+            bucket,
+            key,
+            id,
+            expired,
+        } => P::DeleteVersion(v1::DeleteVersion {
+            bucket: target(bucket),
+            key: key.clone(),
+            id: id.clone(),
+            expired: *expired,
+        }),
     };
     v1::Operation {
         operation: Some(operation),
@@ -263,7 +285,37 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
                 change => Stamp(change),
             },
         },
+        P::MoveInside(moved) => ClientOp::MoveInside {
+            target: target_from_proto(moved.target)?,
+        },
+        P::DeleteObject(delete) => ClientOp::DeleteObject {
+            bucket: target_from_proto(delete.bucket)?,
+            key: key_from_proto(delete.key)?,
+            condition: condition_from_proto(delete.condition),
+        },
+        P::DeleteVersion(delete) => ClientOp::DeleteVersion {
+            bucket: target_from_proto(delete.bucket)?,
+            key: key_from_proto(delete.key)?,
+            id: match delete.id.len() {
+                1..=MAX_KEY_BYTES => delete.id,
+                _ => return Err(invalid(format!("a version id has 1 to {MAX_KEY_BYTES} bytes"))),
+            },
+            expired: delete.expired,
+        },
     })
+}
+
+/// Checks the key of an object.
+///
+/// # Errors
+/// No object can have it.
+pub fn key_from_proto(key: String) -> Result<String, DecodeError> {
+    match (1..=MAX_KEY_BYTES).contains(&key.len()) && !key.contains('\0') {
+        true => Ok(key),
+        false => Err(invalid(format!(
+            "a key has 1 to {MAX_KEY_BYTES} bytes, and no NUL"
+        ))),
+    }
 }
 
 fn create_from_proto(create: v1::Create) -> Result<ClientOp, DecodeError> {

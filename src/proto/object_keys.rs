@@ -30,6 +30,37 @@ pub const UPLOADS: &str = "%uploads";
 /// directory is an object itself, with a slash at the end of its key.
 pub const IMPLICIT: &str = "s3.implicit";
 
+/// The file of an object whose key ends with a slash, in the directory of this key. An empty object needs none.
+pub const FOLDER: &str = "%";
+
+/// The extended attribute of a bucket's directory that says whether its objects have versions: `Enabled` or `Suspended`.
+pub const VERSIONING: &str = "s3.versioning";
+
+/// The extended attribute with the headers, metadata and tags of an object, as JSON. Gateways of the release 0.3.0 put the
+/// version id there, too.
+pub const ATTRIBUTES: &str = "s3";
+
+/// The extended attribute of a file that a gateway of the release 0.3.0 creates and deletes at once, to get a delete marker.
+pub const MARKED: &str = "s3.marked";
+
+/// The id of the version that was stored while versioning was not enabled.
+pub const NULL: &str = "null";
+
+/// The id of the version or delete marker that was made at this stamp.
+pub fn version_id(stamp: u64) -> String {
+    format!("{stamp:016x}")
+}
+
+/// The stamp in a [`version_id`].
+pub fn stamp_of(id: &str) -> Option<u64> {
+    let stamp = u64::from_str_radix(id, 16).ok();
+    stamp.filter(|stamp| version_id(*stamp) == id)
+}
+
+/// The moments that are no times: each names the version of an object that was stored so many stamps after the first one.
+/// So whatever reads a moment can read a version, also one that is older than the past.
+pub const VERSION_MOMENTS: std::ops::Range<u64> = 1 << 63..(1 << 63) + (1 << 61);
+
 /// What a directory with a piece of a long part is called before that piece.
 const LONG: &str = "%~";
 

@@ -89,6 +89,7 @@ wordings! {
             "the MetaServers have too much content that DataServers lack: write to DataServers";
         FormatNotRaised: format_not_raised() =
             "not every MetaServer has a release that knows this command: upgrade the others first, see `minfs node list`";
+        FormatNotRaised: versions_not_ready(path) = "the upgrade of the versions of objects is not complete: {path}";
 
         LimitReached: too_many_open_writes(most, path) = "{most} writes of other sizes are not finalized: {path}";
         LimitReached: too_many_snapshots(most, text) =

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::StorageError;
 use crate::domain::state::{
-    BlockRun, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Stamp, UsedRun, WriteState,
+    Adoption, BlockRun, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Stamp, UsedRun, WriteState,
 };
 use crate::domain::tables::RequestRecord;
 use crate::encoding;
@@ -126,6 +126,11 @@ struct CountersRecord {
     epoch_from: u64,
     #[prost(uint32, tag = "12")]
     format: u32,
+    /// Since format 11, like the next one.
+    #[prost(fixed64, tag = "13")]
+    adoption_done: u64,
+    #[prost(fixed64, tag = "14")]
+    adoption_last: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -339,6 +344,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         keeps_versions,
         epoch_from,
         format,
+        adoption,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -353,6 +359,8 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         keeps_versions,
         epoch_from,
         format,
+        adoption_done: adoption.done.0,
+        adoption_last: adoption.last.0,
     })
 }
 
@@ -370,6 +378,8 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         keeps_versions,
         epoch_from,
         format,
+        adoption_done,
+        adoption_last,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -384,6 +394,10 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         keeps_versions,
         epoch_from,
         format,
+        adoption: Adoption {
+            done: Stamp(adoption_done),
+            last: Stamp(adoption_last),
+        },
     })
 }
 

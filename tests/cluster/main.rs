@@ -46,6 +46,7 @@ mod retries;
 mod revocation;
 mod rights;
 mod s3;
+mod s3_versions;
 mod security;
 mod standalone;
 mod start_order;

@@ -30,7 +30,7 @@ async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
 }
 
 /// A Python program that uses the gateway. `None`: Python's modules are not installed.
-fn python(gateway: &Gateway, program: &str) -> Option<Command> {
+pub fn python(gateway: &Gateway, program: &str) -> Option<Command> {
     let mut command = Command::new("python3");
     command
         .arg(program)
@@ -245,7 +245,7 @@ async fn clients_that_stop_in_the_middle_do_not_keep_others_out() {
     }
 }
 
-fn succeeds(command: &mut Command) {
+pub fn succeeds(command: &mut Command) {
     let output = command.output().unwrap();
     assert!(
         output.status.success(),

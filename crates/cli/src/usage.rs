@@ -269,15 +269,21 @@ impl QuotaOfDirectory {
                 "path": self.path,
                 "bytes": node.size,
                 "files": node.files,
+                "version_bytes": node.version_bytes,
+                "version_files": node.version_files,
                 "quota": quota_document(quota),
             }));
             return Ok(Exit::Ok);
         }
-        for (what, has, limit) in [
-            ("bytes", node.size, quota.bytes),
-            ("files", node.files, quota.files),
+        for (what, present, versions, limit) in [
+            ("bytes", node.size, node.version_bytes, quota.bytes),
+            ("files", node.files, node.version_files, quota.files),
         ] {
             let limit = limit.map_or("no limit".to_owned(), |limit| format!("at most {limit}"));
+            let has = match versions {
+                0 => present.to_string(),
+                _ => format!("{} ({versions} in noncurrent versions)", present + versions),
+            };
             out.line(format!("{what}: {has}, {limit}"));
         }
         Ok(Exit::Ok)

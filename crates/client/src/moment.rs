@@ -1,5 +1,6 @@
 //! Moments in the history of the files.
 
+use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::v1::Node;
 
 /// A moment at which files and directories can be read: now, or an earlier time.
@@ -25,6 +26,12 @@ impl Moment {
     /// The moment of a change, as messages have it: `Node::version`, `Version::until`, `Snapshot::at`.
     pub fn of_change(number: u64) -> Self {
         Moment(number)
+    }
+
+    /// Not a time: to stat or read a file at this moment gives the version of an object that has this
+    /// `ObjectVersion::stored`, however old it is.
+    pub fn of_version(stored: u64) -> Self {
+        Moment(VERSION_MOMENTS.start.saturating_add(stored))
     }
 
     /// Directly before this moment: before the change, if it is that of a change.

@@ -6,8 +6,9 @@
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
     Block, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage, ListRequest,
-    ListSnapshotsRequest, ListSnapshotsResponse, LocateEachRequest, LocateEachResponse, LocateRequest,
-    LocateResponse, Node, StatRequest, Target, Version, WatchRequest, locate_result,
+    ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest, LocateEachResponse,
+    LocateRequest, LocateResponse, Node, ObjectVersion, StatRequest, StatVersionRequest, Target, Version,
+    WatchRequest, locate_result,
 };
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -272,6 +273,43 @@ impl Client {
             Answer::Page(page) => Ok(Moment::of_change(page.stamp)),
             Answer::Broken | Answer::End => Err(missing_content("Watch")),
         }
+    }
+
+    /// A page of the versions and delete markers in a bucket, by key and the newest first.
+    ///
+    /// # Errors
+    /// Those of [`Client::list_objects`].
+    pub async fn list_versions(&self, request: ListObjectsRequest) -> Result<ListVersionsResponse> {
+        let request = ListObjectsRequest {
+            target: Some(checked(request.target.unwrap_or_default())?),
+            ..request
+        };
+        self.call(OperationKind::Read, request, |server, request| {
+            Box::pin(async move { server.files().list_versions(request).await })
+        })
+        .await
+    }
+
+    /// One version or delete marker of the object `key` in `bucket`. An empty `id` means the newest. To read its content, use
+    /// [`Moment::of_version`].
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: there is no such bucket or version.
+    pub async fn stat_version(
+        &self,
+        bucket: impl Into<Target>,
+        key: &str,
+        id: &str,
+    ) -> Result<ObjectVersion> {
+        let request = StatVersionRequest {
+            bucket: Some(checked(bucket.into())?),
+            key: key.to_owned(),
+            id: id.to_owned(),
+        };
+        self.call(OperationKind::Read, request, |server, request| {
+            Box::pin(async move { server.files().stat_version(request).await })
+        })
+        .await
     }
 
     /// All snapshots, and since when every moment is readable.

@@ -103,6 +103,15 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::Require { target, .. } => ("require", path(target), None),
         ClientOp::Copy { from, to, .. } => ("copy", path(from), Some(to)),
         ClientOp::Restore { from, to } => ("restore", path(from), Some(to)),
+        ClientOp::MoveInside { target } => ("move_inside", path(target), None),
+        ClientOp::DeleteObject { bucket, key, .. } => {
+            ("delete_object", format!("{}/{key}", path(bucket)), None)
+        }
+        ClientOp::DeleteVersion { bucket, key, id, .. } => (
+            "delete_version",
+            format!("{}/{key}?versionId={id}", path(bucket)),
+            None,
+        ),
         ClientOp::CreateSnapshot { name, .. } => ("create_snapshot", name.clone(), None),
         ClientOp::DeleteSnapshot { name } => ("delete_snapshot", name.clone(), None),
         ClientOp::Allocate { target, .. } => ("allocate", path(target), None),

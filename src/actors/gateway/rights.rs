@@ -55,7 +55,9 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::LocateEach
         | Rpc::History
         | Rpc::Watch
-        | Rpc::ListObjects => Rule::Read,
+        | Rpc::ListObjects
+        | Rpc::ListVersions
+        | Rpc::StatVersion => Rule::Read,
         // The old ticket shows what is allowed.
         Rpc::RenewTicket => Rule::Read,
         Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,

@@ -169,6 +169,31 @@ pub enum ClientOp {
         /// Since when it must have stood.
         version: Stamp,
     },
+    /// Moves the object that a name stands for into the directory of this name. It stays the same version.
+    MoveInside {
+        /// A file, or a directory that is an object. Anything else stays as it is.
+        target: Target,
+    },
+    /// Deletes the present object of a key. In a bucket with versioning the key gets a delete marker.
+    DeleteObject {
+        /// The directory of the bucket.
+        bucket: Target,
+        /// The key in it.
+        key: String,
+        /// What the present object must be.
+        condition: Condition,
+    },
+    /// Deletes one version of an object, or a delete marker.
+    DeleteVersion {
+        /// The directory of the bucket.
+        bucket: Target,
+        /// The key in it.
+        key: String,
+        /// The version id.
+        id: String,
+        /// A lifecycle rule asks for it: the present object must not change, and the content stays in the past.
+        expired: bool,
+    },
 }
 
 /// The most replicas that a block can have.
@@ -287,10 +312,13 @@ impl ClientOp {
             | ClientOp::SetAttributes { .. }
             | ClientOp::Compose { .. }
             | ClientOp::Put { .. }
+            | ClientOp::MoveInside { .. }
             | ClientOp::CreateSnapshot { .. } => true,
             ClientOp::Delete { .. }
             | ClientOp::DeleteForever { .. }
             | ClientOp::ForgetChange { .. }
+            | ClientOp::DeleteObject { .. }
+            | ClientOp::DeleteVersion { .. }
             | ClientOp::Require { .. }
             | ClientOp::Rename { .. }
             | ClientOp::SetRules { .. }
@@ -319,7 +347,10 @@ impl ClientOp {
             | ClientOp::SetReplicas { target, .. }
             | ClientOp::ForgetChange { target, .. }
             | ClientOp::Require { target, .. }
+            | ClientOp::MoveInside { target }
             | ClientOp::SetRules { target, .. } => target.size_hint(),
+            ClientOp::DeleteObject { bucket, key, .. } => bucket.size_hint() + key.len(),
+            ClientOp::DeleteVersion { bucket, key, id, .. } => bucket.size_hint() + key.len() + id.len(),
             ClientOp::SetAttributes { target, attributes } => target.size_hint() + attributes.size_hint(),
             ClientOp::Rename { from, to, .. }
             | ClientOp::Copy { from, to, .. }

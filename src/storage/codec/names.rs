@@ -7,7 +7,8 @@ use prost::Message;
 
 use super::{USUAL_BLOCK_SIZE, decode, encode, required};
 use crate::domain::state::{
-    Attributes, Change, Checksums, Directory, Entry, EntryKind, PastEntry, Piece, Quota, Stamp, Totals,
+    Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Role, Stamp,
+    Totals,
 };
 use crate::storage::StorageError;
 
@@ -57,6 +58,14 @@ struct EntryRecord {
     /// Since format 7.
     #[prost(fixed32, optional, tag = "17")]
     crc32c: Option<u32>,
+    /// Since format 11, like the next two. Stamps before `since`; 0: none.
+    #[prost(uint64, tag = "18")]
+    stored_earlier: u64,
+    #[prost(bool, tag = "19")]
+    has_id: bool,
+    /// Stamps before `since`; 0: none.
+    #[prost(uint64, tag = "20")]
+    stands_in_earlier: u64,
 }
 
 /// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
@@ -104,6 +113,15 @@ struct PastRecord {
     ended_by: u32,
     #[prost(string, tag = "3")]
     caller: String,
+    /// Since format 11, like the others of a [`Role`].
+    #[prost(bool, tag = "4")]
+    kept: bool,
+    #[prost(bool, tag = "5")]
+    no_version: bool,
+    #[prost(bool, tag = "6")]
+    no_marker: bool,
+    #[prost(bool, tag = "7")]
+    null_marker: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,6 +144,13 @@ struct DirectoryRecord {
     quota_files: Option<u64>,
     #[prost(bool, tag = "9")]
     keeps_versions: bool,
+    /// Since format 11, like the next two.
+    #[prost(uint64, tag = "10")]
+    version_bytes: u64,
+    #[prost(uint64, tag = "11")]
+    version_files: u64,
+    #[prost(bool, tag = "12")]
+    retained: bool,
 }
 
 fn entry_to_record(entry: &Entry) -> EntryRecord {
@@ -145,6 +170,9 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         uid: *uid,
         gid: *gid,
         extended: extended.clone(),
+        stored_earlier: entry.since.0.saturating_sub(entry.stored().0),
+        has_id: entry.origin.has_id,
+        stands_in_earlier: entry.since.0.saturating_sub(entry.first().0),
         ..EntryRecord::default()
     };
     match &entry.kind {
@@ -204,6 +232,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
     };
     let since = Stamp(record.since);
     let usual = Attributes::new_for(&kind);
+    let earlier = |stamps: u64| (stamps > 0).then(|| Stamp(since.0.saturating_sub(stamps)));
     Ok(Entry {
         inode: InodeId(record.inode),
         since,
@@ -216,6 +245,11 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             extended: record.extended,
         },
         kind,
+        origin: Origin {
+            stored: earlier(record.stored_earlier),
+            has_id: record.has_id,
+            stands_in_from: earlier(record.stands_in_earlier),
+        },
     })
 }
 
@@ -304,6 +338,10 @@ pub fn encode_past(past: &PastEntry) -> Vec<u8> {
             Change::Modified => 3,
         },
         caller: past.caller.clone(),
+        kept: past.role.kept,
+        no_version: past.role.no_version,
+        no_marker: past.role.no_marker,
+        null_marker: past.role.null_marker,
     })
 }
 
@@ -324,6 +362,12 @@ pub fn decode_past(until: Stamp, bytes: &[u8]) -> Result<PastEntry, StorageError
             }
         },
         caller: record.caller,
+        role: Role {
+            kept: record.kept,
+            no_version: record.no_version,
+            no_marker: record.no_marker,
+            null_marker: record.null_marker,
+        },
     })
 }
 
@@ -334,6 +378,8 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         deleted,
         mtime_ms,
         totals,
+        versions,
+        retained,
         quota,
         keeps_versions,
     } = directory;
@@ -347,6 +393,9 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         quota_bytes: quota.bytes,
         quota_files: quota.files,
         keeps_versions: *keeps_versions,
+        version_bytes: versions.bytes,
+        version_files: versions.files,
+        retained: *retained,
     })
 }
 
@@ -361,6 +410,11 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
             bytes: record.bytes,
             files: record.files,
         },
+        versions: Totals {
+            bytes: record.version_bytes,
+            files: record.version_files,
+        },
+        retained: record.retained,
         quota: Quota {
             bytes: record.quota_bytes,
             files: record.quota_files,

@@ -32,7 +32,7 @@ use heed::{CommitOrAbort, Env, RoTxn, WithoutTls};
 use minfs_proto::ids::InodeId;
 
 use super::{Progress, StorageError, codec};
-use crate::domain::state::{Attributes, Counters, Directory, Entry, EntryKind, Snapshot, Stamp};
+use crate::domain::state::{Attributes, Counters, Directory, Entry, EntryKind, Origin, Snapshot, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::encoding::OLDEST_FORMAT;
 
@@ -128,6 +128,7 @@ impl Layout {
         if txn.entry(InodeId::NONE, "")?.is_none() {
             let kind = EntryKind::Directory;
             let root = Entry {
+                origin: Origin::default(),
                 inode: InodeId::ROOT,
                 since: Stamp::default(),
                 mtime_ms: 0,

@@ -13,6 +13,7 @@ use super::hashed_txn::HASHES_KEPT;
 use super::{Layout, codec, entry_key, entry_name, progress};
 use crate::domain::state::{Entry, EntryKind};
 use crate::domain::state_hash::{Hashes, StateHash};
+use crate::domain::tables::ReadTables;
 use crate::storage::{Progress, StorageError};
 
 /// One immutable view of the state.
@@ -40,13 +41,18 @@ impl<'e> StateView<'e> {
         Ok(bytes)
     }
 
-    /// Bytes of all pages that hold past entries.
+    /// Bytes of all pages that hold past entries, without the share of those that are kept as versions of objects.
     ///
     /// # Errors
     /// Those of LMDB.
     pub fn past_bytes(&self) -> Result<u64, StorageError> {
-        let bytes = [self.layout.past, self.layout.expiry].map(|table| Ok(bytes_of(&table.stat(&self.txn)?)));
-        bytes.into_iter().sum()
+        let past = self.layout.past.stat(&self.txn)?;
+        let bytes = bytes_of(&past) + bytes_of(&self.layout.expiry.stat(&self.txn)?);
+        let kept = self
+            .directory(InodeId::ROOT)?
+            .map_or(0, |root| root.versions.files);
+        let all = (past.entries as u64).max(1);
+        Ok(bytes - bytes / all * kept.min(all))
     }
 
     /// Bytes of all pages that hold contents of files.

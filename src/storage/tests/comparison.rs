@@ -21,11 +21,8 @@ pub fn assert_shows(view: &StateView<'_>, model: &Model, at: Stamp, limit: usize
             at,
             limit,
         };
-        // It is in no directory that could keep its versions.
-        if at >= model.last_stamp() || at == minute_end(at) {
-            comparison.assert_entry(&root, tree, "/");
-        }
-        comparison.assert_children(tree, &CleanPath::root(), true);
+        comparison.assert_entry(&root, tree, "/");
+        comparison.assert_children(tree, &CleanPath::root());
     }
 }
 
@@ -37,36 +34,29 @@ struct Comparison<'c> {
 }
 
 impl Comparison<'_> {
-    /// `is_found`: the state promises that this path leads to the directory.
-    fn assert_children(&self, node: &Node, path: &CleanPath, is_found: bool) {
+    fn assert_children(&self, node: &Node, path: &CleanPath) {
         let Some(folder) = node.folder() else { return };
         if self.model.gone_forever.contains(&node.inode) && !self.model.seen.expired.is_empty() {
             return; // its content is being removed
         }
         let directory = InodeId(node.inode);
-        let is_exact = self.model.is_exact(node.inode, self.at);
         let children = self.children(directory);
-        let (found, expected) = (children.keys(), folder.children.keys());
-        if is_exact {
-            assert!(
-                found.eq(expected),
-                "{path} at {:?}: {children:?}, not {folder:?}",
-                self.at
-            );
-        } else {
-            self.assert_no_gaps(node.inode, &children);
-        }
+        assert!(
+            children.keys().eq(folder.children.keys()),
+            "{path} at {:?}: {children:?}, not {folder:?}",
+            self.at
+        );
         for (name, child) in &folder.children {
-            let path = path.child(name);
-            if is_exact {
-                let entry = entry_at(self.view, directory, name, self.at).unwrap();
-                assert_eq!(entry.as_ref(), children.get(name), "{path}");
-                self.assert_entry(&children[name], child, path.as_str());
+            let (path, entry) = (path.child(name), &children[name]);
+            let found = entry_at(self.view, directory, name, self.at).unwrap();
+            assert_eq!(found.as_ref(), Some(entry), "{path}");
+            self.assert_found(entry, path.as_str());
+            if entry.since <= self.at {
+                self.assert_entry(entry, child, path.as_str());
+            } else {
+                self.assert_stands_in(entry, (node.inode, name), child);
             }
-            if is_exact && is_found {
-                self.assert_found(&children[name], path.as_str());
-            }
-            self.assert_children(child, &path, is_exact && is_found);
+            self.assert_children(child, &path);
         }
         if self.at == Stamp::PRESENT {
             self.assert_record(directory, node, folder);
@@ -93,12 +83,9 @@ impl Comparison<'_> {
     fn assert_entry(&self, entry: &Entry, node: &Node, path: &str) {
         let mut expected = node.entry();
         let mut entry = entry.clone();
+        expected.origin = entry.origin;
         match &mut expected.kind {
-            _ if self.at != Stamp::PRESENT => {
-                // A version may have taken over the time of others that are not kept.
-                expected.since = entry.since;
-                entry = entry.without_open_writes();
-            }
+            _ if self.at != Stamp::PRESENT => entry = entry.without_open_writes(),
             EntryKind::File { open, .. } => {
                 let writes = self.model.open_writes_of(node.inode);
                 open.extend(writes.iter().map(|write| write.run.first));
@@ -140,32 +127,24 @@ impl Comparison<'_> {
         );
     }
 
-    /// Between two whole minutes, a version may be missing. But a name that always stood for something does so here, too.
-    fn assert_no_gaps(&self, directory: u64, children: &BTreeMap<String, Entry>) {
-        let minute = minute_end(self.at);
-        let begin = Stamp(minute.0.saturating_sub(60_000 << 16));
-        let trees = &self.model.trees;
-        let first = trees.partition_point(|(since, _)| *since <= begin).max(1) - 1;
-        let last = trees.partition_point(|(since, _)| *since <= minute);
-        let mut folders = trees[first..last]
-            .iter()
-            .map(|(_, tree)| tree.find(directory).and_then(Node::folder));
-        let Some(Some(folder)) = folders.next() else {
-            return;
-        };
-        let mut always = folder.children.clone();
-        for folder in folders {
-            always.retain(|name, node| {
-                let now = folder.and_then(|folder| folder.children.get(name));
-                now.is_some_and(|now| match node.is_directory() || now.is_directory() {
-                    true => now.inode == node.inode,
-                    false => true,
-                })
-            });
-        }
-        for name in always.keys() {
-            assert!(children.contains_key(name), "{name} is missing at {:?}", self.at);
-        }
+    /// Between two whole minutes, a later version of a file may stand in for the one that stood. It is what it says it is.
+    fn assert_stands_in(&self, entry: &Entry, (directory, name): (u64, &str), stood: &Node) {
+        assert!(
+            !self.model.is_exact(directory, self.at),
+            "{name} at {:?}: {entry:?}",
+            self.at
+        );
+        assert!(
+            entry.is_file() && stood.entry().is_file(),
+            "{entry:?} for {stood:?}"
+        );
+        assert!(entry.since <= minute_end(self.at), "{entry:?} at {:?}", self.at);
+        let then = self
+            .model
+            .tree_at(entry.since)
+            .find(directory)
+            .and_then(Node::folder);
+        self.assert_entry(entry, &then.unwrap().children[name], name);
     }
 }
 

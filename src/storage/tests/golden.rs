@@ -10,8 +10,9 @@ use super::golden_commands::{joined, nested, run, run_bytes};
 use super::*;
 use crate::domain::command::Refusal;
 use crate::domain::state::{
-    ALL_OWN, Attributes, Change, Counters, DataServer, Directory, Entry, EntryKind, Garbage, GarbageReason,
-    Key, OpenWrite, PastEntry, Piece, Quota, Right, ServerMode, ServerStatus, Totals, User, WriteState,
+    ALL_OWN, Adoption, Attributes, Change, Counters, DataServer, Directory, Entry, EntryKind, Garbage,
+    GarbageReason, Key, OpenWrite, PastEntry, Piece, Quota, Right, Role, ServerMode, ServerStatus, Totals,
+    User, WriteState,
 };
 use crate::encoding::FORMAT;
 use crate::storage::codec;
@@ -70,6 +71,7 @@ fn entry_of(kind: EntryKind) -> Entry {
         size: 0,
         attributes: Attributes::new_for(&kind),
         kind,
+        origin: Origin::default(),
     }
 }
 
@@ -176,6 +178,7 @@ fn the_encoding_of_entries_does_not_change() {
                 until: Stamp(9),
                 ended_by,
                 caller: "anna".to_owned(),
+                role: Role::default(),
             };
             // 1 entry, 2 ended_by, 3 caller
             let ended_by = number.map_or(vec![], |number| vec![0x10, number]);
@@ -214,6 +217,61 @@ fn the_encoding_of_directories_does_not_change() {
     ]);
     assert_eq!(codec::encode_directory(&full), golden, "{BUMP}");
     assert_eq!(codec::decode_directory(&golden).unwrap(), full);
+}
+
+#[test]
+fn the_encoding_of_versions_does_not_change() {
+    let mut entry = entry_of(EntryKind::empty_file());
+    entry.origin = Origin {
+        stored: Some(Stamp(SINCE.0.0 - 300)),
+        has_id: true,
+        stands_in_from: Some(SINCE.0.before()),
+    };
+    let past = PastEntry {
+        entry,
+        until: Stamp(9),
+        ended_by: Change::Deleted,
+        caller: String::new(),
+        role: Role {
+            kept: true,
+            null_marker: true,
+            ..Role::NONE
+        },
+    };
+    // 1 entry { 18 stored_earlier, 19 has_id, 20 stands_in_earlier }, 4 kept, 5 no_version, 6 no_marker, 7 null_marker
+    let entry = nested(
+        0x0a,
+        &[b"\x08\x07", SINCE.1, b"\x90\x01\xac\x02\x98\x01\x01\xa0\x01\x01"],
+    );
+    let golden = joined(&[&entry, b"\x20\x01\x28\x01\x30\x01\x38\x01"]);
+    assert_eq!(codec::encode_past(&past), golden, "{BUMP}");
+    assert_eq!(codec::decode_past(Stamp(9), &golden).unwrap(), past);
+
+    let directory = Directory {
+        versions: Totals { bytes: 300, files: 5 },
+        retained: true,
+        ..Directory::new(InodeId(1), "", 0)
+    };
+    // 10 version_bytes, 11 version_files, 12 retained
+    let golden = b"\x08\x01\x50\xac\x02\x58\x05\x60\x01";
+    assert_eq!(codec::encode_directory(&directory), golden, "{BUMP}");
+    assert_eq!(codec::decode_directory(golden).unwrap(), directory);
+
+    let counters = Counters {
+        adoption: Adoption {
+            done: Stamp(1),
+            last: SINCE.0,
+        },
+        ..Counters::default()
+    };
+    // 13 adoption_done, 14 adoption_last
+    let golden = joined(&[
+        b"\x08\x02\x10\x01\x18\x01",
+        b"\x69\x01\0\0\0\0\0\0\0\x71",
+        &SINCE.1[1..],
+    ]);
+    assert_eq!(codec::encode_counters(counters), golden, "{BUMP}");
+    assert_eq!(codec::decode_counters(&golden).unwrap(), counters);
 }
 
 #[test]
@@ -315,6 +373,7 @@ fn the_encoding_of_other_records_does_not_change() {
         keeps_versions: true,
         epoch_from: 9,
         format: 6,
+        adoption: Adoption::default(),
     };
     // The fields in their order, 1 to 12.
     let stamp = &SINCE.1[1..];

@@ -233,6 +233,30 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
             // 14 forget_change { 1 target, 2 change }
             nested(0x72, &[first, b"\x11\x2c\x01\x00\x00\x00\x00\x00\x00"]),
         ),
+        // 18 move_inside { 1 target }
+        (
+            ClientOp::MoveInside { target: a() },
+            [vec![0x92], nested(0x01, &[first])].concat(),
+        ),
+        (
+            ClientOp::DeleteObject {
+                bucket: a(),
+                key: "k".to_owned(),
+                condition: Condition::Missing,
+            },
+            // 19 delete_object { 1 bucket, 2 key, 3 condition }
+            [vec![0x9a], nested(0x01, &[first, b"\x12\x01k\x1a\x00"])].concat(),
+        ),
+        (
+            ClientOp::DeleteVersion {
+                bucket: a(),
+                key: "k".to_owned(),
+                id: "v".to_owned(),
+                expired: true,
+            },
+            // 20 delete_version { 1 bucket, 2 key, 3 id, 4 expired }
+            [vec![0xa2], nested(0x01, &[first, b"\x12\x01k\x1a\x01v\x20\x01"])].concat(),
+        ),
     ]
 }
 
@@ -550,6 +574,9 @@ fn the_encoding_of_log_entries_does_not_change() {
             Op::Client(ClientOp::ForgetChange { .. } | ClientOp::SetReplicas { .. }) => 7,
             Op::Client(ClientOp::Put { .. }) | Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => 9,
             Op::Client(ClientOp::Require { .. }) => 10,
+            Op::Client(
+                ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. },
+            ) => 11,
             _ => 5,
         };
         let command = Command {

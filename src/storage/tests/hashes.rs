@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::domain::state::{
-    Attributes, Change, DataServer, Directory, EntryKind, PastEntry, ServerStatus, Snapshot, WriteState,
+    Attributes, Change, DataServer, Directory, EntryKind, PastEntry, Role, ServerStatus, Snapshot, WriteState,
 };
 use crate::domain::tables::{RequestRecord, Tables};
 use crate::storage::tables::{HASHES_KEPT, HASHING_IS_OFF};
@@ -58,6 +58,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
     let before = assert_hash_matches_records(&storage);
     let kind = EntryKind::Directory;
     let file = Entry {
+        origin: Origin::default(),
         inode: InodeId(70),
         since: Stamp(7),
         mtime_ms: 1,
@@ -66,6 +67,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
         kind,
     };
     let past = PastEntry {
+        role: Role::default(),
         entry: file.clone(),
         until: Stamp(8),
         ended_by: Change::Renamed,

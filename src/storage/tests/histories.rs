@@ -5,7 +5,7 @@
 //!
 //! `PROPTEST_CASES=10000 cargo test --lib random_histor` tests more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -68,6 +68,8 @@ impl Player {
     fn play(history: &[Item], is_verbose: bool) -> Player {
         let mut player = Player::new();
         player.is_verbose = is_verbose;
+        let format = encoding::FORMAT;
+        player.command(None, Caller::default(), UpkeepOp::RaiseFormat { format }.into());
         for (user, change) in users() {
             let user = user.to_owned();
             player.command(None, Caller::default(), Op::User(UserOp { user, change }));
@@ -215,7 +217,12 @@ impl Player {
 
     fn read_every_moment(&self) {
         let read = self.storage.reader().read(|view| {
-            for at in self.model.exact_moments() {
+            let changes = self
+                .model
+                .trees
+                .iter()
+                .flat_map(|(since, _)| [since.before(), *since]);
+            for at in changes.chain(self.model.exact_moments()).collect::<BTreeSet<_>>() {
                 assert_shows(view, &self.model, at, 3);
             }
             Ok(())

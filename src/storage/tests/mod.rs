@@ -5,6 +5,7 @@
 //!   the tables.
 //! - [`past`], [`links`], [`rules`], [`writes`], [`upkeep`], [`users`]: the rules by example, and cases that random histories do not
 //!   reach.
+//! - [`versions`]: the versions of objects, beside a model of their own.
 //! - [`scans`], [`walk`], [`objects`]: range reads over the tables, the walk over all files, and lists of objects.
 //! - [`directories`]: crashes, restarts and snapshots. [`damage`]: changed and missing bytes.
 //! - [`hashes`]: the state hash. [`golden`], [`golden_commands`]: the exact bytes of our formats.
@@ -21,7 +22,7 @@ use crate::domain::command::{
     AllocationPlan, AttributeChange, ClientOp, Command, Condition, Group, NewKind, Op, Outcome, Part,
     RefusalKind, Replace, RequestId, Target, UpkeepOp,
 };
-use crate::domain::state::{Checksums, Counters, Entry, Garbage, GarbageReason, Stamp, UsedRun};
+use crate::domain::state::{Checksums, Counters, Entry, Garbage, GarbageReason, Origin, Stamp, UsedRun};
 use crate::domain::state_hash::{Hashes, StateHash};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{self, LastLink};
@@ -45,6 +46,7 @@ mod size;
 mod soundness;
 mod upkeep;
 mod users;
+mod versions;
 mod walk;
 mod writes;
 

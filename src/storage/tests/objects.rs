@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::domain::access::Access;
-use crate::domain::objects::{Position, Question, list};
+use crate::domain::objects::{Position, Question, What, list};
 
 /// The directory `/b`.
 fn bucket(view: &StateView<'_>) -> Result<Entry, StorageError> {
@@ -62,6 +62,7 @@ fn question(prefix: &str, delimiter: &str, limit: usize) -> Question {
     Question {
         access: Access::EVERYTHING.clone(),
         at: Some(Stamp::PRESENT),
+        view: None,
         prefix: prefix.to_owned(),
         delimiter: delimiter.to_owned(),
         after: Position::default(),
@@ -80,9 +81,9 @@ fn listed(storage: &Storage, mut question: Question) -> Vec<String> {
         });
         let page = page.unwrap();
         assert!(page.found.len() <= question.limit);
-        let named = page.found.into_iter().map(|found| match found.version {
-            Some(_) => found.key,
-            None => found.key + "*",
+        let named = page.found.into_iter().map(|found| match found.what {
+            What::Stood(_) | What::Listed(_) => found.key,
+            What::Prefix => found.key + "*",
         });
         all.extend(named);
         match page.next {
@@ -219,7 +220,9 @@ fn versions_are_those_of_the_past() {
         });
         let page = page.unwrap();
         all.extend(page.found.into_iter().map(|found| {
-            let version = found.version.unwrap();
+            let What::Stood(version) = found.what else {
+                panic!("{found:?}")
+            };
             let minute = |at: Stamp| {
                 if at == Stamp::PRESENT {
                     -1

@@ -55,7 +55,7 @@ fn past(storage: &Storage, name: &str) -> Vec<(u64, i64, i64, Change)> {
         .map(|past| {
             (
                 past.entry.size,
-                short(past.entry.since),
+                short(past.entry.first()),
                 short(past.until),
                 past.ended_by,
             )
@@ -63,11 +63,41 @@ fn past(storage: &Storage, name: &str) -> Vec<(u64, i64, i64, Change)> {
         .collect()
 }
 
+fn in_newest_format(dir: &Path) -> Storage {
+    let mut storage = with_servers(dir);
+    let format = encoding::FORMAT;
+    do_at(&mut storage, 1, UpkeepOp::RaiseFormat { format }.into());
+    storage
+}
+
 // --- What is kept ---
 
 #[test]
-fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
+fn a_name_stays_at_its_moments_and_a_stand_in_shows_that_it_is_one() {
     use Change::{Modified, Renamed, Replaced};
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = in_newest_format(dir.path());
+    do_at(&mut storage, SECOND, mkdir("/d"));
+    do_at(&mut storage, 2 * SECOND, touch("/f"));
+    for size in 3..=5 {
+        write(&mut storage, size * SECOND, "/f", size as u64);
+    }
+    do_at(&mut storage, 6 * SECOND, chmod("/f", 0o600));
+    do_at(&mut storage, 7 * SECOND, rename("/f", "/g", Replace::No));
+    do_at(&mut storage, 8 * SECOND, rename("/d", "/e", Replace::No));
+    assert_eq!(
+        past(&storage, "f"),
+        [(4, 2, 5, Replaced), (5, 5, 6, Modified), (5, 6, 7, Renamed)]
+    );
+    assert_eq!(past(&storage, "d"), [(0, 1, 8, Renamed)]);
+    let read = |view: &StateView<'_>| tree::entry_at(view, InodeId::ROOT, "f", Stamp::end_of(3 * SECOND));
+    let stand_in = storage.reader().read(read).unwrap().unwrap();
+    assert_eq!((stand_in.size, stand_in.since.ms()), (4, 4 * SECOND));
+}
+
+#[test]
+fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
+    use Change::Replaced;
     type Kept<'a> = &'a [(u64, i64, i64, Change)];
     let cases: [(&str, &[i64], Kept<'_>); 5] = [
         ("one version", &[10], &[]),
@@ -94,15 +124,19 @@ fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
     ];
     for (what, written, kept) in cases {
         let dir = tempfile::tempdir().unwrap();
-        let mut storage = with_servers(dir.path());
+        let mut storage = in_newest_format(dir.path());
         for (size, second) in (1..).zip(written) {
             // Not in the millisecond that ends the minute.
             write(&mut storage, second * SECOND + 1, "/f", size);
         }
         assert_eq!(past(&storage, "f"), kept, "{what}");
     }
+}
 
-    // What lives on leaves nothing behind within the minute, and no gap.
+/// A node that applies the log of an older release must get the same state as that release.
+#[test]
+fn older_formats_thin_out_what_lives_on() {
+    use Change::{Modified, Renamed, Replaced};
     let dir = tempfile::tempdir().unwrap();
     let mut storage = with_servers(dir.path());
     write(&mut storage, 10 * SECOND, "/f", 1);

@@ -225,7 +225,25 @@ impl Decoded {
 
     fn assert_totals(&self) {
         for (inode, record) in &self.directories {
-            let mut sum = Totals::default();
+            let (mut sum, mut versions) = (Totals::default(), Totals::default());
+            let past = self.past.iter().filter(|((parent, _), _)| parent == inode);
+            for past in past.flat_map(|(_, past)| past).filter(|past| past.role.kept) {
+                assert!(past.is_version() || past.is_marker(), "{past:?}");
+                versions.bytes += if past.is_version() { past.entry.size } else { 0 };
+                versions.files += 1;
+            }
+            for below in self.directories.values().filter(|below| below.parent.0 == *inode) {
+                if below.deleted.is_none() || below.retained {
+                    versions.bytes += below.versions.bytes;
+                    versions.files += below.versions.files;
+                }
+                if below.retained {
+                    versions.bytes += below.totals.bytes;
+                    versions.files += below.totals.files + 1;
+                }
+            }
+            assert_eq!(record.versions, versions, "directory {inode}: {record:?}");
+            assert!(record.deleted.is_some() || !record.retained, "{record:?}");
             for (_, entry) in self.entries.iter().filter(|((parent, _), _)| parent == inode) {
                 let below = self.directories.get(&entry.inode.0).map(|record| record.totals);
                 let below = below.unwrap_or_default();
@@ -240,23 +258,30 @@ impl Decoded {
         let mut keys = Vec::new();
         for ((directory, name), versions) in &self.past {
             let mut free_from = Stamp(0);
-            for PastEntry { entry, until, .. } in versions {
-                assert!(
-                    free_from <= entry.since && entry.since < *until,
-                    "{name}: {versions:?}"
-                );
+            for past @ PastEntry { entry, until, .. } in versions {
+                // Only versions of objects and delete markers can have stood at no moment.
+                let has_time =
+                    entry.since < *until || (entry.since == *until && entry.is_file() && entry.size == 0);
+                assert!(free_from <= entry.first() && has_time, "{name}: {versions:?}");
                 free_from = *until;
                 keys.push(ExpiryKey {
                     until: *until,
                     directory: InodeId(*directory),
                     name: name.clone(),
                 });
-                let is_kept = self.is_in_snapshot(entry.since, *until);
+                let is_retained = self
+                    .directories
+                    .get(&entry.inode.0)
+                    .is_some_and(|record| record.retained);
+                let is_kept = self.is_in_snapshot(entry.first(), *until) || past.role.kept || is_retained;
                 let is_due = keys.last().unwrap() > &self.position;
                 assert!(is_kept || is_due, "{name} until {until:?} never expires");
             }
             let present = self.entries.get(&(*directory, name.clone()));
-            assert!(present.is_none_or(|present| free_from <= present.since), "{name}");
+            assert!(
+                present.is_none_or(|present| free_from <= present.first()),
+                "{name}"
+            );
         }
         keys.sort();
         assert_eq!(self.expiry, keys);

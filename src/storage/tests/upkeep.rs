@@ -36,6 +36,7 @@ fn an_abandoned_plain_write_leaves_an_empty_file_without_blocks() {
         [("entries", 1), ("writes", 1), ("garbage", 1), ("meta", 1)].into()
     );
     let entry = Entry {
+        origin: Origin::default(),
         inode: InodeId(2),
         since: Stamp(10 << 16),
         mtime_ms: 10,

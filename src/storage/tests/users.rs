@@ -361,6 +361,7 @@ fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
         for (at, prefix) in [(None, ""), (None, "d/"), (Some(before), ""), (Some(before), "d/")] {
             let page = storage.reader().read(|view| {
                 let question = Question {
+                    view: None,
                     access: Access::of(view, &subject("anna"), 0)?.unwrap(),
                     at,
                     prefix: prefix.to_owned(),

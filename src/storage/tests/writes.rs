@@ -149,6 +149,7 @@ fn file(inode: u64, at: Stamp, size: u64, first: u64) -> Entry {
         size,
         attributes: Attributes::new_for(&kind),
         kind,
+        origin: Origin::default(),
     }
 }
 

@@ -35,6 +35,11 @@ impl Opened {
     pub fn blocks(&self) -> &[Block] {
         &self.located.blocks
     }
+
+    /// Whether a DataServer will write it anew, into other blocks.
+    pub fn needs_rewrite(&self) -> bool {
+        self.located.needs_rewrite
+    }
 }
 
 impl Files {

@@ -41,6 +41,9 @@ fn described(operation: &Operation) -> (&'static str, String) {
         Operation::DeleteForever(delete) => ("DeleteForever", path(&delete.target)),
         Operation::Require(require) => ("Require", path(&require.target)),
         Operation::ForgetChange(forget) => ("ForgetChange", path(&forget.target)),
+        Operation::MoveInside(moved) => ("MoveInside", path(&moved.target)),
+        Operation::DeleteObject(delete) => ("DeleteObject", path(&delete.bucket)),
+        Operation::DeleteVersion(delete) => ("DeleteVersion", path(&delete.bucket)),
     }
 }
 
@@ -218,6 +221,14 @@ impl FileSystem for Handler {
     }
 
     async fn list_objects(&self, _: Request<ListObjectsRequest>) -> Answer<ListObjectsResponse> {
+        Err(Status::unimplemented("the test servers have no objects"))
+    }
+
+    async fn list_versions(&self, _: Request<ListObjectsRequest>) -> Answer<ListVersionsResponse> {
+        Err(Status::unimplemented("the test servers have no objects"))
+    }
+
+    async fn stat_version(&self, _: Request<StatVersionRequest>) -> Answer<ObjectVersion> {
         Err(Status::unimplemented("the test servers have no objects"))
     }
 

@@ -64,7 +64,12 @@ impl State {
                     "changed since the required version: {path}"
                 ))),
             },
-            Operation::ForgetChange(_) => Err(Status::unimplemented("only real servers know this operation")),
+            Operation::ForgetChange(_)
+            | Operation::MoveInside(_)
+            | Operation::DeleteObject(_)
+            | Operation::DeleteVersion(_) => {
+                Err(Status::unimplemented("only real servers know this operation"))
+            }
             Operation::DeleteForever(delete) => {
                 let path = self.real_path(&target(&delete.target)?, 0, false)?;
                 if self.entries.contains_key(&path) {

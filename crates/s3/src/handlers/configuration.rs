@@ -161,13 +161,7 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             ));
         }
     }
-    buckets::set_bucket(
-        &call.session,
-        &input.bucket,
-        bucket_attributes::LIFECYCLE,
-        Some(&lifecycle),
-    )
-    .await?;
+    buckets::set_lifecycle(&call.session, &input.bucket, &lifecycle).await?;
     Ok(S3Response::new(PutBucketLifecycleConfigurationOutput::default()))
 }
 

@@ -10,6 +10,7 @@ use crate::handlers::call::Call;
 use crate::handlers::checksums::checksum_fields;
 use crate::handlers::conditions::{check_source, expected_by};
 use crate::handlers::errors::not_implemented;
+use crate::handlers::fields::time_of_change;
 use crate::handlers::properties::attributes_of;
 use crate::store::attributes::Attributes;
 use crate::store::objects::{Find, Object};
@@ -87,8 +88,11 @@ pub(crate) async fn copy_object(
 
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     call.session.bucket(bucket).await?;
-
-    let source = source(call, &input.copy_source, &request.headers, Find::Attributes).await?;
+    let what = input
+        .checksum_algorithm
+        .as_ref()
+        .map_or(Find::Attributes, |_| Find::Content);
+    let source = source(call, &input.copy_source, &request.headers, what).await?;
     let expected = expected_by(&request.headers)?;
     let (_, _, from_version) = source_of(&input.copy_source)?;
     let attributes = attributes_of_copy(&input, &request.headers, &source)?;
@@ -111,7 +115,7 @@ pub(crate) async fn copy_object(
         checksum_sha256: sums.checksum_sha256,
         checksum_type: sums.checksum_type,
         e_tag: Some(ETag::Strong(stored.etag)),
-        last_modified: Some(SystemTime::now().into()),
+        last_modified: Some(time_of_change(stored.at)),
     };
     Ok(S3Response::new(CopyObjectOutput {
         copy_object_result: Some(copied),

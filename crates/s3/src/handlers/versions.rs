@@ -1,5 +1,6 @@
 //! Lists the versions of objects.
 
+use minfs_client::proto::object_keys::version_id;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
@@ -7,8 +8,7 @@ use crate::handlers::call::Call;
 use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::Wanted;
-use crate::store::settings::Versioning;
-use crate::store::versions::{self, Version};
+use crate::store::versions;
 
 pub(crate) async fn list_object_versions(
     call: &Call,
@@ -19,7 +19,6 @@ pub(crate) async fn list_object_versions(
     let mut wanted = Wanted {
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
-        versions: true,
         limit: limit(input.max_keys)?,
         ..Wanted::default()
     };
@@ -31,9 +30,9 @@ pub(crate) async fn list_object_versions(
             "a version-id marker needs a key marker"
         ));
     }
-    let (page, has_more) = versions::page_of_versions(&call.session, &input.bucket, &wanted, behind).await?;
-    let versioning = call.session.bucket(&input.bucket).await?.versioning;
-    let last = page.last().filter(|_| has_more);
+    let (page, next) =
+        versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
+    let last = page.last().filter(|_| next.is_some());
     let mut output = ListObjectVersionsOutput {
         name: Some(input.bucket.clone()),
         is_truncated: Some(last.is_some()),
@@ -41,8 +40,11 @@ pub(crate) async fn list_object_versions(
         prefix: Some(encoding.of(wanted.prefix)),
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
         version_id_marker: input.version_id_marker,
-        next_key_marker: last.map(|(key, _)| encoding.of(key.clone())),
-        next_version_id_marker: last.and_then(|(_, version)| version.as_ref().map(Version::lasting_id)),
+        next_key_marker: last.map(|last| encoding.of(last.key.clone())),
+        // This id never means another version. `null` does, when that version is deleted.
+        next_version_id_marker: last
+            .filter(|last| !last.id.is_empty())
+            .map(|last| version_id(last.stored)),
         delimiter: input
             .delimiter
             .filter(|text| !text.is_empty())
@@ -51,17 +53,12 @@ pub(crate) async fn list_object_versions(
         ..ListObjectVersionsOutput::default()
     };
     let (mut objects, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
-    for (key, version) in page {
-        let key = encoding.of(key);
-        let Some(version) = version else {
+    for version in page {
+        let (key, id) = (encoding.of(version.key), version.id);
+        if id.is_empty() {
             prefixes.push(CommonPrefix { prefix: Some(key) });
             continue;
-        };
-        // In a bucket without versions, `null` always means the present object.
-        let id = match versioning == Versioning::Never && !version.is_latest {
-            true => version.lasting_id(),
-            false => version.id,
-        };
+        }
         match version.node {
             Some(node) => objects.push(ObjectVersion {
                 e_tag: Some(ETag::Strong(etag_of(&node, &Attributes::of(&node)))),
@@ -70,8 +67,10 @@ pub(crate) async fn list_object_versions(
                 last_modified: Some(last_modified(&node)),
                 owner: Some(owner()),
                 size: i64::try_from(node.size).ok(),
-                storage_class: Some(ObjectVersionStorageClass::from_static(
-                    ObjectVersionStorageClass::STANDARD,
+                storage_class: Some(ObjectVersionStorageClass::from(
+                    Attributes::of(&node)
+                        .header("x-amz-storage-class")
+                        .unwrap_or_else(|| ObjectVersionStorageClass::STANDARD.to_owned()),
                 )),
                 version_id: Some(id),
                 ..ObjectVersion::default()
@@ -79,7 +78,7 @@ pub(crate) async fn list_object_versions(
             None => markers.push(DeleteMarkerEntry {
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
-                last_modified: Some(time_of_change(version.since)),
+                last_modified: Some(time_of_change(version.stored)),
                 owner: Some(owner()),
                 version_id: Some(id),
             }),

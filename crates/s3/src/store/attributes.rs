@@ -6,13 +6,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use minfs_client::proto::object_keys::ATTRIBUTES;
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::store::checksums::StoredChecksum;
-
-/// The name of the attribute.
-const NAME: &str = "s3";
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
 /// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
@@ -36,7 +34,7 @@ pub(crate) struct Attributes {
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tags: BTreeMap<String, String>,
-    /// The id of this version, if the bucket has versions.
+    /// The id that a gateway of the release 0.3.0 gave this version. Other versions have theirs from the MetaServers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,7 +97,7 @@ impl OfContent {
 impl Attributes {
     /// Those of a file, a directory or an upload. Without what is about other content than the present one.
     pub(crate) fn of(node: &Node) -> Self {
-        let stored = node.extended.get(NAME);
+        let stored = node.extended.get(ATTRIBUTES);
         let mut attributes: Self = stored
             .and_then(|stored| serde_json::from_slice(stored).ok())
             .unwrap_or_default();
@@ -129,10 +127,10 @@ impl Attributes {
             change.remove_extended.push(PART_SIZES.to_owned());
         }
         match self == &Self::default() {
-            true => change.remove_extended.push(NAME.to_owned()),
+            true => change.remove_extended.push(ATTRIBUTES.to_owned()),
             false => {
                 let stored = serde_json::to_vec(&json).unwrap_or_default();
-                change.set_extended.insert(NAME.to_owned(), stored);
+                change.set_extended.insert(ATTRIBUTES.to_owned(), stored);
             }
         }
         change
@@ -275,7 +273,7 @@ mod tests {
     #[test]
     fn without_attributes_nothing_is_stored() {
         let change = Attributes::default().change();
-        assert_eq!(change.remove_extended, [PART_SIZES, NAME]);
+        assert_eq!(change.remove_extended, [PART_SIZES, ATTRIBUTES]);
         assert!(change.set_extended.is_empty());
     }
 

@@ -1,13 +1,14 @@
 //! Buckets are the directories directly below the root of the gateway.
 
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
-use minfs_client::proto::v1::{FoundObject, SetRules};
+use minfs_client::proto::v1::SetRules;
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::Serialize;
 
 use crate::store::directories::{create_directory, delete, set_attributes};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
+use crate::store::rules::RawRules;
 use crate::store::session::Session;
 use crate::store::settings::{BucketSettings, Versioning, bucket_attributes};
 use crate::store::uploads;
@@ -61,6 +62,24 @@ pub(crate) async fn set_bucket<T: Serialize>(
     changed.map(drop).map_err(StoreError::from)
 }
 
+/// Sets the lifecycle rules. One that deletes versions needs the right to delete them.
+pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: &RawRules) -> Result<()> {
+    session.bucket_node(bucket).await?;
+    if rules
+        .rules
+        .iter()
+        .any(|rule| rule.checked().is_ok_and(|rule| rule.noncurrent.is_some()))
+    {
+        // It changes nothing, and needs that right.
+        let check = Operation::SetRules(SetRules {
+            target: Some(session.bucket_path(bucket).as_str().into()),
+            ..SetRules::default()
+        });
+        session.client().change(check).await?;
+    }
+    set_bucket(session, bucket, bucket_attributes::LIFECYCLE, Some(rules)).await
+}
+
 pub(crate) async fn create_bucket(session: &Session, bucket: &str) -> Result<()> {
     let path = session.bucket_path(bucket);
     let create = || create_directory(&path, AttributeChange::default());
@@ -81,34 +100,28 @@ pub(crate) async fn create_bucket(session: &Session, bucket: &str) -> Result<()>
 pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()> {
     let node = session.bucket_node(bucket).await?;
     let not_empty = || StoreError::BucketNotEmpty(bucket.to_owned());
-    let mut wanted = Wanted {
-        limit: 100,
-        // They would go with the bucket, and the owner has asked to keep them.
-        versions: BucketSettings::of(&node).versioning != Versioning::Never,
+    let wanted = Wanted {
+        limit: 1,
         ..Wanted::default()
     };
-    // Earlier versions of folders have no content, and cannot be deleted.
-    let counts = |found: &FoundObject| {
-        found.until == 0
-            || found
-                .node
-                .as_ref()
-                .is_some_and(|node| node.kind() != Kind::Directory)
-    };
-    loop {
-        match list::list(session, bucket, &wanted).await? {
-            (found, _) if found.iter().any(counts) => return Err(not_empty()),
-            (_, Some(next)) => wanted.after = next,
-            (_, None) => break,
+    let is_empty = match BucketSettings::of(&node).versioning {
+        Versioning::Never => list::list(session, bucket, &wanted).await?.0.is_empty(),
+        Versioning::Enabled | Versioning::Suspended => {
+            list::list_versions(session, bucket, &wanted).await?.0.is_empty()
         }
+    };
+    if !is_empty {
+        return Err(not_empty());
     }
     let path = session.bucket_path(bucket);
     // Unfinished uploads do not keep a bucket.
     let uploads = uploads::removal_of(session, &format!("{path}/{UPLOADS}")).await?;
     let _ = session.client().change_each(vec![uploads]).await;
     let mut deleted = session.client().delete(&path, false).await;
-    let is_not_empty = |failure: &Error| failure.reason() == Some(Reason::NotEmpty);
-    if deleted.as_ref().is_err_and(is_not_empty) {
+    if deleted
+        .as_ref()
+        .is_err_and(|failure| failure.reason() == Some(Reason::NotEmpty))
+    {
         remove_directories_below(session, &path).await?;
         deleted = session.client().delete(&path, false).await;
     }
@@ -116,7 +129,7 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
     match deleted {
         Ok(()) => Ok(()),
         Err(Error::NotFound(_)) => Err(StoreError::NoSuchBucket(bucket.to_owned())),
-        Err(failure) if is_not_empty(&failure) => Err(not_empty()),
+        Err(failure) if failure.reason() == Some(Reason::NotEmpty) => Err(not_empty()),
         Err(failure) => Err(StoreError::from(failure)),
     }
 }

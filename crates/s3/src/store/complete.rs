@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
+use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
 use minfs_client::{AttributeChange, Error, Node, Operation};
 
 use crate::store::attributes::{Attributes, Copied, OfContent, etag_of};
 use crate::store::checksums::{StoredChecksum, checksum_of};
-use crate::store::clock::{new_id, now_ms};
-use crate::store::conditions::{Expected, condition_of};
-use crate::store::directories::{self, TRIES, Way};
+use crate::store::clock::now_ms;
+use crate::store::conditions::Expected;
+use crate::store::copy::stamp_of;
+use crate::store::directories;
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find};
+use crate::store::objects::{self, Find, stored_at};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Upload, part_number};
-use crate::store::versions::NULL;
-use crate::store::write::{self, Stored};
+use crate::store::write::{Stored, condition_for_file};
 
 /// The parts that are joined in one step. More parts are joined to a few files first.
 const JOINED_AT_ONCE: usize = 1000;
@@ -269,17 +270,19 @@ pub(crate) async fn complete(
         Err(failure) => match objects::find(session, bucket, key, Find::Attributes).await? {
             // The answer to the first request may have been lost.
             Some(object) if object.attributes.upload() == Some(id) => {
-                return Ok(completed(object.attributes, versioning));
+                return Ok(Stored {
+                    version: object.version_id(versioning),
+                    ..completed(object.attributes, versioning, stored_at(&object.node))
+                });
             }
             _ => return Err(failure),
         },
     };
-    let condition = condition_of(session, (bucket, key), &wanted.expected).await?;
     let parts = chosen(&wanted.parts, &uploads::parts(session, &path).await?)?;
     let content = content_of(id, &upload, &parts, &wanted)?;
+    let condition = condition_for_file(session, (bucket, key), &wanted.expected).await?;
     let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
     let attributes = Attributes {
-        version: (versioning == Versioning::Enabled).then(new_id),
         content: Some(content),
         ..upload.attributes
     };
@@ -293,8 +296,8 @@ pub(crate) async fn complete(
         condition,
         ..Compose::default()
     };
-    join(session, bucket, key, &path, whole).await?;
-    Ok(completed(attributes, versioning))
+    let stored = join(session, (bucket, key), (id, &path), whole).await?;
+    Ok(completed(attributes, versioning, stored))
 }
 
 /// What is stored about the content that these parts make, if it is what the client says.
@@ -360,46 +363,44 @@ fn content_of(id: &str, upload: &Upload, parts: &[Chosen], wanted: &Completion) 
     })
 }
 
-fn completed(attributes: Attributes, versioning: Versioning) -> Stored {
+fn completed(attributes: Attributes, versioning: Versioning, stored: u64) -> Stored {
     let content = attributes.content.unwrap_or_default();
-    let version = attributes.version.unwrap_or_else(|| NULL.to_owned());
-    Stored {
-        etag: content.etag.unwrap_or_default(),
-        checksum: content.checksum,
-        version: (versioning != Versioning::Never).then_some(version),
+    let mut completed = Stored::new(
+        content.etag.unwrap_or_default(),
+        content.checksum,
+        versioning,
+        stored,
+    );
+    if versioning == Versioning::Suspended {
+        completed.version = Some(NULL.to_owned());
     }
+    completed
 }
 
-/// Makes the object, and removes the upload, in one step.
-async fn join(session: &Session, bucket: &str, key: &str, upload: &str, whole: Compose) -> Result<()> {
-    let removal = uploads::removal_of(session, upload).await?;
-    let mut path = session.path(bucket, key);
-    for _ in 0..TRIES {
+/// Makes the object, and removes the upload with this id and path, in one step. Returns the stamp of the object.
+async fn join(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    (id, upload): (&str, &str),
+    whole: Compose,
+) -> Result<u64> {
+    let (whole, removal) = (&whole, &uploads::removal_of(session, upload).await?);
+    let compose = |path: String| async move {
         let compose = Operation::Compose(Compose {
             target: Some(path.as_str().into()),
             ..whole.clone()
         });
-        let steps = vec![compose, removal.clone()];
-        let failure = match session.client().change_all(steps).await {
-            Ok(_) => {
-                directories::remove_empty_directories(session, bucket, &[upload.to_owned()]).await;
-                return Ok(());
-            }
-            Err(failure) => failure,
-        };
-        if !directories::is_about_the_way(&failure) {
-            return Err(write::unfinished(failure));
-        }
-        match directories::make_way(session, bucket, &path).await? {
-            Way::Made => (),
-            Way::Path(other) => path = other,
-            // Somebody else has made the directory that was missing.
-            Way::Clear
-                if matches!(failure, Error::NotFound(_)) && session.client().stat(upload).await.is_ok() => {}
-            Way::Clear => return Err(write::unfinished(failure)),
-        }
-    }
-    Err(StoreError::Contended(format!(
-        "others change the same directories: {key}"
-    )))
+        let outcomes = session
+            .client()
+            .change_all(vec![compose, removal.clone()])
+            .await?;
+        stamp_of(outcomes.into_iter().next())
+    };
+    let stored = match directories::write_at(session, bucket, session.path(bucket, key), compose).await {
+        // Somebody else has ended it.
+        Err(StoreError::Cluster(Error::NotFound(_))) => return Err(StoreError::NoSuchUpload(id.to_owned())),
+        written => written?.1,
+    };
+    directories::remove_empty_directories(session, bucket, &[upload.to_owned()]).await;
+    Ok(stored)
 }

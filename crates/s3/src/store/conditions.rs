@@ -3,7 +3,7 @@
 use minfs_client::proto::v1::Condition;
 
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find};
+use crate::store::objects::{self, Find, Object};
 use crate::store::session::Session;
 use crate::store::versions;
 
@@ -44,16 +44,27 @@ pub(crate) async fn condition_of(
     match expected {
         Expected::Anything => Ok(None),
         Expected::Nothing => Ok(Some(Condition::MISSING)),
-        Expected::Object(wanted) => {
-            let Some(object) = objects::find(session, bucket, key, Find::Attributes).await? else {
-                return Err(versions::missing(session, bucket, key).await);
-            };
-            match wanted.includes(&object.etag()) {
-                true => Ok(Some(Condition {
-                    version: object.node.version,
-                })),
-                false => Err(StoreError::ConditionFailed),
-            }
+        Expected::Object(_) => {
+            let present = objects::find(session, bucket, key, Find::Attributes).await?;
+            fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+            Ok(present.map(|object| Condition {
+                version: object.node.version,
+            }))
         }
+    }
+}
+
+/// Checks what is expected of the `present` object, with the errors of [`condition_of`].
+pub(crate) async fn fulfilled(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    present: Option<&Object>,
+    expected: &Expected,
+) -> Result<()> {
+    match (expected, present) {
+        (Expected::Anything, _) | (Expected::Nothing, None) => Ok(()),
+        (Expected::Object(wanted), Some(object)) if wanted.includes(&object.etag()) => Ok(()),
+        (Expected::Object(_), None) => Err(versions::missing(session, bucket, key).await),
+        (Expected::Nothing | Expected::Object(_), Some(_)) => Err(StoreError::ConditionFailed),
     }
 }

@@ -2,21 +2,21 @@
 
 use futures::StreamExt;
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
-use minfs_client::{Error, Kind, Operation, Reason};
+use minfs_client::{Error, Moment, Operation, Outcome, Reason};
 
 use crate::store::attributes::{Attributes, OfContent};
 use crate::store::checksums::{StoredChecksum, Summing};
-use crate::store::clock::{new_id, now_ms};
-use crate::store::conditions::{Expected, condition_of};
-use crate::store::directories::{self, TRIES, Way, require};
+use crate::store::clock::now_ms;
+use crate::store::conditions::Expected;
+use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
-use crate::store::objects::Object;
+use crate::store::objects::{Object, stored_at};
 use crate::store::session::Session;
-use crate::store::settings::Versioning;
-use crate::store::write::{self, MAX_PUT, Stored};
+use crate::store::write::{MAX_PUT, Stored, condition_for_file};
 
-/// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`.
+/// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. For
+/// that, the source must have been found with its content.
 pub(crate) async fn copy(
     session: &Session,
     source: &Object,
@@ -26,14 +26,13 @@ pub(crate) async fn copy(
     algorithm: Option<&str>,
 ) -> Result<Stored> {
     let versioning = session.bucket(bucket).await?.versioning;
-    let condition = condition_of(session, (bucket, key), expected).await?;
     if source.size() > MAX_PUT {
         return Err(StoreError::InvalidRequest(format!(
             "an object of more than {MAX_PUT} bytes is copied in parts"
         )));
     }
     let mut attributes = Attributes {
-        version: (versioning == Versioning::Enabled).then(new_id),
+        version: None,
         content: source.attributes.content.clone().map(|content| OfContent {
             upload: None,
             ..content
@@ -46,16 +45,23 @@ pub(crate) async fn copy(
         (content.size, content.crc32c) = (source.size(), source.node.crc32c);
         content.checksum = Some(checksum.clone());
     }
-    if source.node.kind() == Kind::Directory {
-        folders::put_folder(session, bucket, key, &attributes, condition).await?;
-    } else {
-        copy_file(session, source, (bucket, key), &attributes, condition).await?;
-    }
-    Ok(Stored {
-        etag: source.etag(),
-        checksum: checksum.or_else(|| source.checksum()),
-        version: attributes.version,
-    })
+    let folder = match key.ends_with('/') && source.size() == 0 {
+        true => folders::put_folder(session, (bucket, key), &attributes, expected).await?,
+        false => None,
+    };
+    let stored = match folder {
+        Some(stored) => stored,
+        None => {
+            let condition = condition_for_file(session, (bucket, key), expected).await?;
+            copy_file(session, source, (bucket, key), attributes, condition).await?
+        }
+    };
+    Ok(Stored::new(
+        source.etag(),
+        checksum.or_else(|| source.checksum()),
+        versioning,
+        stored,
+    ))
 }
 
 /// The checksum that the client wants the copy to have, if the object has another one. The content must be read for it.
@@ -74,103 +80,100 @@ async fn other_checksum(
         return Ok(None);
     }
     let _turn = session.store.copies.acquire().await;
-    let opened = source.files.open(&source.path).await?;
-    let mut content = source.files.stream(&opened, 0..source.size());
+    let mut content = source.read(0..source.size());
     while let Some(chunk) = content.next().await {
         summing.add(&chunk?);
     }
     Ok(Some(summing.end()))
 }
 
-/// Gives the file at `path` blocks of `source`, unless somebody has replaced that since it was found. The copy would have the
-/// checksums of one version and the content of another.
-///
-/// # Errors
-/// `Contended`: the source was replaced, and the client tries again. Inside: any other refusal.
+/// Gives the file at `path` the `blocks` of `source`: of the version that was found, whatever others write meanwhile. Returns the
+/// stamp of that.
 pub(crate) async fn compose_of(
     session: &Session,
-    source: &Object,
+    (source, blocks): (&Object, FilePart),
     path: &str,
     content: Compose,
-) -> Result<minfs_client::Result<()>> {
-    let expects_version = content
-        .condition
-        .is_some_and(|condition| condition != Condition::MISSING);
-    let mut steps = vec![Operation::Compose(Compose {
-        target: Some(path.into()),
-        ..content
-    })];
-    if source.files.client().moment() == session.client().moment() {
-        steps.insert(0, require(&source.path, source.node.version));
-    }
-    let composed = session.client().change_all(steps).await.map(drop);
-    // A refusal does not say which of two conditions failed.
-    if composed
-        .as_ref()
-        .is_err_and(|failure| failure.reason() == Some(Reason::ConditionFailed))
-        && (!expects_version
-            || source.files.client().stat(&source.path).await?.version != source.node.version)
+) -> minfs_client::Result<u64> {
+    let compose = |at: Moment| {
+        let file = FilePart {
+            file: Some(source.path.as_str().into()),
+            at: at.number(),
+            ..blocks.clone()
+        };
+        let part = Some(part::Part::File(file));
+        Operation::Compose(Compose {
+            target: Some(path.into()),
+            parts: Vec::from_iter((source.size() > 0).then_some(Part { part })),
+            ..content.clone()
+        })
+    };
+    let is_present = source.files.client().moment() == Moment::PRESENT;
+    let composed = match session
+        .client()
+        .change(compose(Moment::of_version(stored_at(&source.node))))
+        .await
     {
-        return Err(StoreError::Contended(
-            "the source was changed while it was copied".to_owned(),
-        ));
-    }
-    Ok(composed)
+        // What a link points to is no version of the link's key, and MetaServers in an upgrade know no versions.
+        Err(failure)
+            if is_present && matches!(failure.reason(), Some(Reason::NotFound | Reason::FormatNotRaised)) =>
+        {
+            let steps = vec![
+                require(&source.path, source.node.version),
+                compose(Moment::PRESENT),
+            ];
+            session
+                .client()
+                .change_all(steps)
+                .await
+                .map_err(|failure| match failure.reason() {
+                    Some(Reason::ConditionFailed) if content.condition.is_none() => Error::Unavailable(
+                        format!("the source was changed while it was copied: {}", source.path),
+                    ),
+                    _ => failure,
+                })?
+                .pop()
+        }
+        composed => Some(composed?),
+    };
+    stamp_of(composed)
 }
 
-/// Copies a file in one step with its new attributes.
+/// When a file was composed.
+pub(crate) fn stamp_of(composed: Option<Outcome>) -> minfs_client::Result<u64> {
+    match composed {
+        Some(Outcome::Finalized(finalized)) => Ok(finalized.version),
+        other => Err(Error::OutcomeUnknown(format!(
+            "the answer to a compose is {other:?}"
+        ))),
+    }
+}
+
+/// Copies a file in one step with its new attributes, so that there is one new version.
 async fn copy_file(
     session: &Session,
     source: &Object,
     (bucket, key): (&str, &str),
-    attributes: &Attributes,
+    mut attributes: Attributes,
     condition: Option<Condition>,
-) -> Result<()> {
-    let mut path = session.path(bucket, key);
-    let moment = source.files.client().moment();
-    let (mut attributes, mtime_ms) = (attributes.clone(), Some(now_ms()));
+) -> Result<u64> {
+    let mtime_ms = Some(now_ms());
     if let Some(content) = &mut attributes.content {
         content.mtime_ms = mtime_ms;
     }
     let mut change = attributes.change();
     change.mtime_ms = mtime_ms;
-    for _ in 0..TRIES {
-        let file = FilePart {
-            file: Some(source.path.as_str().into()),
-            at: moment.number(),
-            ..FilePart::default()
-        };
-        let content = Compose {
-            parts: vec![Part {
-                part: Some(part::Part::File(file)),
-            }],
-            md5: source.node.md5.clone(),
-            crc32c: source.node.crc32c,
-            attributes: Some(change.clone()),
-            condition,
-            ..Compose::default()
-        };
-        // One change, so that there is one new version.
-        match compose_of(session, source, &path, content).await? {
-            Ok(()) => return Ok(()),
-            Err(failure)
-                if directories::is_about_the_way(&failure) || matches!(failure, Error::AlreadyExists(_)) =>
-            {
-                match directories::make_way(session, bucket, &path).await? {
-                    Way::Made => (),
-                    Way::Path(other) => path = other,
-                    Way::Clear if matches!(failure, Error::NotFound(_)) => {
-                        // A directory was missing, and somebody else has made it. Or the source has gone.
-                        let found = source.files.client().stat(&source.path).await;
-                        found?;
-                    }
-                    Way::Clear => return Err(write::unfinished(failure)),
-                }
-            }
-            Err(failure) => return Err(StoreError::from(failure)),
-        }
-    }
-    Err(StoreError::Contended(format!(
-        "others change the same directories: {key}"
-    )))
+    let content = &Compose {
+        md5: source.node.md5.clone(),
+        crc32c: source.node.crc32c,
+        attributes: Some(change),
+        condition,
+        ..Compose::default()
+    };
+    let compose = |path: String| async move {
+        compose_of(session, (source, FilePart::default()), &path, content.clone()).await
+    };
+    Ok(write_at(session, bucket, session.path(bucket, key), compose)
+        .await?
+        .1)
 }

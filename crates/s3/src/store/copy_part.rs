@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use md5::{Digest, Md5};
 use minfs_client::AttributeChange;
-use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, part};
+use minfs_client::proto::v1::{Compose, FilePart};
 
 use crate::store::attributes::{Attributes, Copied, OfContent};
 use crate::store::clock::now_ms;
@@ -37,7 +37,9 @@ async fn copy_blocks(
     range: &Range<u64>,
     target: &str,
 ) -> Result<Option<String>> {
-    let blocks = source.opened.as_ref().map_or(&[][..], |opened| opened.blocks());
+    // After a rewrite the same version has other blocks.
+    let opened = source.opened.as_ref().filter(|opened| !opened.needs_rewrite());
+    let blocks = opened.map_or(&[][..], |opened| opened.blocks());
     let mut ends = blocks.iter().scan(0, |end, block| {
         *end += block.size;
         Some(*end)
@@ -73,22 +75,18 @@ async fn copy_blocks(
         ..Attributes::default()
     };
     let piece = FilePart {
-        file: Some(source.path.as_str().into()),
-        at: source.files.client().moment().number(),
         first: first as u64,
         count: Some(count as u64),
+        ..FilePart::default()
     };
     let compose = Compose {
-        parts: vec![PartOfFile {
-            part: Some(part::Part::File(piece)),
-        }],
         attributes: Some(AttributeChange {
             mtime_ms: Some(mtime_ms),
             ..attributes.change()
         }),
         ..Compose::default()
     };
-    copy::compose_of(session, source, target, compose).await??;
+    copy::compose_of(session, (source, piece), target, compose).await?;
     Ok(Some(etag))
 }
 

@@ -1,22 +1,21 @@
 //! Deletes objects and single versions.
 
-use minfs_client::proto::object_keys::ITSELF;
-use minfs_client::proto::v1::{Create, ForgetChange, Target};
-use minfs_client::{AttributeChange, Error, Kind, Operation};
+use futures::{StreamExt, stream};
+use minfs_client::proto::object_keys::{ITSELF, NULL, version_id};
+use minfs_client::proto::v1::{Condition, DeleteObject, DeleteVersion};
+use minfs_client::{Error, Kind, Node, Operation, Outcome, Reason, Target};
 
+use crate::store::attributes::{Attributes, etag_of};
 use crate::store::conditions::ETags;
-use crate::store::directories::{self, TRIES, delete, implicit, require, set_attributes};
+use crate::store::directories::{self, delete, implicit, require, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::folders;
-use crate::store::objects::{self, Find, Object};
-use crate::store::session::Session;
+use crate::store::objects::{self, Find};
+use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
-use crate::store::versions::{self, MARKED, NULL};
+use crate::store::versions;
 
-fn forget(path: &str, change: u64) -> Operation {
-    let target = Some(path.into());
-    Operation::ForgetChange(ForgetChange { target, change })
-}
+/// The deletions of one request that are looked up at the same time.
+const AT_ONCE: usize = 16;
 
 /// What deleting one object did.
 #[derive(Debug, Default)]
@@ -34,6 +33,20 @@ pub(crate) struct Deletion {
     pub(crate) etags: Option<ETags>,
 }
 
+impl Deletion {
+    fn is_meant(&self, node: &Node) -> bool {
+        let etag = || etag_of(node, &Attributes::of(node));
+        self.etags.as_ref().is_none_or(|wanted| wanted.includes(&etag()))
+    }
+}
+
+/// Deletes an object or one of its versions.
+pub(crate) async fn delete_named(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
+    let deleted = delete_one(session, bucket, deletion).await?;
+    tidy(session, bucket, vec![deletion.key.clone()]).await;
+    Ok(deleted)
+}
+
 /// Deletes objects and versions. One that fails stops no other.
 pub(crate) async fn delete_each(
     session: &Session,
@@ -41,268 +54,199 @@ pub(crate) async fn delete_each(
     deletions: &[Deletion],
 ) -> Result<Vec<Result<Deleted>>> {
     let versioning = session.bucket(bucket).await?.versioning;
-    let is_plain = |deletion: &Deletion| deletion.version.is_none() && deletion.etags.is_none();
-    if versioning == Versioning::Never && deletions.iter().all(is_plain) {
-        let keys: Vec<String> = deletions.iter().map(|deletion| deletion.key.clone()).collect();
-        let deleted = delete_present(session, bucket, &keys, versioning)
-            .await?
-            .into_iter();
-        return Ok(deleted
-            .map(|result| result.map(|()| Deleted::default()))
-            .collect());
-    }
     let mut results = Vec::new();
-    for deletion in deletions {
-        results.push(delete_named(session, bucket, deletion).await);
+    if deletions
+        .iter()
+        .all(|deletion| deletion.version.is_none() && deletion.etags.is_none())
+    {
+        let operations = deletions
+            .iter()
+            .map(|deletion| delete_object(session, bucket, &deletion.key, None));
+        let answers = session.client().change_each(operations.collect()).await?;
+        for (Deletion { key, .. }, answer) in deletions.iter().zip(answers) {
+            results.push(deleted(session, (bucket, key), versioning, None, answer).await);
+        }
+    } else {
+        let each: Vec<_> = deletions
+            .iter()
+            .map(|deletion| delete_one(session, bucket, deletion))
+            .collect();
+        results = stream::iter(each).buffered(AT_ONCE).collect().await;
     }
+    tidy(
+        session,
+        bucket,
+        deletions.iter().map(|deletion| deletion.key.clone()).collect(),
+    )
+    .await;
     Ok(results)
 }
 
-/// Deletes an object or one of its versions.
-pub(crate) async fn delete_named(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
-    let (key, version) = (deletion.key.as_str(), deletion.version.as_deref());
-    let versioning = session.bucket(bucket).await?.versioning;
-    // For AWS such a bucket has no other version.
-    let is_present = |id| versioning == Versioning::Never && id == NULL;
-    let deleted = match (version.filter(|id| !is_present(*id)), &deletion.etags) {
-        (None, None) => delete_one(session, bucket, key, versioning).await?,
-        (None, Some(wanted)) => {
-            delete_if(session, bucket, key, versioning, |object| {
-                wanted.includes(&object.etag())
-            })
-            .await?;
-            marker(session, bucket, key, versioning).await?
-        }
-        (Some(id), wanted) => {
-            if let Some(wanted) = wanted
-                && !wanted.includes(
-                    &versions::version(session, bucket, key, id, Find::Attributes)
-                        .await?
-                        .etag(),
-                )
-            {
-                return Err(StoreError::ConditionFailed);
-            }
-            delete_version(session, bucket, key, id, versioning).await?
+/// Removes the directories that these keys have left empty. That includes the one with a key's own name.
+pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
+    let mut paths: Vec<String> = keys.iter().map(|key| session.path(bucket, key)).collect();
+    let found = match paths.as_slice() {
+        [] => return,
+        [path] => vec![session.files.stat_file(path).await.map(drop)],
+        all => {
+            let located = session
+                .client()
+                .locate_each(all.iter().map(Target::from).collect())
+                .await;
+            located
+                .unwrap_or_default()
+                .into_iter()
+                .map(|found| found.map(drop))
+                .collect()
         }
     };
-    let version = deleted.version.or(version.map(str::to_owned));
-    Ok(Deleted { version, ..deleted })
-}
-
-/// What is at these paths, if they are files.
-async fn files_at(session: &Session, paths: &[String]) -> Result<Vec<Result<u64, Error>>> {
-    if let [path] = paths {
-        return Ok(vec![session.files.stat_file(path).await.map(|node| node.version)]);
-    }
-    let targets = paths.iter().map(Target::from).collect();
-    let located = session.client().locate_each(targets).await?;
-    let version = |located: minfs_client::proto::v1::LocateResponse| located.node.unwrap_or_default().version;
-    Ok(located.into_iter().map(|result| result.map(version)).collect())
-}
-
-/// Deletes the present versions of objects. It is no error if there is none.
-async fn delete_present(
-    session: &Session,
-    bucket: &str,
-    keys: &[String],
-    versioning: Versioning,
-) -> Result<Vec<Result<()>>> {
-    let mut paths: Vec<String> = keys.iter().map(|key| session.path(bucket, key)).collect();
-    let mut found = files_at(session, &paths).await?;
-    let mut operations = Vec::new();
-    for ((key, path), found) in keys.iter().zip(&mut paths).zip(&mut found) {
-        if let Err(Error::FailedPrecondition(_)) = found {
+    for (path, found) in paths.iter_mut().zip(found) {
+        if found.is_err_and(|failure| failure.reason() == Some(Reason::IsADirectory)) {
             *path = format!("{path}/{ITSELF}");
-            *found = session.files.stat_file(path).await.map(|node| node.version);
-        }
-        match found {
-            Ok(_) => operations.push(delete(path, false)),
-            // Not a file: perhaps the directory with this key.
-            Err(Error::NotFound(_)) if key.ends_with('/') => {
-                *found = folders::delete_folder(session, path).await;
-            }
-            Err(_) => (),
         }
     }
-    let results = session.client().change_each(operations).await?;
-    let mut results = results.into_iter();
-    let deleted = found.into_iter().map(|found| {
-        let result = match found {
-            Ok(0) => Ok(()),
-            Ok(_) => results.next().map_or(Ok(()), |result| result.map(drop)),
-            Err(failure) => Err(failure),
-        };
-        match result {
-            Ok(()) | Err(Error::NotFound(_)) => Ok(()),
-            Err(failure) => Err(StoreError::from(failure)),
-        }
-    });
-    let deleted = deleted.collect();
-    // Versions are in the directories of their keys.
-    if versioning == Versioning::Never {
-        directories::remove_empty_directories(session, bucket, &paths).await;
-    }
-    Ok(deleted)
+    directories::remove_empty_directories(session, bucket, &paths).await;
 }
 
-/// Deletes the present version of an object, if it fulfils a condition at that moment.
-///
-/// # Errors
-/// `ConditionFailed`, `NoSuchKey`.
-pub(crate) async fn delete_if(
-    session: &Session,
-    bucket: &str,
-    key: &str,
-    versioning: Versioning,
-    is_meant: impl Fn(&Object) -> bool,
-) -> Result<()> {
+async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
+    let (key, versioning) = (deletion.key.as_str(), session.bucket(bucket).await?.versioning);
+    // For AWS a bucket without versioning has no other version.
+    let is_present = |id: &&str| versioning == Versioning::Never && *id == NULL;
+    if let Some(id) = deletion.version.as_deref().filter(|id| !is_present(id)) {
+        return delete_version(session, bucket, deletion, id).await;
+    }
     for _ in 0..TRIES {
-        let object = versions::existing(session, bucket, key, None, Find::Attributes).await?;
-        if !is_meant(&object) {
-            return Err(StoreError::ConditionFailed);
+        let mut version = None;
+        if deletion.etags.is_some() {
+            let object = versions::existing(session, bucket, key, None, Find::Attributes).await?;
+            if !deletion.is_meant(&object.node) {
+                return Err(StoreError::ConditionFailed);
+            }
+            version = Some(object.node.version);
         }
-        let deletion = match object.node.kind() {
-            Kind::Directory => set_attributes(&object.path, implicit()),
-            Kind::File | Kind::Symlink => delete(&object.path, false),
-        };
-        let steps = vec![require(&object.path, object.node.version), deletion];
-        match session.client().change_all(steps).await {
-            Ok(_) => (),
-            Err(Error::NotFound(_) | Error::FailedPrecondition(_)) => continue,
-            Err(failure) => return Err(StoreError::from(failure)),
+        match delete_present(session, (bucket, key), version).await {
+            Err(StoreError::ConditionFailed) => (),
+            Ok(Deleted { marker, version }) => {
+                let version = version.or(deletion.version.clone());
+                return Ok(Deleted { marker, version });
+            }
+            failed => return failed,
         }
-        if versioning == Versioning::Never {
-            directories::remove_empty_directories(session, bucket, &[session.path(bucket, key), object.path])
-                .await;
-        }
-        return Ok(());
     }
     Err(StoreError::Contended(format!(
         "others change the same object: {key}"
     )))
 }
 
-/// Deletes the present version, or makes a delete marker.
-async fn delete_one(session: &Session, bucket: &str, key: &str, versioning: Versioning) -> Result<Deleted> {
-    let exists = versioning == Versioning::Never
-        || objects::find(session, bucket, key, Find::Attributes)
-            .await?
-            .is_some();
-    if exists {
-        let mut results = delete_present(session, bucket, &[key.to_owned()], versioning).await?;
-        results.pop().unwrap_or(Ok(()))?;
-    } else {
-        mark_deleted(session, bucket, key).await?;
-    }
-    marker(session, bucket, key, versioning).await
+/// Deletes the present object, or makes a delete marker.
+///
+/// # Errors
+/// `ConditionFailed`: the object does not have this `Node::version`.
+pub(crate) async fn delete_present(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    version: Option<u64>,
+) -> Result<Deleted> {
+    let versioning = session.bucket(bucket).await?.versioning;
+    let answer = session
+        .client()
+        .change(delete_object(session, bucket, key, version))
+        .await;
+    deleted(session, (bucket, key), versioning, version, answer).await
 }
 
-/// The delete marker of an object that was deleted a moment ago.
-async fn marker(session: &Session, bucket: &str, key: &str, versioning: Versioning) -> Result<Deleted> {
-    if versioning == Versioning::Never {
-        return Ok(Deleted::default());
-    }
-    let newest = versions::newest_version(session, bucket, key).await?;
-    let newest = newest.filter(|newest| newest.node.is_none());
-    Ok(Deleted {
-        marker: newest.is_some(),
-        version: newest.map(|newest| newest.id),
+fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64>) -> Operation {
+    Operation::DeleteObject(DeleteObject {
+        bucket: Some(session.bucket_path(bucket).as_str().into()),
+        key: key.to_owned(),
+        condition: version.map(|version| Condition { version }),
     })
 }
 
-/// Makes a delete marker for a key that stands for nothing: something was there for a moment.
-async fn mark_deleted(session: &Session, bucket: &str, key: &str) -> Result<()> {
-    let path = session.path(bucket, key);
-    let create = Operation::Create(Create {
-        target: Some(path.as_str().into()),
-        kind: Kind::File.into(),
-        attributes: Some(AttributeChange {
-            set_extended: [(MARKED.to_owned(), Vec::new())].into(),
-            ..AttributeChange::default()
-        }),
-        ..Create::default()
-    });
-    let steps = vec![create, delete(&path, false)];
-    let mut made = session.client().change_all(steps.clone()).await;
-    if let Err(Error::NotFound(_)) = made {
-        directories::make_way(session, bucket, &path).await?;
-        made = session.client().change_all(steps).await;
-    }
-    match made {
-        // Somebody has put it.
-        Ok(_) | Err(Error::AlreadyExists(_) | Error::FailedPrecondition(_)) => Ok(()),
-        Err(failure) => Err(StoreError::from(failure)),
+/// What the answer to [`delete_object`] means.
+async fn deleted(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    versioning: Versioning,
+    version: Option<u64>,
+    answer: minfs_client::Result<Outcome>,
+) -> Result<Deleted> {
+    let version = match (answer, versioning) {
+        (Ok(Outcome::Finalized(marker)), Versioning::Enabled) => Some(version_id(marker.version)),
+        (Ok(_), Versioning::Suspended) => Some(NULL.to_owned()),
+        (Ok(_), _) => None,
+        (Err(failure), _) => match failure.reason() {
+            Some(Reason::ConditionFailed) => return Err(StoreError::ConditionFailed),
+            Some(Reason::NotFound) => return Err(StoreError::NoSuchBucket(bucket.to_owned())),
+            // A link is in the way, or the MetaServers are in an upgrade.
+            Some(Reason::NotADirectory | Reason::FormatNotRaised) => {
+                delete_by_path(session, bucket, key, version).await?;
+                None
+            }
+            _ => return Err(failure.into()),
+        },
+    };
+    Ok(Deleted {
+        marker: version.is_some(),
+        version,
+    })
+}
+
+/// Deletes what a read of the key finds, as a file.
+async fn delete_by_path(session: &Session, bucket: &str, key: &str, version: Option<u64>) -> Result<()> {
+    let Some(object) = objects::find(session, bucket, key, Find::Attributes).await? else {
+        return version.map_or(Ok(()), |_| Err(StoreError::ConditionFailed));
+    };
+    let deletion = match object.node.kind() {
+        Kind::Directory => set_attributes(&object.path, implicit()),
+        Kind::File | Kind::Symlink => delete(&object.path, false),
+    };
+    let condition = version.map(|version| require(&object.path, version));
+    let steps = condition.into_iter().chain([deletion]).collect();
+    match session.client().change_all(steps).await {
+        Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+        Err(failure) if failure.reason() == Some(Reason::ConditionFailed) => Err(StoreError::ConditionFailed),
+        Err(failure) => Err(failure.into()),
     }
 }
 
-/// Deletes one version for good, or takes back a deletion.
-async fn delete_version(
+/// Deletes one version for good, or takes back a deletion. It is no error if there is none.
+async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id: &str) -> Result<Deleted> {
+    let (key, id) = (deletion.key.clone(), id.to_owned());
+    let found = versions::version(session, bucket, &key, &id).await?;
+    match found.as_ref().map(|found| &found.node) {
+        Some(Some(node)) if !deletion.is_meant(node) => return Err(StoreError::ConditionFailed),
+        Some(None) if deletion.etags.is_some() => return Err(StoreError::IsDeleteMarker { key, id }),
+        None if deletion.etags.is_some() => return Err(StoreError::NoSuchVersion { key, id }),
+        Some(_) | None => (),
+    }
+    if let Some(found) = &found {
+        match session
+            .client()
+            .change(version_deletion(session, bucket, (&key, found.stored), false))
+            .await
+        {
+            Ok(_) | Err(Error::NotFound(_)) => (),
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+    Ok(Deleted {
+        marker: found.is_some_and(|found| found.node.is_none()),
+        version: Some(id),
+    })
+}
+
+/// Deletes the version of `key` that was stored at `stored`. `expired`: a lifecycle rule asks for it.
+pub(crate) fn version_deletion(
     session: &Session,
     bucket: &str,
-    key: &str,
-    id: &str,
-    versioning: Versioning,
-) -> Result<Deleted> {
-    let deleted = |marker| Deleted {
-        marker,
-        version: Some(id.to_owned()),
-    };
-    let versions = versions::versions(session, bucket, key).await?;
-    let Some(version) = versions.into_iter().find(|version| version.is(id)) else {
-        return Ok(deleted(false));
-    };
-    let path = session.path(bucket, key);
-    if version
-        .node
-        .as_ref()
-        .is_some_and(|node| node.kind() == Kind::Directory)
-    {
-        if version.until == 0 {
-            folders::delete_folder(session, &path).await?;
-        }
-        return Ok(deleted(false));
-    }
-    let mut is_forgotten = forget_changes(session, &path, &version.changes).await?;
-    // Its directory may have gone with the last object. That can be the directory with the object's own name.
-    let inside = format!("{path}/{ITSELF}");
-    if !is_forgotten {
-        directories::bring_back_directories(session, bucket, &inside).await;
-        is_forgotten = forget_changes(session, &path, &version.changes).await?;
-    }
-    if versioning == Versioning::Never {
-        directories::remove_empty_directories(session, bucket, &[path, inside]).await;
-    }
-    // The past forgets by itself what stood for less than a minute, and keeps the changes of folders.
-    if !is_forgotten
-        && !key.ends_with('/')
-        && versions::versions(session, bucket, key)
-            .await?
-            .iter()
-            .any(|version| version.is(id))
-    {
-        return Err(StoreError::InvalidRequest(format!(
-            "the directory of this version was deleted or renamed, see `minfs restore`: {key}"
-        )));
-    }
-    Ok(deleted(version.node.is_none()))
-}
-
-/// Takes changes of the object at `path` out of the past. Returns whether any was found.
-async fn forget_changes(session: &Session, path: &str, changes: &[u64]) -> Result<bool> {
-    let mut any = false;
-    for change in changes {
-        for path in [path, &format!("{path}/{ITSELF}")] {
-            match session.client().change(forget(path, *change)).await {
-                Ok(_) => {
-                    any = true;
-                    break;
-                }
-                Err(Error::FailedPrecondition(_)) if !path.ends_with(ITSELF) => (),
-                Err(Error::NotFound(_)) => (),
-                Err(failure) => return Err(StoreError::from(failure)),
-            }
-        }
-    }
-    Ok(any)
+    (key, stored): (&str, u64),
+    expired: bool,
+) -> Operation {
+    Operation::DeleteVersion(DeleteVersion {
+        bucket: Some(session.bucket_path(bucket).as_str().into()),
+        key: key.to_owned(),
+        id: version_id(stored),
+        expired,
+    })
 }

@@ -5,35 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, UPLOADS};
-use minfs_client::proto::v1::{Create, Delete, Rename, Require, Restore, SetAttributes, SetRules, Target};
-use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Reason, Replace};
+use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
+use minfs_client::proto::v1::{
+    Create, Delete, MoveInside, Require, Restore, SetAttributes, SetRules, Target,
+};
+use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Reason};
 
 use crate::store::error::{Result, StoreError};
-use crate::store::session::Session;
-
-/// How often something is tried again because others change the same directories.
-pub(crate) const TRIES: usize = 8;
-
-/// Whether [`make_way`] may help after this refusal.
-pub(crate) fn is_about_the_way(failure: &Error) -> bool {
-    matches!(failure, Error::NotFound(_))
-        || matches!(
-            failure.reason(),
-            Some(Reason::NotADirectory | Reason::IsADirectory)
-        )
-}
-
-/// What makes room for an object.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// Something was created: try again.
-    Made,
-    /// The object has another path.
-    Path(String),
-    /// Nothing is in the way.
-    Clear,
-}
+use crate::store::session::{Session, TRIES};
 
 /// A directory that exists only for the objects below it.
 pub(crate) fn implicit() -> AttributeChange {
@@ -63,12 +42,10 @@ pub(crate) fn require(path: &str, version: u64) -> Operation {
     Operation::Require(Require { target, version })
 }
 
-fn rename(from: &str, to: &str) -> Operation {
-    Operation::Rename(Rename {
-        from: Some(from.into()),
-        to: Some(to.into()),
-        replace: Replace::No.into(),
-    })
+/// The object that `path` stands for moves into the directory of that name.
+pub(crate) fn move_inside(path: &str) -> Operation {
+    let target = Some(path.into());
+    Operation::MoveInside(MoveInside { target })
 }
 
 /// Changes attributes of a file or directory.
@@ -79,113 +56,109 @@ pub(crate) fn set_attributes(path: &str, attributes: AttributeChange) -> Operati
     })
 }
 
-/// Finds out why nothing can be written to `path`, and changes that if possible.
-pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Result<Way> {
-    match session.client().stat(path).await {
-        Ok(node) if node.kind() == Kind::Directory => return Ok(Way::Path(format!("{path}/{ITSELF}"))),
-        Ok(_) => return Ok(Way::Clear),
-        Err(failure) if is_about_the_way(&failure) => (),
-        Err(failure) => return Err(StoreError::from(failure)),
-    }
-    if bring_back_directories(session, bucket, path).await == Some(Way::Made) {
-        return Ok(Way::Made);
-    }
-    let directories = session.directories(bucket, path);
-    let creates = directories.iter().map(|path| create_directory(path, implicit()));
-    let results = session.client().change_each(creates.collect()).await?;
-    let (mut made, mut denied) = (false, None);
-    for result in results {
-        match result {
-            Ok(_) => made = true,
-            Err(failure)
-                if matches!(
-                    failure.reason(),
-                    Some(Reason::AlreadyExists | Reason::NotADirectory)
-                ) => {}
-            // The user's right may begin further down.
-            Err(failure @ Error::Denied(_)) => denied = Some(StoreError::from(failure)),
-            Err(Error::NotFound(_)) => {
-                session.store.forget_bucket(bucket);
-                if let Some(denied) = denied {
-                    return Err(denied);
-                }
-                // If the bucket is there, a file is in the way.
-                session.bucket_node(bucket).await?;
+/// Writes an object with `write`, which gets the path of its file. Makes room and tries again if something is missing or in the
+/// way. Also returns the path that it had in the end.
+pub(crate) async fn write_at<T, F: Future<Output = minfs_client::Result<T>>>(
+    session: &Session,
+    bucket: &str,
+    mut path: String,
+    write: impl Fn(String) -> F,
+) -> Result<(String, T)> {
+    for _ in 0..TRIES {
+        let failure = match write(path.clone()).await {
+            Ok(written) => return Ok((path, written)),
+            Err(failure) => failure,
+        };
+        match failure.reason() {
+            Some(Reason::IsADirectory) if !path.ends_with(&format!("/{ITSELF}")) => {
+                path = format!("{path}/{ITSELF}")
             }
-            Err(failure) => return Err(StoreError::from(failure)),
-        }
-    }
-    if made {
-        return Ok(Way::Made);
-    }
-    for directory in directories {
-        match session.client().stat_link(directory).await {
-            Ok(node) if node.kind() == Kind::File => {
-                move_into_directory(session, directory, node.version).await?;
-                return Ok(Way::Made);
-            }
-            Ok(node) if node.kind() == Kind::Symlink => check_link(session, directory).await?,
-            Ok(_) => (),
-            Err(Error::NotFound(_)) => return Ok(Way::Made), // it was there a moment ago
-            Err(failure) => return Err(StoreError::from(failure)),
+            Some(Reason::ParentNotFound | Reason::NotADirectory) => make_way(session, bucket, &path).await?,
+            Some(Reason::ConditionFailed | Reason::AlreadyExists) => return Err(StoreError::ConditionFailed),
+            _ => return Err(failure.into()),
         }
     }
     if session
         .client()
-        .stat_link(path)
+        .stat_link(&path)
         .await
         .is_ok_and(|node| node.kind() == Kind::Symlink)
     {
-        check_link(session, path).await?;
+        return Err(link_in_the_way(&path));
     }
-    Ok(Way::Clear)
+    Err(StoreError::Contended(format!(
+        "others change the same directories: {path}"
+    )))
 }
 
-/// A symbolic link on the way to an object must lead to a directory. It is not an object, so it cannot move aside.
-async fn check_link(session: &Session, link: &str) -> Result<()> {
-    match session.client().stat(link).await {
-        Ok(node) if node.kind() == Kind::Directory => Ok(()),
-        Err(failure) if !is_about_the_way(&failure) => Err(failure.into()),
-        Ok(_) | Err(_) => Err(StoreError::InvalidRequest(format!(
-            "a symbolic link that leads to no directory is in the way: {link}"
-        ))),
-    }
+/// A link is no object, so it cannot move aside.
+fn link_in_the_way(path: &str) -> StoreError {
+    StoreError::InvalidRequest(format!(
+        "a symbolic link that leads to no directory is in the way: {path}"
+    ))
 }
 
-/// A directory takes the place of the object at `path`, which is in it from then on.
-async fn move_into_directory(session: &Session, path: &str, version: u64) -> Result<()> {
-    // All happens in one moment. But the past may keep the name in between, so it is one that no list shows.
-    let hidden = format!(
-        "{}/{UPLOADS}",
-        path.rsplit_once('/').map_or("", |(above, _)| above)
-    );
-    let aside = format!("{hidden}/moved-{:016x}", rand::random::<u64>());
-    let mut steps = vec![
-        // If somebody else was faster, this would move the new directory with all its objects.
-        require(path, version),
-        rename(path, &aside),
-        create_directory(path, implicit()),
-        rename(&aside, &format!("{path}/{ITSELF}")),
-    ];
-    if session.client().stat(&hidden).await.is_err() {
-        steps.insert(0, create_directory(&hidden, implicit()));
-        steps.push(delete(&hidden, false));
+/// Makes the directories on the way to `path`. Others may remove them again at once.
+pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Result<()> {
+    if bring_back_directories(session, bucket, path).await {
+        return Ok(());
     }
-    match session.client().change_all(steps).await {
-        Ok(_) => Ok(()),
-        // Somebody else did it, or deleted the object.
-        Err(Error::NotFound(_) | Error::AlreadyExists(_)) => Ok(()),
-        Err(failure) if matches!(failure.reason(), Some(Reason::ConditionFailed | Reason::NotEmpty)) => {
-            Ok(())
+    let directories = session.directories(bucket, path);
+    // The last one that exists, and why the user could not create it.
+    let (mut above, mut denied) = (None, None);
+    let creates = directories.iter().map(|path| create_directory(path, implicit()));
+    let results = session.client().change_each(creates.collect()).await?;
+    for (directory, result) in directories.iter().zip(results) {
+        match result.as_ref().map_err(Error::reason) {
+            Ok(_) | Err(Some(Reason::AlreadyExists)) => denied = None,
+            // The user's right may begin further down.
+            Err(Some(Reason::PermissionDenied)) => denied = result.err(),
+            Err(Some(Reason::ParentNotFound | Reason::NotADirectory)) => break,
+            Err(_) => return result.map(drop).map_err(StoreError::from),
         }
-        Err(failure) => Err(StoreError::from(failure)),
+        above = Some(*directory);
     }
+    match (denied, above) {
+        (Some(denied), _) => Err(denied.into()),
+        (None, Some(above)) => make_directory_of_file(session, above).await,
+        (None, None) => {
+            session.store.forget_bucket(bucket);
+            session.bucket_node(bucket).await.map(drop)
+        }
+    }
+}
+
+/// If an object is at `path`, a directory takes its place. The object is in it from then on.
+pub(crate) async fn make_directory_of_file(session: &Session, path: &str) -> Result<()> {
+    let kind = match session.client().stat_link(path).await {
+        Err(Error::NotFound(_)) => return Ok(()),
+        found => found?.kind(),
+    };
+    match kind {
+        Kind::File => drop(session.client().change(move_inside(path)).await?),
+        Kind::Symlink
+            if !session
+                .client()
+                .stat(path)
+                .await
+                .is_ok_and(|to| to.kind() == Kind::Directory) =>
+        {
+            return Err(link_in_the_way(path));
+        }
+        Kind::Symlink | Kind::Directory => (),
+    }
+    Ok(())
 }
 
 /// Brings back the directories on the way to `path` that were removed because they were empty. A write that has begun needs the
-/// same directory, and so do the earlier versions in it. `None`: one is still missing.
-pub(crate) async fn bring_back_directories(session: &Session, bucket: &str, path: &str) -> Option<Way> {
-    let mut way = Way::Clear;
+/// same directory, and so do the earlier versions in it. Returns whether some were missing, and none is now.
+pub(crate) async fn bring_back_directories(session: &Session, bucket: &str, path: &str) -> bool {
+    brought_back(session, bucket, path).await == Some(true)
+}
+
+/// `None`: one is still missing.
+async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<bool> {
+    let mut any = false;
     for directory in session.directories(bucket, path) {
         let history = match session.client().stat(directory).await {
             Err(Error::NotFound(_)) => session.client().history(directory).await.ok()?,
@@ -213,11 +186,11 @@ pub(crate) async fn bring_back_directories(session: &Session, bucket: &str, path
         ];
         // The user needs no right to restore what it could also create.
         match session.store.own_session().client().change_all(steps).await {
-            Ok(_) | Err(Error::AlreadyExists(_)) => way = Way::Made,
+            Ok(_) | Err(Error::AlreadyExists(_)) => any = true,
             Err(_) => return None,
         }
     }
-    Some(way)
+    Some(any)
 }
 
 /// Removes the directories on the way to each of these paths that are empty and exist only for objects.
@@ -234,7 +207,7 @@ pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, pa
         let Ok(node) = session.client().stat(directory).await else {
             continue;
         };
-        let is_needed = node.files > 0 || !node.extended.contains_key(IMPLICIT);
+        let is_needed = node.files > 0 || node.version_files > 0 || !node.extended.contains_key(IMPLICIT);
         // If something comes into it meanwhile, it stays. So does an object that takes its place.
         let steps = vec![require(directory, node.version), delete(directory, false)];
         if is_needed || session.client().change_all(steps).await.is_err() {

@@ -1,75 +1,93 @@
-//! Folder objects: empty objects whose key ends with a slash.
+//! Folder objects: objects whose key ends with a slash.
+//!
+//! An empty one is a directory. One with content is the file `%` in that directory. So is one that takes the place of another in
+//! a bucket with versioning, because only files have versions.
 
-use minfs_client::proto::object_keys::IMPLICIT;
-use minfs_client::proto::v1::{Condition, SetAttributes};
-use minfs_client::{Error, Kind, Operation};
+use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
+use minfs_client::{Error, Kind, Reason};
 
 use crate::store::attributes::Attributes;
-use crate::store::directories::{self, TRIES, create_directory, delete, implicit, set_attributes};
+use crate::store::conditions::{Expected, fulfilled};
+use crate::store::directories::{self, create_directory, move_inside, require, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::session::Session;
+use crate::store::objects::{self, Find, stored_at};
+use crate::store::session::{Session, TRIES};
+use crate::store::settings::Versioning;
 
-/// An empty object whose key ends with a slash is a directory.
+/// The directory of a key that ends with a slash.
+fn directory_of(session: &Session, bucket: &str, key: &str) -> String {
+    let mut path = session.path(bucket, key);
+    path.truncate(path.len() - FOLDER.len() - 1);
+    path
+}
+
+/// Puts an empty object whose key ends with a slash as a directory, and returns when it was stored. `None`: it must be a file.
 pub(crate) async fn put_folder(
     session: &Session,
-    bucket: &str,
-    key: &str,
+    (bucket, key): (&str, &str),
     attributes: &Attributes,
-    condition: Option<Condition>,
-) -> Result<()> {
-    let content = session.path(bucket, key);
-    let path = content.strip_suffix("/%").unwrap_or(&content).to_owned();
+    expected: &Expected,
+) -> Result<Option<u64>> {
+    let path = directory_of(session, bucket, key);
+    let has_versions = session.bucket(bucket).await?.versioning != Versioning::Never;
+    let mut change = attributes.change();
+    change.remove_extended.push(IMPLICIT.to_owned());
     for _ in 0..TRIES {
-        let created = session
-            .client()
-            .change(create_directory(&path, attributes.change()))
-            .await;
-        match created {
-            Ok(_) => return Ok(()),
-            Err(Error::AlreadyExists(_)) => (),
-            Err(failure) if directories::is_about_the_way(&failure) => {
-                directories::make_way(session, bucket, &path).await?;
-                continue;
-            }
-            Err(failure) => return Err(StoreError::from(failure)),
-        }
-        let node = session.client().stat(&path).await?;
-        if node.kind() != Kind::Directory {
-            // An object has this key without the slash.
-            directories::make_way(session, bucket, &content).await?;
-            continue;
-        }
-        if condition == Some(Condition::MISSING) && !node.extended.contains_key(IMPLICIT) {
-            return Err(StoreError::ConditionFailed);
-        }
-        let mut change = attributes.change();
-        change.remove_extended.push(IMPLICIT.to_owned());
-        let set = Operation::SetAttributes(SetAttributes {
-            target: Some(path.as_str().into()),
-            attributes: Some(change),
-        });
-        // It may have had content before.
-        let results = session
-            .client()
-            .change_each(vec![set, delete(&content, false)])
-            .await;
-        return match results?.into_iter().next() {
-            Some(Err(Error::NotFound(_))) => continue,
-            Some(Err(failure)) => Err(StoreError::from(failure)),
-            Some(Ok(_)) | None => Ok(()),
+        // In this order: if the directory becomes an object after this, it has another version.
+        let directory = match session.client().stat(&path).await {
+            Err(Error::NotFound(_)) => None,
+            found => Some(found?).filter(|node| node.kind() == Kind::Directory),
         };
+        let present = objects::find(session, bucket, key, Find::Attributes).await?;
+        fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+        if present.is_some_and(|present| has_versions || present.node.kind() != Kind::Directory) {
+            return Ok(None);
+        }
+        let steps = match directory {
+            None => vec![create_directory(&path, attributes.change())],
+            Some(_) if *expected == Expected::Anything && !has_versions => {
+                vec![set_attributes(&path, change.clone())]
+            }
+            Some(node) => vec![
+                require(&path, node.version),
+                set_attributes(&path, change.clone()),
+            ],
+        };
+        let Err(failure) = session.client().change_all(steps).await else {
+            return Ok(Some(stored_at(&session.client().stat(&path).await?)));
+        };
+        match failure.reason() {
+            Some(Reason::ConditionFailed | Reason::NotFound) => (),
+            // An object may have this key without the slash.
+            Some(Reason::AlreadyExists) => directories::make_directory_of_file(session, &path).await?,
+            Some(Reason::ParentNotFound | Reason::NotADirectory) => {
+                directories::make_way(session, bucket, &path).await?
+            }
+            _ => return Err(failure.into()),
+        }
     }
     Err(StoreError::Contended(format!(
         "others change the same directories: {key}"
     )))
 }
 
-/// The directory is no object any more. It goes if it is empty. `content`: the path that its content would have.
-pub(crate) async fn delete_folder(session: &Session, content: &str) -> Result<u64, Error> {
-    let path = content.strip_suffix("/%").unwrap_or(content);
-    let node = session.client().stat(path).await?;
-    if node.kind() == Kind::Directory && !node.extended.contains_key(IMPLICIT) {
-        session.client().change(set_attributes(path, implicit())).await?;
+/// A file is about to be written for this key. If a directory is the object, that becomes the file first, so that the write
+/// replaces it like any other.
+pub(crate) async fn make_file(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    expected: &Expected,
+) -> Result<()> {
+    if !key.ends_with('/') {
+        return Ok(());
     }
-    Ok(0)
+    let present = objects::find(session, bucket, key, Find::Attributes).await?;
+    fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+    if present.is_some_and(|present| present.node.kind() == Kind::Directory) {
+        session
+            .client()
+            .change(move_inside(&directory_of(session, bucket, key)))
+            .await?;
+    }
+    Ok(())
 }

@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use minfs_client::proto::v1::FoundObject;
-use minfs_client::{Kind, Moment, Node};
+use minfs_client::proto::v1::ObjectVersion;
+use minfs_client::{Moment, Node, Reason};
 
 use crate::store::attributes::Attributes;
 use crate::store::clock::now_ms;
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
-use crate::store::objects::last_modified_ms;
-use crate::store::rules::{DAY_MS, Expiration, Filter, Rule};
+use crate::store::objects::{last_modified_ms, size_of_object};
+use crate::store::rules::{DAY_MS, Expiration, Filter, NoncurrentExpiration, Rule};
 use crate::store::session::Session;
-use crate::store::settings::BucketSettings;
+use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{buckets, delete, uploads};
 
 /// How often the rules are applied.
@@ -77,10 +77,38 @@ pub(crate) async fn apply_rules(session: &Session, now: i64) -> Result<()> {
 
 async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> {
     let rules = rules_of(node);
+    // What a bucket without versioning shows of its past ends with `history.keep`.
+    let has_versions = BucketSettings::of(node).versioning != Versioning::Never;
     for rule in &rules {
-        if let Some(expiration) = rule.expiration {
-            expire(session, &node.name, &rule.filter, expiration, now).await?;
+        if let Some(expiration) = rule
+            .expiration
+            .filter(|when| *when != Expiration::ExpiredDeleteMarker)
+        {
+            expire_objects(session, &node.name, &rule.filter, expiration, now).await?;
         }
+        if let Some(noncurrent) = rule.noncurrent.filter(|_| has_versions) {
+            let mut chooser = Noncurrent::new(&rule.filter, noncurrent, now);
+            expire_versions(session, &node.name, &rule.filter, |version, _| {
+                chooser.has_expired(version)
+            })
+            .await?;
+        }
+    }
+    for rule in rules
+        .iter()
+        .filter(|rule| has_versions && rule.expiration.is_some() && rule.filter.is_only_prefix())
+    {
+        let is_due = |marker: &ObjectVersion| match rule.expiration {
+            Some(Expiration::ExpiredDeleteMarker) => true,
+            other => other.is_some_and(|when| has_expired(when, time_of(marker), now)),
+        };
+        let is_expired_marker = |version: &ObjectVersion, next: Option<&ObjectVersion>| {
+            version.is_latest
+                && version.node.is_none()
+                && next.is_none_or(|next| next.is_latest)
+                && is_due(version)
+        };
+        expire_versions(session, &node.name, &rule.filter, is_expired_marker).await?;
     }
     for (upload, directory) in uploads::uploads(session, &node.name).await? {
         let meant = rules
@@ -96,64 +124,167 @@ async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> 
     Ok(())
 }
 
-/// Deletes these objects, except those that somebody has changed since they were listed.
-async fn delete_expired(session: &Session, bucket: &str, old: Vec<FoundObject>) -> Result<()> {
-    let versioning = session.bucket(bucket).await?.versioning;
-    if !old.is_empty() {
-        log::info!("{} objects of the bucket {bucket} have expired", old.len());
+fn all_of(filter: &Filter) -> Wanted {
+    Wanted {
+        prefix: filter.prefix.clone(),
+        limit: 1000,
+        ..Wanted::default()
     }
-    stream::iter(old)
-        .for_each_concurrent(DELETED_AT_ONCE, |FoundObject { key, node, .. }| async move {
-            let listed = node.unwrap_or_default().version;
-            let deleted = delete::delete_if(session, bucket, &key, versioning, |object| {
-                object.node.version == listed
-            })
-            .await;
-            if let Err(failure) = deleted
-                && !matches!(
-                    failure,
-                    StoreError::NoSuchKey { .. } | StoreError::ConditionFailed
-                )
-            {
-                log::warn!("{key} in the bucket {bucket} could not be deleted: {failure}");
-            }
-        })
-        .await;
-    Ok(())
 }
 
-async fn expire(
+fn is_meant(filter: &Filter, node: &Node) -> bool {
+    filter.includes(&Attributes::of(node).tags, size_of_object(node))
+}
+
+fn time_of(version: &ObjectVersion) -> i64 {
+    Moment::of_change(version.stored).unix_ms()
+}
+
+/// Deletes the present objects that have expired, except those that somebody has changed since they were listed.
+async fn expire_objects(
     session: &Session,
     bucket: &str,
     filter: &Filter,
     expiration: Expiration,
     now: i64,
 ) -> Result<()> {
-    let mut wanted = Wanted {
-        prefix: filter.prefix.clone(),
-        limit: 1000,
-        ..Wanted::default()
-    };
+    let mut wanted = all_of(filter);
     loop {
         let (found, next) = list::list(session, bucket, &wanted).await?;
-        let old = found.into_iter().filter(|found| {
-            let node = found.node.as_ref().filter(|node| node.kind() == Kind::File);
-            node.is_some_and(|node| {
-                has_expired(expiration, last_modified_ms(node), now)
-                    && filter.includes(&Attributes::of(node).tags, node.size)
-            })
+        let old = found.into_iter().filter_map(|found| {
+            let node = found.node?;
+            let is_old = has_expired(expiration, last_modified_ms(&node), now) && is_meant(filter, &node);
+            is_old.then_some((found.key, node.version))
         });
-        delete_expired(session, bucket, old.collect()).await?;
-        match next {
-            Some(next) => wanted.after = next,
-            None => return Ok(()),
+        let old: Vec<(String, u64)> = old.collect();
+        stream::iter(old.clone())
+            .for_each_concurrent(DELETED_AT_ONCE, |(key, version)| async move {
+                match delete::delete_present(session, (bucket, &key), Some(version)).await {
+                    Ok(_) | Err(StoreError::ConditionFailed) => (),
+                    Err(failure) => {
+                        log::warn!("{key:?} in the bucket {bucket:?} could not be deleted: {failure}")
+                    }
+                }
+            })
+            .await;
+        if !old.is_empty() {
+            log::info!("{} objects of the bucket {bucket:?} have expired", old.len());
         }
+        delete::tidy(session, bucket, old.iter().map(|(key, _)| key.clone()).collect()).await;
+        let Some(next) = next else { return Ok(()) };
+        wanted.after = next;
+    }
+}
+
+/// Deletes the versions and delete markers that `has_expired` chooses. It gets each in the order of the list, with the next one
+/// of the same page. The MetaServers refuse what would change the present object.
+async fn expire_versions(
+    session: &Session,
+    bucket: &str,
+    filter: &Filter,
+    mut has_expired: impl FnMut(&ObjectVersion, Option<&ObjectVersion>) -> bool,
+) -> Result<()> {
+    let mut wanted = all_of(filter);
+    loop {
+        let (found, next) = list::list_versions(session, bucket, &wanted).await?;
+        let (mut keys, mut deletions) = (Vec::new(), Vec::new());
+        for (index, version) in found.iter().enumerate() {
+            if has_expired(version, found.get(index + 1)) {
+                deletions.push(delete::version_deletion(
+                    session,
+                    bucket,
+                    (&version.key, version.stored),
+                    true,
+                ));
+                keys.push(version.key.clone());
+            }
+        }
+        for (key, result) in keys.iter().zip(session.client().change_each(deletions).await?) {
+            if let Err(failure) = result
+                && !matches!(failure.reason(), Some(Reason::NotFound | Reason::ConditionFailed))
+            {
+                log::warn!("a version of {key:?} in the bucket {bucket:?} could not be deleted: {failure}");
+            }
+        }
+        if !keys.is_empty() {
+            log::info!("{} versions in the bucket {bucket:?} have expired", keys.len());
+        }
+        delete::tidy(session, bucket, keys).await;
+        let Some(next) = next else { return Ok(()) };
+        wanted.after = next;
+    }
+}
+
+/// Chooses the noncurrent versions that have expired. It sees the versions of each key, the newest first.
+struct Noncurrent<'r> {
+    filter: &'r Filter,
+    rule: NoncurrentExpiration,
+    now: i64,
+    /// When the version before was stored, which made the next one noncurrent. Unix milliseconds.
+    successor_ms: i64,
+    /// The noncurrent versions of the key so far, without delete markers.
+    newer: u32,
+}
+
+impl<'r> Noncurrent<'r> {
+    fn new(filter: &'r Filter, rule: NoncurrentExpiration, now: i64) -> Self {
+        Noncurrent {
+            filter,
+            rule,
+            now,
+            successor_ms: now,
+            newer: 0,
+        }
+    }
+
+    fn has_expired(&mut self, version: &ObjectVersion) -> bool {
+        let since_ms = std::mem::replace(&mut self.successor_ms, time_of(version));
+        if version.is_latest {
+            self.newer = 0;
+            return false;
+        }
+        let is_spared = self.newer < self.rule.spared;
+        self.newer += u32::from(version.node.is_some());
+        let is_meant = match &version.node {
+            Some(node) => is_meant(self.filter, node),
+            None => self.filter.is_only_prefix(),
+        };
+        !is_spared && is_meant && has_expired(Expiration::Days(self.rule.days), since_ms, self.now)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_noncurrent_version_is_as_old_as_its_successor() {
+        // The day on which each was stored, and whether it is the latest one, and has content.
+        let listed = [
+            (20, true, true),
+            (9, false, true),
+            (8, false, false),
+            (7, false, true),
+            (1, false, true),
+            (2, true, false),
+            (1, false, true),
+        ];
+        let expired = |days, spared| {
+            let filter = Filter::default();
+            let mut chooser = Noncurrent::new(&filter, NoncurrentExpiration { days, spared }, 21 * DAY_MS);
+            listed.map(|(day, is_latest, has_content)| {
+                chooser.has_expired(&ObjectVersion {
+                    stored: Moment::time(day * DAY_MS).number(),
+                    node: has_content.then(Node::default),
+                    is_latest,
+                    ..ObjectVersion::default()
+                })
+            })
+        };
+        assert_eq!(expired(1, 0), [false, false, true, true, true, false, true]);
+        assert_eq!(expired(12, 0), [false, false, false, true, true, false, true]);
+        assert_eq!(expired(1, 2), [false, false, false, false, true, false, false]);
+    }
 
     #[test]
     fn days_are_counted_from_the_midnight_behind_the_change() {

@@ -1,8 +1,8 @@
 //! Lists the objects of a bucket.
 
-use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Position};
+use minfs_client::Reason;
+use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, ObjectVersion, Position};
 
-use crate::store::directories::is_about_the_way;
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
 
@@ -12,7 +12,6 @@ pub(crate) struct Wanted {
     pub(crate) prefix: String,
     pub(crate) delimiter: String,
     pub(crate) after: Position,
-    pub(crate) versions: bool,
     /// 0 to 1,000.
     pub(crate) limit: i32,
 }
@@ -41,8 +40,34 @@ pub(crate) async fn list(
     bucket: &str,
     wanted: &Wanted,
 ) -> Result<(Vec<FoundObject>, Option<Position>)> {
+    let page = |request| async {
+        let page = session.client().list_objects(request).await?;
+        Ok((page.found, page.next))
+    };
+    pages(session, bucket, wanted, page).await
+}
+
+/// The same with all versions and delete markers.
+pub(crate) async fn list_versions(
+    session: &Session,
+    bucket: &str,
+    wanted: &Wanted,
+) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
+    let page = |request| async {
+        let page = session.client().list_versions(request).await?;
+        Ok((page.versions, page.next))
+    };
+    pages(session, bucket, wanted, page).await
+}
+
+/// A page of the servers may be short, because they read only so much at once.
+async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Position>)>>>(
+    session: &Session,
+    bucket: &str,
+    wanted: &Wanted,
+    page: impl Fn(ListObjectsRequest) -> F,
+) -> Result<(Vec<T>, Option<Position>)> {
     let (mut found, mut after) = (Vec::new(), wanted.after.clone());
-    // A page may be short, because the servers read only so much at once.
     loop {
         let missing = u32::try_from(wanted.limit).unwrap_or(0) - found.len() as u32;
         if missing == 0 {
@@ -50,22 +75,18 @@ pub(crate) async fn list(
         }
         let request = ListObjectsRequest {
             target: Some(session.bucket_path(bucket).as_str().into()),
-            versions: wanted.versions,
             prefix: wanted.prefix.clone(),
             delimiter: wanted.delimiter.clone(),
             after: Some(after),
             limit: missing,
             ..ListObjectsRequest::default()
         };
-        let page = match session.client().list_objects(request).await {
-            Ok(page) => page,
-            Err(failure) if is_about_the_way(&failure) => {
-                return Err(StoreError::NoSuchBucket(bucket.to_owned()));
-            }
-            Err(failure) => return Err(StoreError::from(failure)),
-        };
-        found.extend(page.found);
-        match page.next {
+        let (more, next) = page(request).await.map_err(|failure| match failure.reason() {
+            Some(Reason::NotFound | Reason::NotADirectory) => StoreError::NoSuchBucket(bucket.to_owned()),
+            _ => failure.into(),
+        })?;
+        found.extend(more);
+        match next {
             Some(next) => after = next,
             None => return Ok((found, None)),
         }

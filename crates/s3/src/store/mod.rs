@@ -12,7 +12,7 @@
 //! 8. `directories`: the directories on the way to an object
 //! 9. `list`: the objects of a bucket
 //! 10. `objects`: finds and reads an object
-//! 11. `versions`: earlier versions and delete markers
+//! 11. `versions`: versions and delete markers
 //! 12. `conditions`: what a write expects at its key
 //! 13. `folders`: objects whose key ends with a slash
 //! 14. `write`: puts objects

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use minfs_client::files::{Files, Opened, TransferError};
-use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
-use minfs_client::{Error, Kind, Node, Reason};
+use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
+use minfs_client::{Error, Kind, Moment, Node, Reason};
 
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::checksums::StoredChecksum;
@@ -24,7 +24,7 @@ pub(crate) struct Object {
     pub(crate) path: String,
     /// Where its content is, if that was asked for.
     pub(crate) opened: Option<Opened>,
-    /// Through which it is read: those of the present, or of an earlier moment.
+    /// Through which it is read: those of the present, or those of its version.
     pub(crate) files: Files,
 }
 
@@ -55,19 +55,27 @@ impl Object {
 
     /// The id of this version, if the bucket has versions.
     pub(crate) fn version_id(&self, versioning: Versioning) -> Option<String> {
-        let id = || {
-            self.attributes
-                .version
-                .clone()
-                .unwrap_or_else(|| "null".to_owned())
+        let id = || match (self.node.has_version_id, &self.attributes.version) {
+            (true, _) => version_id(stored_at(&self.node)),
+            (false, Some(id)) => id.clone(),
+            (false, None) => NULL.to_owned(),
         };
         (versioning != Versioning::Never).then(id)
     }
 }
 
-/// `Last-Modified` of an object, a version or a part, in Unix milliseconds. Its age counts from then.
+/// The stamp at which the key got this content.
+pub(crate) fn stored_at(node: &Node) -> u64 {
+    match node.stored {
+        0 => node.version,
+        stored => stored,
+    }
+}
+
+/// `Last-Modified` of an object, a version or a part, in Unix milliseconds. Its age counts from then. It is not the mtime,
+/// which a writer can set to anything.
 pub(crate) fn last_modified_ms(node: &Node) -> i64 {
-    node.mtime_ms
+    Moment::of_change(stored_at(node)).unix_ms()
 }
 
 /// The size of an object in bytes. A directory has no content.
@@ -87,17 +95,7 @@ pub(crate) enum Find {
 
 /// Finds the present version of an object. `None`: there is none.
 pub(crate) async fn find(session: &Session, bucket: &str, key: &str, what: Find) -> Result<Option<Object>> {
-    find_with(session, &session.files, bucket, key, what).await
-}
-
-/// Finds an object through `files`, which may be those of an earlier moment.
-pub(crate) async fn find_with(
-    session: &Session,
-    files: &Files,
-    bucket: &str,
-    key: &str,
-    what: Find,
-) -> Result<Option<Object>> {
+    let files = session.files.as_ref();
     let mut path = session.path(bucket, key);
     let mut found = file_at(files, &path, what).await;
     if found
@@ -131,11 +129,16 @@ async fn file_at(files: &Files, path: &str, what: Find) -> Result<(Node, Option<
     if what == Find::Attributes {
         return Ok((files.stat_file(path).await?, None));
     }
-    match files.open(path).await {
-        Ok(opened) => Ok((opened.node().clone(), Some(opened))),
-        Err(TransferError::Meta(failure)) => Err(failure),
-        Err(failure) => Err(Error::Unavailable(failure.to_string())),
-    }
+    let opened = open(files, path).await?;
+    Ok((opened.node().clone(), Some(opened)))
+}
+
+/// Finds the content of a file.
+pub(crate) async fn open(files: &Files, path: &str) -> Result<Opened, Error> {
+    files.open(path).await.map_err(|failure| match failure {
+        TransferError::Meta(failure) => failure,
+        other => Error::Unavailable(other.to_string()),
+    })
 }
 
 /// A directory that is an object.

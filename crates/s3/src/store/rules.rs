@@ -66,7 +66,7 @@ impl Filter {
             && self.smaller_than.is_none_or(|limit| size < limit)
     }
 
-    fn is_only_prefix(&self) -> bool {
+    pub(crate) fn is_only_prefix(&self) -> bool {
         self.tags.is_empty() && self.larger_than.is_none() && self.smaller_than.is_none()
     }
 }

@@ -16,6 +16,9 @@ use crate::store::settings::BucketSettings;
 /// How long it takes until all gateways know that a bucket has other settings.
 const BUCKET_KNOWN_FOR: Duration = Duration::from_secs(2);
 
+/// How often something is tried again because others change the same objects or directories.
+pub(crate) const TRIES: usize = 8;
+
 /// The copies that move content, at once. Each has up to 20 MiB in memory.
 const MAX_COPIES: usize = 4;
 

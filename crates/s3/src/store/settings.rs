@@ -13,8 +13,7 @@ pub(crate) mod bucket_attributes {
     pub(crate) const CORS: &str = "s3.cors";
     pub(crate) const LIFECYCLE: &str = "s3.lifecycle";
     pub(crate) const TAGS: &str = "s3.tags";
-    /// `Enabled` or `Suspended`.
-    pub(crate) const VERSIONING: &str = "s3.versioning";
+    pub(crate) use minfs_client::proto::object_keys::VERSIONING;
 }
 
 /// Whether a bucket has versions, as S3 sees it. Every bucket has a past.

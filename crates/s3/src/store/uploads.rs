@@ -12,7 +12,7 @@ use std::path::Path;
 use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::UPLOADS;
 use minfs_client::proto::v1::{Delete, DeleteForever, Target};
-use minfs_client::{AttributeChange, Error, Kind, Node, Operation};
+use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::{Deserialize, Serialize};
 
 use crate::store::attributes::Attributes;
@@ -201,10 +201,11 @@ pub(crate) async fn put_part<C: Content>(
         .finish(&path, &written, attributes.change(), None)
         .await
     {
-        Ok(_) => Ok(Stored {
+        Ok(at) => Ok(Stored {
             etag: written.md5().to_owned(),
             checksum: attributes.content.and_then(|content| content.checksum),
             version: None,
+            at,
         }),
         Err(Error::NotFound(_)) => Err(no_such_upload(id).into()),
         Err(failure) => Err(StoreError::from(failure).into()),
@@ -238,7 +239,7 @@ pub(crate) async fn uploads(session: &Session, bucket: &str) -> Result<Vec<(Uplo
                     .into_iter()
                     .filter_map(|node| Some((Upload::of(&node)?, node))),
             ),
-            Err(failure) if directories::is_about_the_way(&failure) => (),
+            Err(failure) if matches!(failure.reason(), Some(Reason::NotFound | Reason::NotADirectory)) => (),
             Err(Error::Denied(_)) if places.len() > 1 => (),
             Err(failure) => return Err(StoreError::from(failure)),
         }

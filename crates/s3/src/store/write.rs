@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 use futures::Stream;
+use minfs_client::Reason;
 use minfs_client::files::{Begun, TransferError, Written};
+use minfs_client::proto::object_keys::version_id;
 use minfs_client::proto::v1::Condition;
-use minfs_client::{Error, Reason};
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
-use crate::store::clock::new_id;
 use crate::store::conditions::{Expected, condition_of};
-use crate::store::directories::{self, TRIES, Way, is_about_the_way};
+use crate::store::directories::{self, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
-use crate::store::session::Session;
+use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
 /// The largest object that can be put at once, as in AWS. Larger ones come in parts.
@@ -36,6 +36,24 @@ pub(crate) struct Stored {
     pub(crate) etag: String,
     pub(crate) checksum: Option<StoredChecksum>,
     pub(crate) version: Option<String>,
+    /// The stamp at which it was stored.
+    pub(crate) at: u64,
+}
+
+impl Stored {
+    pub(crate) fn new(
+        etag: String,
+        checksum: Option<StoredChecksum>,
+        versioning: Versioning,
+        at: u64,
+    ) -> Self {
+        Stored {
+            etag,
+            checksum,
+            version: (versioning == Versioning::Enabled).then(|| version_id(at)),
+            at,
+        }
+    }
 }
 
 /// Puts an object with the headers, the metadata and the tags of `attributes`.
@@ -47,71 +65,44 @@ pub(crate) async fn put<C: Content>(
     content: C,
 ) -> Result<Stored, C::Error> {
     let versioning = session.bucket(bucket).await?.versioning;
-    attributes.version = (versioning == Versioning::Enabled).then(new_id);
-    let condition = condition_of(session, (bucket, key), expected).await?;
-    if key.ends_with('/') && content.size() == 0 {
-        folders::put_folder(session, bucket, key, &attributes, condition).await?;
-        return Ok(Stored {
-            etag: EMPTY_MD5.to_owned(),
-            checksum: None,
-            version: attributes.version,
-        });
+    let size = content.size();
+    if key.ends_with('/')
+        && size == 0
+        && let Some(stored) = folders::put_folder(session, (bucket, key), &attributes, expected).await?
+    {
+        return Ok(Stored::new(EMPTY_MD5.to_owned(), None, versioning, stored));
     }
-    let (path, begun) = begin(session, bucket, session.path(bucket, key), content.size()).await?;
+    let condition = condition_for_file(session, (bucket, key), expected).await?;
+    let path = session.path(bucket, key);
+    let (path, begun) = match session.files.begin_small(size) {
+        Some(begun) => (path, begun),
+        None => {
+            write_at(session, bucket, path, |path| async move {
+                session.files.begin(&path, size).await
+            })
+            .await?
+        }
+    };
     let (written, about) = receive(session, begun, content).await?;
     attributes.content = about;
-    finish(session, bucket, &path, &written, &attributes, condition).await?;
-    Ok(Stored {
-        etag: written.md5().to_owned(),
-        checksum: attributes.content.and_then(|content| content.checksum),
-        version: attributes.version,
-    })
+    let stored = finish(session, bucket, path, &written, &attributes, condition).await?;
+    let checksum = attributes.content.and_then(|content| content.checksum);
+    Ok(Stored::new(
+        written.md5().to_owned(),
+        checksum,
+        versioning,
+        stored,
+    ))
 }
 
-/// Begins to write an object. Returns the path that it will have.
-async fn begin(session: &Session, bucket: &str, mut path: String, size: u64) -> Result<(String, Begun)> {
-    if let Some(begun) = session.files.begin_small(size) {
-        return Ok((path, begun));
-    }
-    let mut tries = 0;
-    loop {
-        let failure = match session.files.begin(&path, size).await {
-            Ok(begun) => return Ok((path, begun)),
-            Err(failure) => failure,
-        };
-        let cleared = make_way_after(session, bucket, &mut path, tries, failure).await?;
-        cleared?;
-        tries += 1;
-    }
-}
-
-/// Makes the directories that were missing when something could not be written at `path`, or changes the path.
-///
-/// # Errors
-/// Inside: `failure`, if there is no reason to try again.
-async fn make_way_after(
+/// Prepares a key for a write of its file, and returns the condition of that write.
+pub(crate) async fn condition_for_file(
     session: &Session,
-    bucket: &str,
-    path: &mut String,
-    tries: usize,
-    failure: Error,
-) -> Result<minfs_client::Result<()>> {
-    if !is_about_the_way(&failure) || tries >= TRIES {
-        return Ok(Err(failure));
-    }
-    match directories::make_way(session, bucket, path).await? {
-        Way::Made => (),
-        Way::Path(other) => *path = other,
-        Way::Clear => {
-            session.store.forget_bucket(bucket);
-            session.bucket_node(bucket).await?;
-            // Somebody else may have made the way a moment ago. If not, the same refusal comes again.
-            if !matches!(failure, Error::NotFound(_)) && tries >= TRIES / 2 {
-                return Ok(Err(failure));
-            }
-        }
-    }
-    Ok(Ok(()))
+    object: (&str, &str),
+    expected: &Expected,
+) -> Result<Option<Condition>> {
+    folders::make_file(session, object, expected).await?;
+    condition_of(session, object, expected).await
 }
 
 /// Writes the content of a request. It is not part of an object yet. Also returns what is stored about it.
@@ -131,51 +122,40 @@ pub(crate) async fn receive<C: Content>(
     Ok((written, about))
 }
 
-/// The object gets its new content.
+/// The object gets its new content. Returns the stamp of that.
 async fn finish(
     session: &Session,
     bucket: &str,
-    path: &str,
+    path: String,
     written: &Written,
     attributes: &Attributes,
     condition: Option<Condition>,
-) -> Result<()> {
-    let mut path = path.to_owned();
-    let mut tries = 0;
-    loop {
-        let finished = session
+) -> Result<u64> {
+    let finish = |path: String| async move {
+        session
             .files
-            .finish(&path, written, attributes.change(), condition);
-        let failure = match finished.await {
-            Ok(_) => return Ok(()),
+            .finish(&path, written, attributes.change(), condition)
+            .await
+    };
+    // No request has needed the directories of a small object yet.
+    if written.is_small() {
+        return Ok(write_at(session, bucket, path, finish).await?.1);
+    }
+    for _ in 0..TRIES {
+        let failure = match finish(path.clone()).await {
+            Ok(stored) => return Ok(stored),
             Err(failure) => failure,
         };
-        // The directories of a small object may be missing, because no request has needed them yet.
-        let failure = match written.is_small() {
-            true => make_way_after(session, bucket, &mut path, tries, failure)
-                .await?
-                .err(),
-            false => Some(failure),
-        };
-        tries += 1;
-        let Some(failure) = failure else { continue };
-        let is_gone = matches!(failure, Error::NotFound(_)) && tries <= TRIES;
-        if !is_gone
-            || directories::bring_back_directories(session, bucket, &path)
-                .await
-                .is_none()
-        {
-            return Err(unfinished(failure));
+        match failure.reason() {
+            Some(Reason::ConditionFailed | Reason::AlreadyExists) => return Err(StoreError::ConditionFailed),
+            // The blocks are for this name in this very directory. Somebody else may bring it back, too.
+            Some(Reason::NotFound) => drop(directories::bring_back_directories(session, bucket, &path).await),
+            Some(Reason::IsADirectory | Reason::WriteMismatch | Reason::WriteNotOpen) => break,
+            _ => return Err(failure.into()),
         }
     }
-}
-
-/// Why an object did not get new content.
-pub(crate) fn unfinished(failure: Error) -> StoreError {
-    match failure.reason() {
-        Some(Reason::AlreadyExists | Reason::ConditionFailed) => StoreError::ConditionFailed,
-        // The directory was deleted, or the key became a directory. The client sends everything again.
-        _ if is_about_the_way(&failure) => StoreError::Contended(failure.to_string()),
-        _ => failure.into(),
-    }
+    session.bucket_node(bucket).await?;
+    Err(StoreError::Contended(format!(
+        "others changed the directory during the upload: {path}"
+    )))
 }

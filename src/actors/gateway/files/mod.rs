@@ -112,6 +112,24 @@ impl FileSystem for FileService {
             .respond(&call, objects::list_objects(&self.0, &call, message).await)
     }
 
+    async fn list_versions(
+        &self,
+        request: Request<ListObjectsRequest>,
+    ) -> Result<Response<ListVersionsResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, objects::list_versions(&self.0, &call, message).await)
+    }
+
+    async fn stat_version(
+        &self,
+        request: Request<StatVersionRequest>,
+    ) -> Result<Response<ObjectVersion>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, objects::stat_version(&self.0, &call, message).await)
+    }
+
     type WatchStream = BoxStream<WatchPage>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -1,4 +1,4 @@
-//! Lists directories as an object store does, page by page.
+//! Lists directories as an object store does, page by page, and finds the versions of objects.
 
 use minfs_proto::object_keys::path_of;
 use minfs_proto::v1;
@@ -10,9 +10,11 @@ use crate::actors::gateway::rights::{Reader, Rule};
 use crate::actors::gateway::scanner::{ScanError, answer};
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
-use crate::domain::objects::{Found, Position, Question, list};
-use crate::domain::state::{Right, Stamp};
-use crate::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
+use crate::domain::keys::Key;
+use crate::domain::objects::{Found, Position, Question, What, list};
+use crate::domain::state::{Entry, Right, Stamp};
+use crate::domain::versions::{Version, View};
+use crate::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::tables::StateView;
 
 /// The most objects of one page.
@@ -24,12 +26,71 @@ pub(super) async fn list_objects(
     call: &Call,
     request: v1::ListObjectsRequest,
 ) -> Result<v1::ListObjectsResponse, Failure> {
-    let v1::ListObjectsRequest { limit, versions, .. } = request;
+    let at = moment_from_proto(request.at);
+    let read = |view: &StateView<'_>, bucket: &Entry, question: Question| {
+        let at_or_all = (!request.versions).then_some(at);
+        let page = list(
+            view,
+            bucket.inode,
+            &Question {
+                at: at_or_all,
+                ..question
+            },
+        )?;
+        let found = page.found.into_iter().map(|found| to_proto(view, found, at));
+        Ok(v1::ListObjectsResponse {
+            found: found.collect::<Result<_, ScanError>>()?,
+            next: page.next.map(position_to_proto),
+        })
+    };
+    page(backend, call, &request, at, read).await
+}
+
+/// One page of the versions and delete markers in a bucket.
+pub(super) async fn list_versions(
+    backend: &Backend,
+    call: &Call,
+    request: v1::ListObjectsRequest,
+) -> Result<v1::ListVersionsResponse, Failure> {
+    let read = |view: &StateView<'_>, bucket: &Entry, question: Question| {
+        let of_bucket = Some(View::of(view, bucket)?);
+        let page = list(
+            view,
+            bucket.inode,
+            &Question {
+                view: of_bucket,
+                ..question
+            },
+        )?;
+        let versions = page.found.into_iter().map(|Found { key, what }| match what {
+            What::Listed(version) => version_to_proto(view, key, &version),
+            What::Prefix | What::Stood(_) => Ok(v1::ObjectVersion {
+                key,
+                ..v1::ObjectVersion::default()
+            }),
+        });
+        Ok(v1::ListVersionsResponse {
+            versions: versions.collect::<Result<_, ScanError>>()?,
+            next: page.next.map(position_to_proto),
+        })
+    };
+    page(backend, call, &request, Stamp::PRESENT, read).await
+}
+
+/// Checks a request for a list, and answers it with `read`.
+async fn page<P: Send>(
+    backend: &Backend,
+    call: &Call,
+    request: &v1::ListObjectsRequest,
+    at: Stamp,
+    read: impl Fn(&StateView<'_>, &Entry, Question) -> Result<P, ScanError> + Sync,
+) -> Result<P, Failure> {
+    let limit = request.limit;
     if !(1..=MAX_FOUND).contains(&limit) {
         let why = format!("a page can have 1 to {MAX_FOUND} objects, not {limit}");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
+    let target = target_from_proto(request.target.clone())?;
     backend.neighbours.raft_node.await_read(call).await?;
 
     let reader = Reader {
@@ -37,7 +98,7 @@ pub(super) async fn list_objects(
         ..call.reader()
     };
     let scan = |view: &StateView<'_>, records: usize| {
-        let directory = directory_at(view, &reader, &target, at)?;
+        let bucket = directory_at(view, &reader, &target, at)?;
         // The walk stays in the last directory of the prefix, so the right is needed there. The walk itself checks
         // directories that have moved away.
         let below = request
@@ -46,31 +107,67 @@ pub(super) async fn list_objects(
             .map_or_else(String::new, |(key, _)| path_of(key));
         let look = reader.look(view)?;
         let demand = look.access.to(Right::Read);
-        if !demand.is_met(view, directory, below.trim_start_matches('/'), None)? {
+        if !demand.is_met(view, bucket.inode, below.trim_start_matches('/'), None)? {
             return Err(demand.refusal(&format_args!("{target}{below}")).into());
         }
         let question = Question {
             access: look.access,
-            at: (!versions).then_some(at),
+            at: None,
+            view: None,
             prefix: request.prefix.clone(),
             delimiter: request.delimiter.clone(),
             after: position_from_proto(request.after.clone().unwrap_or_default()),
             limit: limit as usize,
             records,
         };
-        let page = list(view, directory, &question)?;
-        let found = page.found.into_iter().map(|found| to_proto(view, found, at));
-        Ok(v1::ListObjectsResponse {
-            found: found.collect::<Result<_, ScanError>>()?,
-            next: page.next.map(position_to_proto),
-        })
+        read(view, &bucket, question)
     };
     let page = backend.scanner.scan_medium(call, scan).await?;
     answer(call, page)
 }
 
+/// One version of an object, or a delete marker.
+pub(super) async fn stat_version(
+    backend: &Backend,
+    call: &Call,
+    request: v1::StatVersionRequest,
+) -> Result<v1::ObjectVersion, Failure> {
+    let (bucket, key) = (target_from_proto(request.bucket)?, key_from_proto(request.key)?);
+    backend.neighbours.raft_node.await_read(call).await?;
+    let (reader, id) = (call.reader(), request.id.as_str());
+    let scan = |view: &StateView<'_>, _| {
+        let look = reader.look(view)?;
+        let mut versions = Key::find(view, look.demand(), &bucket, &key)??.versions();
+        let found = match id {
+            "" => versions.next(view)?,
+            id => versions.find(view, id)?,
+        };
+        let missing = || Refusal::not_found(format!("version not found: {bucket}/{key}"));
+        version_to_proto(view, key.clone(), &found.ok_or_else(missing)?)
+    };
+    let found = backend.scanner.scan_medium(call, scan).await?;
+    answer(call, found)
+}
+
+fn version_to_proto(
+    view: &StateView<'_>,
+    key: String,
+    version: &Version,
+) -> Result<v1::ObjectVersion, ScanError> {
+    let node = version
+        .entry()
+        .map(|entry| node(view, String::new(), entry.clone(), version.stored));
+    Ok(v1::ObjectVersion {
+        key,
+        id: version.id.clone(),
+        node: node.transpose()?,
+        stored: version.stored.0,
+        is_latest: version.is_latest,
+    })
+}
+
 fn to_proto(view: &StateView<'_>, found: Found, at: Stamp) -> Result<v1::FoundObject, ScanError> {
-    let Some(version) = found.version else {
+    let What::Stood(version) = found.what else {
         return Ok(v1::FoundObject {
             key: found.key,
             ..v1::FoundObject::default()

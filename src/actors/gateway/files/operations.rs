@@ -4,7 +4,7 @@ use minfs_proto::v1::ChangeRequest;
 use minfs_proto::v1::operation::Operation as O;
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 18] = [
+pub(in crate::actors::gateway) const OPERATIONS: [&str; 21] = [
     "create",
     "delete",
     "rename",
@@ -22,6 +22,9 @@ pub(in crate::actors::gateway) const OPERATIONS: [&str; 18] = [
     "forget_change",
     "put",
     "require",
+    "move_inside",
+    "delete_object",
+    "delete_version",
     SEVERAL,
 ];
 
@@ -49,6 +52,9 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::ForgetChange(_) => "forget_change",
             O::Put(_) => "put",
             O::Require(_) => "require",
+            O::MoveInside(_) => "move_inside",
+            O::DeleteObject(_) => "delete_object",
+            O::DeleteVersion(_) => "delete_version",
         },
         _ => SEVERAL,
     })

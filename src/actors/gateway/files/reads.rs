@@ -9,6 +9,7 @@ use futures::stream::{self, StreamExt};
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
@@ -24,7 +25,7 @@ use crate::actors::gateway::scanner::{ScanError, answer};
 use crate::actors::gateway::status::{Failure, status_of};
 use crate::domain::access::{Demand, Sight};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::past::{Page, check_readable, children_at};
+use crate::domain::past::{Page, children_at, last_that_stood};
 use crate::domain::pieces::runs_of_file;
 use crate::domain::replicas::replicas_of;
 use crate::domain::state::{
@@ -32,6 +33,7 @@ use crate::domain::state::{
 };
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, Place, place_of};
+use crate::domain::versions::place_at;
 use crate::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -255,8 +257,11 @@ fn renewed(
                 return Ok(None);
             };
             let at = moment_from_proto(block.at);
-            let place = place_of(view, look.demand(), target, at, LastLink::Follow)?;
-            if !has_had(view, &place.map_err(Refusal::from)?, id, limit)? {
+            let place = match VERSION_MOMENTS.contains(&at.0) {
+                true => place_at(view, look.demand(), target, at, LastLink::Follow)?,
+                false => place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from),
+            };
+            if !has_had(view, &place?, id, limit)? {
                 return Ok(None);
             }
             // What a file has is never written again.
@@ -325,7 +330,7 @@ pub(super) async fn list(
         .scanner
         .state
         .read(|view| Ok(directory_at(view, &reader, &target, at)))?;
-    let directory = answer(call, found)?;
+    let directory = answer(call, found)?.inode;
     let v1::ListRequest {
         prefix, after, limit, ..
     } = request;
@@ -376,7 +381,7 @@ pub(super) async fn history(
     let (state, reader) = (&backend.scanner.state, call.reader());
     if request.deleted {
         let found = state.read(|view| Ok(directory_at(view, &reader, &target, Stamp::PRESENT)))?;
-        let directory = answer(call, found)?;
+        let directory = answer(call, found)?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
             reader.check(view, directory, "", &target)?;
             deleted(view, directory, from, size)
@@ -407,14 +412,17 @@ fn versions(
     mut after: Stamp,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<Stamp>), ScanError> {
-    let mut versions = Vec::new();
+    let (mut versions, mut seen) = (Vec::new(), 0);
     while let Some((name, past)) = view.next_past(place.directory, &place.name, after)? {
         if name != place.name {
             break;
         }
         after = past.until;
-        versions.push(version(view, name, past)?);
-        if versions.len() >= size {
+        if past.stood() {
+            versions.push(version(view, name, past)?);
+        }
+        seen += 1;
+        if seen >= size {
             return Ok((v1::HistoryPage { versions }, Some(after)));
         }
     }
@@ -440,7 +448,7 @@ fn deleted(
         let Some((name, _)) = found else {
             return Ok((v1::HistoryPage { versions }, None));
         };
-        let last = view.past_before(directory, &name, Stamp::PRESENT)?;
+        let last = last_that_stood(view, directory, &name, Stamp::PRESENT)?;
         let last = last.filter(|last| last.ended_by == Change::Deleted);
         if let Some(last) = last
             && view.entry(directory, &name)?.is_none()
@@ -517,18 +525,9 @@ fn existing(
     at: Stamp,
     last_link: LastLink,
 ) -> Result<(String, Entry), ScanError> {
-    if at != Stamp::PRESENT {
-        check_readable(view, at)??;
-    }
-    match place_of(view, demand, target, at, last_link)? {
-        Ok(Place {
-            name,
-            entry: Some(entry),
-            ..
-        }) => Ok((name, entry)),
-        Ok(_) => Err(Refusal::not_found(format!("not found: {target}")).into()),
-        Err(missing) => Err(missing.or_not_found(target).into()),
-    }
+    let Place { name, entry, .. } = place_at(view, demand, target, at, last_link)??;
+    let entry = entry.ok_or_else(|| Refusal::not_found(format!("not found: {target}")))?;
+    Ok((name, entry))
 }
 
 pub(super) fn directory_at(
@@ -536,11 +535,11 @@ pub(super) fn directory_at(
     reader: &Reader,
     target: &Target,
     at: Stamp,
-) -> Result<InodeId, ScanError> {
+) -> Result<Entry, ScanError> {
     let look = reader.look(view)?;
     let (_, entry) = existing(view, look.demand(), target, at, LastLink::Follow)?;
     match entry.is_directory() {
-        true => Ok(entry.inode),
+        true => Ok(entry),
         false => Err(refusals::not_a_directory(target).into()),
     }
 }
@@ -585,6 +584,8 @@ pub(super) fn node(
         gid: entry.attributes.gid,
         extended: entry.attributes.extended,
         version: moment_to_proto(entry.since),
+        stored: entry.origin.stored.map_or(0, |stored| stored.0),
+        has_version_id: entry.origin.has_id,
         ..v1::Node::default()
     };
     match entry.kind {
@@ -602,6 +603,8 @@ pub(super) fn node(
             if let Some(record) = record {
                 node.size = record.totals.bytes;
                 node.files = record.totals.files;
+                node.version_bytes = record.versions.bytes;
+                node.version_files = record.versions.files;
                 node.mtime_ms = record.mtime_ms;
                 node.quota = Some(v1::Quota {
                     bytes: record.quota.bytes,

@@ -49,7 +49,7 @@ pub(super) async fn watch(
     let mut follower = Follower {
         reader,
         target,
-        directory,
+        directory: directory.inode,
         after,
         changes: state.changes(),
         state,

@@ -172,6 +172,16 @@ impl Secured {
                 limit: 1,
                 ..Default::default()
             })),
+            Rpc::ListVersions => ask!(files.list_versions(v1::ListObjectsRequest {
+                target,
+                limit: 1,
+                ..Default::default()
+            })),
+            Rpc::StatVersion => ask!(files.stat_version(v1::StatVersionRequest {
+                bucket: target,
+                key: "a".to_owned(),
+                id: String::new(),
+            })),
             Rpc::RenewTicket => ask!(files.renew_ticket(v1::Block::default())),
             Rpc::Locate => ask!(files.locate(v1::LocateRequest {
                 target,

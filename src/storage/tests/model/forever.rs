@@ -59,12 +59,15 @@ impl Model {
             .get(&(directory, name.clone()))
             .cloned()
             .unwrap_or_default();
-        let older = past.iter().find(|version| version.until == change);
         let newer = past.iter().find(|version| version.until > change);
-        let begun = match newer {
-            Some(newer) => Some((newer.entry.since, newer.entry.is_directory())),
-            None => present.as_ref().map(|node| (node.since, node.is_directory())),
-        };
+        let next = newer
+            .map(|newer| &newer.entry)
+            .or(self.seen.entries.get(&(directory, name.clone())));
+        let change = next
+            .filter(|next| next.since == change)
+            .map_or(change, Entry::first);
+        let older = past.iter().find(|version| version.until == change);
+        let begun = next.map(|next| (next.first(), next.is_directory()));
         let (next, begun) = (begun, begun.filter(|(since, _)| *since == change));
         if older.is_none() && begun.is_none() {
             return Err(RefusalKind::NotFound);
@@ -86,7 +89,7 @@ impl Model {
             back.inode = new.draw_inode();
         }
         // Also for the time when it stood before: it may have another number now, and the time of versions that are not kept.
-        let from = back.as_ref().map_or(change, |back| back.since);
+        let from = older.map_or(change, |older| older.entry.first());
         let back = back.map(Rc::new);
         for (_, tree) in self
             .trees
@@ -139,6 +142,7 @@ impl Model {
             let node = tree.find(directory)?.folder()?.children.get(name)?;
             let shown = Entry {
                 since: entry.since,
+                origin: entry.origin,
                 ..node.entry()
             };
             (shown == *entry).then(|| (**node).clone())

@@ -7,7 +7,9 @@ use std::rc::Rc;
 use minfs_proto::ids::{BlockId, InodeId};
 
 use crate::domain::command::{AttributeChange, RefusalKind, Target};
-use crate::domain::state::{Attributes, Checksums, Entry, EntryKind, Piece, Quota, Right, Stamp, Totals};
+use crate::domain::state::{
+    Attributes, Checksums, Entry, EntryKind, Origin, Piece, Quota, Right, Stamp, Totals,
+};
 
 /// The names from the root to something, without links.
 pub type Way = Vec<String>;
@@ -100,7 +102,7 @@ impl Node {
         }
     }
 
-    /// The same as the state has it, without open writes.
+    /// The same as the state has it, without open writes and without an origin.
     pub fn entry(&self) -> Entry {
         Entry {
             inode: InodeId(self.inode),
@@ -108,6 +110,7 @@ impl Node {
             mtime_ms: self.mtime,
             size: self.content().size,
             attributes: self.attributes.clone(),
+            origin: Origin::default(),
             kind: match &self.kind {
                 Kind::Directory(_) => EntryKind::Directory,
                 Kind::Link(to) => EntryKind::Symlink { target: to.clone() },

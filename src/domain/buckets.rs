@@ -1,0 +1,124 @@
+//! Buckets with versioning, as the rules see them: a directory with the extended attribute [`VERSIONING`].
+//!
+//! It binds every client, not only the S3 gateway: whatever ends below such a directory stays as a noncurrent version.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, UPLOADS, VERSIONING};
+use serde::Deserialize;
+
+use super::state::{Directory, Entry, WITH_VERSIONS};
+use super::tables::ReadTables;
+
+/// The versioning of a bucket that has had it enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Versioning {
+    /// Each new object is a version with an id.
+    Enabled,
+    /// A new object is the version `null`, and takes the place of the one that was.
+    Suspended,
+}
+
+impl Versioning {
+    /// What a directory says about itself.
+    pub(super) fn of(directory: &Entry) -> Option<Versioning> {
+        match directory.attributes.extended.get(VERSIONING)?.as_slice() {
+            b"Enabled" if directory.is_directory() => Some(Versioning::Enabled),
+            b"Suspended" if directory.is_directory() => Some(Versioning::Suspended),
+            _ => None,
+        }
+    }
+}
+
+/// The bucket with versioning that a name is in.
+pub(super) struct Bucket {
+    pub(super) inode: InodeId,
+    pub(super) versioning: Versioning,
+    /// The names from the bucket to that name.
+    pub(super) names: Vec<String>,
+}
+
+/// The nearest bucket with versioning above `name` in `directory`. The parts of uploads are in none.
+pub(super) fn bucket_of<T: ReadTables>(
+    tables: &T,
+    mut directory: InodeId,
+    name: &str,
+) -> Result<Option<Bucket>, T::Error> {
+    let counters = tables.counters()?;
+    if counters.format < WITH_VERSIONS || !counters.keeps_versions {
+        return Ok(None);
+    }
+    let mut names = vec![name.to_owned()];
+    while names.last().is_some_and(|name| name != UPLOADS)
+        && let Some(record) = tables.directory(directory)?
+    {
+        let entry = tables.entry(record.parent, &record.name)?;
+        let entry = entry.filter(|entry| entry.inode == directory);
+        if let Some(versioning) = entry.as_ref().and_then(Versioning::of) {
+            names.reverse();
+            return Ok(Some(Bucket {
+                inode: directory,
+                versioning,
+                names,
+            }));
+        }
+        names.push(record.name);
+        directory = record.parent;
+    }
+    Ok(None)
+}
+
+/// The versioning that applies to `name` in `directory`.
+pub(super) fn versioning_at<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    name: &str,
+) -> Result<Option<Versioning>, T::Error> {
+    Ok(bucket_of(tables, directory, name)?.map(|bucket| bucket.versioning))
+}
+
+/// Whether it is a directory that is an object itself, with a slash at the end of its key.
+pub(super) fn is_folder(entry: &Entry) -> bool {
+    entry.is_directory() && !entry.attributes.extended.contains_key(IMPLICIT)
+}
+
+/// Whether a directory is an object, or has an object or a version below it. A large one counts as such.
+pub(super) fn has_objects<T: ReadTables>(
+    tables: &T,
+    entry: &Entry,
+    record: &Directory,
+) -> Result<bool, T::Error> {
+    /// The most links and empty directories that are looked at.
+    const MAX_SEARCHED: u64 = 256;
+    if is_folder(entry)
+        || record.versions.files > 0
+        || record.totals.bytes > 0
+        || record.totals.files > MAX_SEARCHED
+    {
+        return Ok(true);
+    }
+    let mut directories = vec![entry.inode];
+    while let Some(directory) = directories.pop() {
+        for (_, child) in tables.children(directory, "", MAX_SEARCHED as usize)? {
+            if child.is_file() || is_folder(&child) {
+                return Ok(true);
+            }
+            directories.extend(child.is_directory().then_some(child.inode));
+        }
+    }
+    Ok(false)
+}
+
+/// The version id that a gateway of the release 0.3.0 has stored with an object.
+pub(super) fn id_of_gateway(entry: &Entry) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Stored {
+        version: Option<String>,
+    }
+    let stored = entry.attributes.extended.get(ATTRIBUTES)?;
+    serde_json::from_slice::<Stored>(stored).ok()?.version
+}
+
+/// Whether an object is the version `null`.
+pub(super) fn is_null(entry: &Entry) -> bool {
+    !entry.origin.has_id && id_of_gateway(entry).is_none()
+}

@@ -1,0 +1,616 @@
+//! The versions of objects in a bucket with versioning. Random changes, through the commands of S3 and through those of files,
+//! are compared with a list of versions for each key. The past expires in between, and no version goes with it.
+
+use std::collections::BTreeSet;
+
+use minfs_proto::object_keys::{
+    ATTRIBUTES, IMPLICIT, ITSELF, MARKED, NULL, VERSION_MOMENTS, VERSIONING, path_of, version_id,
+};
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+
+use super::soundness::decoded;
+use super::*;
+use crate::domain::access::Access;
+use crate::domain::objects::{Position, Question, What, list};
+use crate::domain::state::{Quota, Totals, WITH_VERSIONS};
+use crate::domain::versions::{View, place_at};
+
+const KEYS: [&str; 7] = ["a", "a/", "a//x", "a/b", "a/b/", "a/b/c", "d"];
+
+/// A version id, and the size. `None`: a delete marker.
+type Listed = (String, Option<u64>);
+
+/// A state with the bucket `/b`.
+struct Bucket {
+    storage: Storage,
+    _dir: tempfile::TempDir,
+}
+
+fn setting(raw: &str, name: &str, value: Option<&str>) -> Op {
+    Op::Client(ClientOp::SetAttributes {
+        target: target(raw),
+        attributes: extended(name, value),
+    })
+}
+
+fn extended(name: &str, value: Option<&str>) -> AttributeChange {
+    AttributeChange {
+        extended: [(name.to_owned(), value.map(Vec::from))].into(),
+        ..AttributeChange::default()
+    }
+}
+
+fn create_with(raw: &str, kind: NewKind, attributes: AttributeChange) -> Op {
+    let target = target(raw);
+    Op::Client(ClientOp::Create {
+        target,
+        kind,
+        attributes,
+    })
+}
+
+fn of_size(raw: &str, size: usize) -> Op {
+    put(raw, &b"12345678"[..size], &[1, 2])
+}
+
+fn rules(raw: &str, quota: Option<Quota>, keeps_versions: Option<bool>) -> Op {
+    let target = target(raw);
+    Op::Client(ClientOp::SetRules {
+        target,
+        quota,
+        keeps_versions,
+    })
+}
+
+fn delete_object(key: &str) -> Op {
+    Op::Client(ClientOp::DeleteObject {
+        bucket: target("/b"),
+        key: key.to_owned(),
+        condition: Condition::Any,
+    })
+}
+
+fn delete_version(key: &str, id: &str, expired: bool) -> Op {
+    Op::Client(ClientOp::DeleteVersion {
+        bucket: target("/b"),
+        key: key.to_owned(),
+        id: id.to_owned(),
+        expired,
+    })
+}
+
+impl Bucket {
+    fn new(format: u32) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = with_servers(dir.path());
+        let mut bucket = Bucket { storage, _dir: dir };
+        bucket.apply(UpkeepOp::RaiseFormat { format }.into());
+        bucket.apply(mkdir("/b"));
+        bucket
+    }
+
+    fn enabled() -> Self {
+        let mut bucket = Bucket::new(WITH_VERSIONS);
+        bucket.apply(setting("/b", VERSIONING, Some("Enabled")));
+        bucket
+    }
+
+    /// Returns the id that a version of this change has.
+    #[track_caller]
+    fn apply(&mut self, op: Op) -> String {
+        let applied = apply_op(&mut self.storage, op.clone());
+        assert!(applied.is_ok(), "{op:?}: {applied:?}");
+        decoded(&dump(&self.storage)).assert_sound(&BTreeSet::new());
+        version_id(counters(&self.storage).last_stamp.0)
+    }
+
+    fn refusal(&mut self, op: Op) -> String {
+        apply_op(&mut self.storage, op).unwrap_err().message
+    }
+
+    fn expire_all(&mut self) {
+        let done = Ok(Outcome::Reclaimed {
+            records: 0,
+            more: false,
+        });
+        while apply_op(&mut self.storage, reclaim(3, Stamp::PRESENT)) != done {
+            decoded(&dump(&self.storage)).assert_sound(&BTreeSet::new());
+        }
+    }
+
+    /// Makes room for the file of a key, as the gateway does.
+    fn file_for(&mut self, key: &str) -> String {
+        let path = format!("/b{}", path_of(key));
+        for (end, _) in path.match_indices('/').skip(2) {
+            let above = &path[..end];
+            match find(&self.storage, above) {
+                None => self.apply(create_with(
+                    above,
+                    NewKind::Directory,
+                    extended(IMPLICIT, Some("")),
+                )),
+                Some(entry) if entry.is_file() || path[end..] == *"/%" => self.apply(
+                    ClientOp::MoveInside {
+                        target: target(above),
+                    }
+                    .into(),
+                ),
+                Some(_) => continue,
+            };
+        }
+        self.file_of(key)
+    }
+
+    fn file_of(&self, key: &str) -> String {
+        let path = format!("/b{}", path_of(key));
+        match find(&self.storage, &path).is_some_and(|entry| entry.is_directory()) {
+            true => format!("{path}/{ITSELF}"),
+            false => path,
+        }
+    }
+
+    /// All that a list shows, page by page.
+    fn list(&self, with_versions: bool, limit: usize) -> Vec<(String, What)> {
+        let bucket = find(&self.storage, "/b").unwrap();
+        let (mut all, mut next) = (Vec::new(), Some(Position::default()));
+        while let Some(after) = next {
+            let page = self.storage.reader().read(|view| {
+                let question = Question {
+                    access: Access::EVERYTHING.clone(),
+                    at: (!with_versions).then_some(Stamp::PRESENT),
+                    view: Some(View::of(view, &bucket)?).filter(|_| with_versions),
+                    prefix: String::new(),
+                    delimiter: String::new(),
+                    after: after.clone(),
+                    limit,
+                    records: 5,
+                };
+                list(view, bucket.inode, &question)
+            });
+            let page = page.unwrap();
+            assert_ne!(page.next, Some(after), "no progress");
+            all.extend(page.found.into_iter().map(|found| (found.key, found.what)));
+            next = page.next;
+        }
+        all
+    }
+
+    /// The versions of each key, the newest first. Checks that each can be read.
+    fn versions(&self, limit: usize) -> BTreeMap<String, Vec<Listed>> {
+        let mut all: BTreeMap<String, Vec<Listed>> = BTreeMap::new();
+        for (key, what) in self.list(true, limit) {
+            let What::Listed(version) = what else {
+                panic!("{what:?}")
+            };
+            let (file, at) = (
+                target(&format!("/b{}", path_of(&key))),
+                VERSION_MOMENTS.start + version.stored.0,
+            );
+            let read =
+                |view: &StateView<'_>| place_at(view, Demand::UNCHECKED, &file, Stamp(at), LastLink::Follow);
+            let read = self
+                .storage
+                .reader()
+                .read(read)
+                .unwrap()
+                .ok()
+                .and_then(|place| place.entry);
+            assert_eq!(read.as_ref(), version.entry(), "{key}");
+            let of_key = all.entry(key).or_default();
+            assert_eq!(version.is_latest, of_key.is_empty());
+            of_key.push((version.id.clone(), read.map(|entry| entry.size)));
+        }
+        all
+    }
+
+    fn sizes(&self, key: &str) -> Vec<Option<u64>> {
+        let versions = self.versions(2).remove(key).unwrap_or_default();
+        versions.into_iter().map(|(_, size)| size).collect()
+    }
+
+    /// Bytes of what is present, and of noncurrent versions.
+    fn bytes(&self) -> (u64, u64) {
+        let root = decoded(&dump(&self.storage)).directories.remove(&1).unwrap();
+        (root.totals.bytes, root.versions.bytes)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put(&'static str, usize),
+    MakeDirectory(&'static str),
+    Chmod(&'static str),
+    Rename(&'static str, &'static str),
+    Remove(&'static str),
+    RemoveTree(&'static str),
+    DeleteObject(&'static str),
+    DeleteVersion(&'static str, Index, bool),
+    Enable(bool),
+    Snapshot,
+    Expire,
+}
+
+fn a_step() -> impl Strategy<Value = Step> {
+    let (key, directory) = (|| select(&KEYS[..]), || select(&["a", "a/b"][..]));
+    prop_oneof![
+        8 => (key(), 0..9_usize).prop_map(|(key, size)| Step::Put(key, size)),
+        2 => directory().prop_map(Step::MakeDirectory),
+        2 => key().prop_map(Step::Chmod),
+        2 => (key(), key()).prop_map(|(from, to)| Step::Rename(from, to)),
+        1 => key().prop_map(Step::Remove),
+        2 => directory().prop_map(Step::RemoveTree),
+        3 => key().prop_map(Step::DeleteObject),
+        8 => (key(), any::<Index>(), any::<bool>()).prop_map(|(key, which, expired)| Step::DeleteVersion(key, which, expired)),
+        2 => any::<bool>().prop_map(Step::Enable),
+        1 => Just(Step::Snapshot),
+        2 => Just(Step::Expire),
+    ]
+}
+
+/// The versions of each key as AWS documents them, the newest first.
+#[derive(Default)]
+struct Model {
+    keys: BTreeMap<String, Vec<Listed>>,
+    is_suspended: bool,
+    has_snapshot: bool,
+}
+
+impl Model {
+    fn add(&mut self, key: &str, id: String, size: Option<u64>) {
+        let versions = self.keys.entry(key.to_owned()).or_default();
+        if self.is_suspended {
+            versions.retain(|(id, _)| id != NULL);
+        }
+        versions.insert(0, (if self.is_suspended { NULL.to_owned() } else { id }, size));
+    }
+
+    fn present(&self, key: &str) -> Option<u64> {
+        self.keys.get(key)?.first()?.1
+    }
+
+    fn play(&mut self, bucket: &mut Bucket, step: &Step) {
+        let is_file = |bucket: &Bucket, key| find(&bucket.storage, &bucket.file_of(key)).is_some();
+        let is_directory = |bucket: &Bucket, key| {
+            find(&bucket.storage, &format!("/b/{key}")).is_some_and(|entry| entry.is_directory())
+        };
+        match *step {
+            Step::Put(key, size) => {
+                let file = bucket.file_for(key);
+                self.add(key, bucket.apply(of_size(&file, size)), Some(size as u64));
+            }
+            Step::MakeDirectory(key) if self.present(&format!("{key}/")).is_none() => {
+                let path = bucket.file_for(key).replace("/%self", "");
+                bucket.apply(
+                    ClientOp::MoveInside {
+                        target: target(&path),
+                    }
+                    .into(),
+                );
+                let op = if is_directory(bucket, key) {
+                    setting(&path, IMPLICIT, None)
+                } else {
+                    mkdir(&path)
+                };
+                self.add(&format!("{key}/"), bucket.apply(op), Some(0));
+            }
+            Step::Chmod(key) if is_file(bucket, key) => {
+                drop(bucket.apply(chmod(&bucket.file_of(key), 0o600)))
+            }
+            Step::Rename(from, to) if from != to && is_file(bucket, from) => {
+                let (file, size) = (bucket.file_for(to), self.present(from));
+                let id = bucket.apply(rename(&bucket.file_of(from), &file, Replace::Yes));
+                self.add(from, id.clone(), None);
+                self.add(to, id, size);
+            }
+            Step::Remove(key) if is_file(bucket, key) => {
+                self.add(key, bucket.apply(remove(&bucket.file_of(key), false)), None)
+            }
+            Step::RemoveTree(top) if is_directory(bucket, top) => {
+                let id = bucket.apply(remove(&format!("/b/{top}"), true));
+                let is_below = |key: &str| key == top || key.starts_with(&format!("{top}/"));
+                for (_, versions) in self
+                    .keys
+                    .iter_mut()
+                    .filter(|(key, versions)| is_below(key) && versions[0].1.is_some())
+                {
+                    versions.insert(0, (id.clone(), None));
+                }
+            }
+            Step::DeleteObject(key) => self.add(key, bucket.apply(delete_object(key)), None),
+            Step::DeleteVersion(key, which, expired) => self.delete_version(bucket, key, which, expired),
+            Step::Enable(is_on) => {
+                bucket.apply(setting(
+                    "/b",
+                    VERSIONING,
+                    Some(if is_on { "Enabled" } else { "Suspended" }),
+                ));
+                self.is_suspended = !is_on;
+            }
+            Step::Snapshot => drop(
+                bucket.apply(match std::mem::replace(&mut self.has_snapshot, true) {
+                    false => snapshot_of("s", Stamp::PRESENT),
+                    true => group(true, [delete_snapshot("s"), snapshot_of("s", Stamp::PRESENT)]),
+                }),
+            ),
+            Step::Expire => bucket.expire_all(),
+            _ => {}
+        }
+    }
+
+    fn delete_version(&mut self, bucket: &mut Bucket, key: &str, which: Index, expired: bool) {
+        let Some(versions) = self.keys.get_mut(key) else {
+            return assert!(
+                bucket
+                    .refusal(delete_version(key, NULL, expired))
+                    .starts_with("version not found")
+            );
+        };
+        let index = which.index(versions.len());
+        let op = delete_version(key, &versions[index].0, expired);
+        if expired && index == 0 && (versions.len() > 1 || versions[0].1.is_some()) {
+            return assert!(bucket.refusal(op).starts_with("changed since"));
+        }
+        bucket.apply(op);
+        versions.remove(index);
+        self.keys.retain(|_, versions| !versions.is_empty());
+    }
+
+    fn assert_shown_by(&self, bucket: &Bucket, limit: usize) {
+        assert_eq!(bucket.versions(limit), self.keys);
+        let objects = bucket
+            .list(false, limit)
+            .into_iter()
+            .map(|(key, what)| match what {
+                What::Stood(version) => (key, version.entry.size),
+                other => panic!("{other:?}"),
+            });
+        let present = self
+            .keys
+            .keys()
+            .filter_map(|key| Some((key.clone(), self.present(key)?)));
+        assert_eq!(objects.collect::<Vec<_>>(), present.clone().collect::<Vec<_>>());
+        let all: u64 = self.keys.values().flatten().filter_map(|(_, size)| *size).sum();
+        let present: u64 = present.map(|(_, size)| size).sum();
+        assert_eq!(bucket.bytes(), (present, all - present));
+    }
+}
+
+proptest! {
+    #![proptest_config(match std::env::var_os("PROPTEST_CASES") {
+        Some(_) => ProptestConfig::default(),
+        None => ProptestConfig::with_cases(60),
+    })]
+
+    #[test]
+    fn random_changes_leave_the_versions_that_s3_promises(steps in prop::collection::vec(a_step(), 1..50), empties: bool) {
+        let (mut bucket, mut model) = (Bucket::enabled(), Model::default());
+        for (number, step) in steps.iter().enumerate() {
+            model.play(&mut bucket, step);
+            model.assert_shown_by(&bucket, 1 + number % 4);
+        }
+        // Nothing is left when each version is deleted, or the bucket.
+        if empties {
+            for (key, versions) in &model.keys {
+                for (id, _) in versions {
+                    bucket.apply(delete_version(key, id, false));
+                }
+            }
+            assert_eq!(bucket.bytes(), (0, 0));
+        } else {
+            bucket.apply(remove("/b", true));
+        }
+        if model.has_snapshot {
+            bucket.apply(delete_snapshot("s"));
+        }
+        bucket.expire_all();
+        let tables = decoded(&dump(&bucket.storage));
+        tables.assert_no_past();
+        assert_eq!((tables.runs.len(), tables.directories[&1].versions), (0, Totals::default()));
+    }
+}
+
+#[test]
+fn versions_count_for_quotas_and_a_delete_never_fails_for_them() {
+    let mut bucket = Bucket::enabled();
+    let quota = Quota {
+        bytes: Some(10),
+        files: Some(3),
+    };
+    bucket.apply(mkdir("/b/d"));
+    bucket.apply(rules("/b/d", Some(quota), None));
+    let first = bucket.apply(of_size("/b/d/k", 5));
+    bucket.apply(of_size("/b/d/k", 5));
+    let full = "quota exceeded: /b/d may have 10 bytes";
+    assert_eq!(bucket.refusal(of_size("/b/d/k", 1)), full);
+    assert_eq!(bucket.refusal(rename("/b/d/k", "/b/d/j", Replace::No)), full);
+    bucket.apply(of_size("/b/d/k", 0));
+    bucket.apply(delete_object("d/k"));
+    assert_eq!(
+        bucket.refusal(delete_object("d/k")),
+        "quota exceeded: /b/d may have 3 files"
+    );
+    bucket.apply(delete_version("d/k", &first, false));
+    bucket.apply(of_size("/b/d/k", 5));
+    assert_eq!(bucket.sizes("d/k"), [Some(5), None, Some(0), Some(5)]);
+}
+
+#[test]
+fn what_was_overwritten_without_versioning_is_no_version() {
+    let mut bucket = Bucket::new(WITH_VERSIONS);
+    bucket.apply(of_size("/b/k", 1));
+    bucket.apply(of_size("/b/k", 2));
+    assert_eq!(bucket.sizes("k"), [Some(2), Some(1)], "the past is a gift");
+    bucket.apply(setting("/b", VERSIONING, Some("Enabled")));
+    assert_eq!(bucket.versions(1)["k"], [(NULL.to_owned(), Some(2))]);
+    bucket.apply(delete_version("k", NULL, false));
+    assert_eq!((bucket.sizes("k"), find(&bucket.storage, "/b/k")), (vec![], None));
+}
+
+#[test]
+fn a_deleted_version_goes_for_good_and_an_expired_one_stays_in_the_past() {
+    for (expired, left) in [(false, None), (true, Some(1))] {
+        let mut bucket = Bucket::enabled();
+        let id = bucket.apply(of_size("/b/k", 1));
+        let then = counters(&bucket.storage).last_stamp;
+        for op in [
+            chmod("/b/k", 0o600),
+            snapshot_of("s", then),
+            of_size("/b/k", 2),
+            delete_version("k", &id, expired),
+        ] {
+            bucket.apply(op);
+        }
+        let read = |view: &StateView<'_>| tree::entry_at(view, InodeId(2), "k", then);
+        assert_eq!(
+            bucket
+                .storage
+                .reader()
+                .read(read)
+                .unwrap()
+                .map(|entry| entry.size),
+            left
+        );
+        assert_eq!(garbage(&bucket.storage).is_empty(), expired);
+    }
+}
+
+#[test]
+fn a_restored_directory_has_its_versions_and_no_delete_markers() {
+    let mut bucket = Bucket::enabled();
+    let quota = Quota {
+        bytes: Some(3),
+        files: None,
+    };
+    for op in [
+        rules("/b", Some(quota), None),
+        mkdir("/b/d"),
+        of_size("/b/d/k", 1),
+        of_size("/b/d/k", 2),
+        remove("/b/d", true),
+    ] {
+        bucket.apply(op);
+    }
+    assert_eq!(
+        (bucket.sizes("d/k"), bucket.bytes()),
+        (vec![None, Some(2), Some(1)], (0, 3))
+    );
+    bucket.apply(restore("/b/d", "/b/d"));
+    assert_eq!(
+        (bucket.sizes("d/k"), bucket.bytes()),
+        (vec![Some(2), Some(1)], (2, 1))
+    );
+    // A second delete marker is nothing that could be restored.
+    for op in [
+        rules("/b", Some(Quota::default()), None),
+        delete_object("d/k"),
+        delete_object("d/k"),
+        restore("/b/d/k", "/b/d/k"),
+    ] {
+        bucket.apply(op);
+    }
+    assert_eq!(bucket.sizes("d/k"), [Some(2), None, None, Some(2), Some(1)]);
+}
+
+#[test]
+fn a_rewrite_and_the_parts_of_uploads_are_no_versions() {
+    let mut bucket = Bucket::enabled();
+    for op in [
+        mkdir("/b/%uploads"),
+        of_size("/b/%uploads/1", 1),
+        of_size("/b/%uploads/1", 2),
+    ] {
+        bucket.apply(op);
+    }
+    let id = bucket.apply(join("/b/k", &["/b/%uploads/1", "/b/%uploads/1"]));
+    bucket.apply(remove("/b/%uploads", true));
+    let (old, mut rewrite) = (find(&bucket.storage, "/b/k").unwrap(), of_size("/b/k", 4));
+    if let Op::Client(ClientOp::Put {
+        attributes,
+        condition,
+        ..
+    }) = &mut rewrite
+    {
+        (attributes.mtime_ms, *condition) = (Some(old.mtime_ms), Condition::Version(old.since));
+    }
+    bucket.apply(rewrite);
+    assert!(old.needs_rewrite() && !find(&bucket.storage, "/b/k").unwrap().needs_rewrite());
+    assert_eq!(bucket.versions(9), [("k".to_owned(), vec![(id, Some(4))])].into());
+    assert_eq!(bucket.bytes(), (4, 0));
+}
+
+/// The commands are those of a gateway of the release 0.3.0.
+#[test]
+fn the_versions_of_an_older_format_stay() {
+    let with_id = |raw: &str, size, id: &str| {
+        let mut op = of_size(raw, size);
+        if let Op::Client(ClientOp::Put { attributes, .. }) = &mut op {
+            *attributes = extended(
+                ATTRIBUTES,
+                Some(&format!(r#"{{"metadata":{{"version":"x"}},"version":"{id}"}}"#)),
+            );
+        }
+        op
+    };
+    let mut bucket = Bucket::new(10);
+    for op in [
+        of_size("/b/k", 8),
+        of_size("/b/k", 1),
+        of_size("/outside", 1),
+        of_size("/outside", 2),
+        group(
+            true,
+            [
+                setting("/b", VERSIONING, Some("Enabled")),
+                rules("/b", None, Some(true)),
+            ],
+        ),
+        with_id("/b/k", 2, "two"),
+        chmod("/b/k", 0o600),
+        with_id("/b/k", 3, "three"),
+        create_with("/b/d", NewKind::Directory, extended(IMPLICIT, Some(""))),
+        with_id("/b/d/f", 4, "four"),
+    ] {
+        bucket.apply(op);
+    }
+    let of_file = bucket.apply(remove("/b/k", false));
+    let of_directory = bucket.apply(remove("/b/d", true));
+    let marked = create_with("/b/m", NewKind::File, extended(MARKED, Some("")));
+    let of_nothing = bucket.apply(group(true, [marked, remove("/b/m", false)]));
+    bucket.apply(
+        UpkeepOp::RaiseFormat {
+            format: WITH_VERSIONS,
+        }
+        .into(),
+    );
+    assert!(
+        bucket
+            .refusal(delete_version("k", "two", false))
+            .starts_with("the upgrade of")
+    );
+    bucket.expire_all();
+
+    let version = |id: &str, size| (id.to_owned(), Some(size));
+    let expected = [
+        ("d/f", vec![(of_directory, None), version("four", 4)]),
+        (
+            "k",
+            vec![
+                (of_file.clone(), None),
+                version("three", 3),
+                version("two", 2),
+                version(NULL, 1),
+            ],
+        ),
+        ("m", vec![(of_nothing, None)]),
+    ];
+    assert_eq!(
+        bucket.versions(2),
+        expected.map(|(key, versions)| (key.to_owned(), versions)).into()
+    );
+    assert_eq!(bucket.bytes(), (2, 10));
+    // A file that `minfs put` replaces has the attributes of the old one, but not its id.
+    bucket.apply(delete_version("k", &of_file, false));
+    let id = bucket.apply(of_size("/b/k", 5));
+    assert_eq!(bucket.versions(2)["k"][..2], [(id, Some(5)), version("three", 3)]);
+}

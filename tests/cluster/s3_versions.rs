@@ -1,0 +1,99 @@
+//! Versions of objects with real servers: they outlive the past, count for quotas, and go by lifecycle rules. The steps through
+//! S3 are in `tests/s3/versions.py`.
+
+use std::fs::File;
+use std::time::{Duration, SystemTime};
+
+use minfs_client::Error;
+
+use crate::s3::{python, succeeds};
+use crate::support::blocks::DataServers;
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::minfs::{done, put};
+use crate::support::s3_gateway::{Gateway, KEY};
+use crate::support::wait::until;
+
+async fn cluster_without_a_past() -> (Cluster, DataServers) {
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        history: "{ keep: 0 }",
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    let data_servers = DataServers::started(&cluster, 3).await;
+    (cluster, data_servers)
+}
+
+/// Returns `false` if Python's modules are not installed.
+fn steps(gateway: &Gateway, steps: &[&str]) -> bool {
+    let command = python(gateway, "tests/s3/versions.py");
+    command.is_some_and(|mut command| {
+        succeeds(command.arg(&gateway.endpoint).args(steps));
+        true
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_stay_when_the_past_expires() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_without_a_past().await;
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let gateway = Gateway::start(&servers, &[]);
+    if !steps(
+        &gateway,
+        &["the_version_null", "folders", "reads_while_others_write", "write"],
+    ) {
+        return;
+    }
+    let local = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&local, b"minfs").unwrap();
+    put(&servers, local.path(), "/kept/k/%self");
+    done(&servers, &["rm", "-r", "/kept/dir"]);
+    let said = done(&servers, &["quota", "/kept", "--bytes", "90020"]);
+    assert!(
+        said.contains("bytes: 90014 (90009 in noncurrent versions), at most 90020"),
+        "{said}"
+    );
+    // It expires after all that ended before.
+    done(&servers, &["mkdir", "/last"]);
+    done(&servers, &["rm", "/last"]);
+    until("the past has expired", EVENTUALLY, async || {
+        matches!(client.history("/last").await, Err(Error::NotFound(_))).then_some(())
+    })
+    .await;
+    steps(&gateway, &["all_are_there"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_without_a_past().await;
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let local = tempfile::NamedTempFile::new().unwrap();
+    let long_ago = SystemTime::now() - Duration::from_secs(100 * 24 * 3600);
+    File::open(&local).unwrap().set_modified(long_ago).unwrap();
+    done(&servers, &["mkdir", "/rules"]);
+    put(&servers, local.path(), "/rules/old-mtime");
+    let gateway = Gateway::start(&servers, &[]);
+    if !steps(&gateway, &["set_rules"]) {
+        return;
+    }
+    // A gateway applies the rules when it starts. The loader expands `$LIB`.
+    let environment = [
+        ("MINFS_ACCESS_KEY", KEY[0]),
+        ("MINFS_SECRET_KEY", KEY[1]),
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME", "+10d"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    let _ahead = Gateway::start_with(&servers, &[], &environment);
+    until("the last rule is applied", EVENTUALLY, async || {
+        matches!(
+            client.stat_version("/rules", "marker/k", "").await,
+            Err(Error::NotFound(_))
+        )
+        .then_some(())
+    })
+    .await;
+    steps(&gateway, &["rules_were_applied"]);
+}

@@ -1,0 +1,168 @@
+"""Versions, folder objects and lifecycle rules, tried with boto3 on a cluster whose past expires at once.
+
+Usage: versions.py ENDPOINT STEP. `tests/cluster/s3_versions.rs` calls the steps, and does something else between them.
+"""
+
+import concurrent.futures
+import datetime
+import sys
+import threading
+
+from behaviour import S3, content, keys, put, refused
+
+
+def versioning(bucket, status="Enabled"):
+    S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+
+
+def new_bucket(name, status="Enabled"):
+    S3.create_bucket(Bucket=name)
+    if status:
+        versioning(name, status)
+    return name
+
+
+def versions(bucket, key):
+    """The contents of the versions of a key, the newest first, and the number of its delete markers."""
+    contents, markers = [], 0
+    for page in S3.get_paginator("list_object_versions").paginate(Bucket=bucket, Prefix=key, MaxKeys=2):
+        ids = [one["VersionId"] for one in page.get("Versions", []) if one["Key"] == key]
+        contents += [content(bucket, key, VersionId=version) for version in ids]
+        markers += sum(one["Key"] == key for one in page.get("DeleteMarkers", []))
+    return contents, markers
+
+
+def write():
+    bucket = new_bucket("kept")
+    for key in ("k", "dir/k", "folder/"):
+        put(bucket, key, body=b"one")
+        put(bucket, key, body=b"two" * 10_000)
+    S3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    put(bucket, "k/below", "folder/")
+    S3.delete_object(Bucket=bucket, Key="never")
+    put(new_bucket("plain", None), "k", "k", body=b"x")
+
+
+def all_are_there():
+    """`minfs` has replaced `k` and deleted `dir`, and the past has expired."""
+    both = [b"two" * 10_000, b"one"]
+    assert versions("kept", "k") == ([b"minfs", *both], 0)
+    assert versions("kept", "dir/k") == (both, 1)
+    assert versions("kept", "folder/") == ([b"", *both], 0)
+    assert versions("kept", "never") == ([], 1)
+    assert versions("plain", "k") == ([b"x"], 0)
+    refused("QuotaExceeded", 403, S3.put_object, Bucket="kept", Key="k", Body=b"x" * 10)
+    [marker] = S3.list_object_versions(Bucket="kept", Prefix="dir/")["DeleteMarkers"]
+    S3.delete_object(Bucket="kept", Key="dir/k", VersionId=marker["VersionId"])
+    assert content("kept", "dir/k") == both[0]
+    oldest = S3.list_object_versions(Bucket="kept", Prefix="dir/")["Versions"][-1]["VersionId"]
+    S3.copy_object(Bucket="plain", Key="copy", CopySource={"Bucket": "kept", "Key": "dir/k", "VersionId": oldest})
+    assert content("plain", "copy") == b"one"
+    listed = S3.list_object_versions(Bucket="kept")
+    named = [{"Key": one["Key"], "VersionId": one["VersionId"]} for one in listed["Versions"] + listed["DeleteMarkers"]]
+    assert "Errors" not in S3.delete_objects(Bucket="kept", Delete={"Objects": named})
+    S3.delete_bucket(Bucket="kept")
+
+
+def the_version_null():
+    bucket = new_bucket("null", None)
+    put(bucket, "k", body=b"secret")
+    put(bucket, "k", body=b"clean")
+    versioning(bucket)
+    put(bucket, "k", body=b"with id")
+    assert versions(bucket, "k") == ([b"with id", b"clean"], 0)
+    versioning(bucket, "Suspended")
+    put(bucket, "k", body=b"first")
+    put(bucket, "k", body=b"second")
+    assert versions(bucket, "k") == ([b"second", b"with id"], 0)
+    assert S3.delete_object(Bucket=bucket, Key="k")["VersionId"] == "null"
+    assert versions(bucket, "k") == ([b"with id"], 1)
+    S3.delete_object(Bucket=bucket, Key="k", VersionId="null")
+    assert content(bucket, "k") == b"with id"
+
+
+def folders():
+    for bucket in (new_bucket("folders", None), new_bucket("folder-versions")):
+        S3.put_object(Bucket=bucket, Key="a/", Metadata={"n": "1"})
+        S3.copy_object(Bucket=bucket, Key="file", CopySource=f"{bucket}/a/")
+        S3.copy_object(Bucket=bucket, Key="b/", CopySource=f"{bucket}/file")
+        assert keys(bucket) == (["a/", "b/", "file"], [])
+        assert S3.head_object(Bucket=bucket, Key="b/")["Metadata"] == {"n": "1"}
+        refused("PreconditionFailed", 412, S3.put_object, Bucket=bucket, Key="a/", Body=b"x", IfNoneMatch="*")
+        refused("PreconditionFailed", 412, S3.put_object, Bucket=bucket, Key="a/", IfMatch='"other"')
+        S3.put_object(Bucket=bucket, Key="a/", Body=b"x", IfMatch=S3.head_object(Bucket=bucket, Key="a/")["ETag"])
+        assert content(bucket, "a/") == b"x"
+        S3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a/"}, {"Key": "b/"}]})
+        assert keys(bucket) == (["file"], [])
+    assert versions("folder-versions", "a/") == ([b"x", b""], 1)
+
+
+def reads_while_others_write():
+    bucket, done = new_bucket("busy"), threading.Event()
+
+    def overwrite():
+        for _ in range(2000):
+            if done.is_set():
+                return
+            put(bucket, "k", body=b"other")
+
+    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+        writers = [pool.submit(overwrite) for _ in range(2)]
+        try:
+            for number in range(15):
+                body = f"{number}".encode()
+                version = S3.put_object(Bucket=bucket, Key="k", Body=body)["VersionId"]
+                source = {"Bucket": bucket, "Key": "k", "VersionId": version}
+                answers = [
+                    S3.get_object(**source),
+                    S3.copy_object(Bucket=bucket, Key="copy", CopySource=source),
+                ]
+                assert [answer["ResponseMetadata"]["RetryAttempts"] for answer in answers] == [0, 0]
+                assert (answers[0]["Body"].read(), content(bucket, "copy")) == (body, body)
+        finally:
+            done.set()
+    for writer in writers:
+        writer.result()
+
+
+def set_rules():
+    """`minfs` has put `old-mtime`, with an mtime of long ago."""
+    modified = S3.head_object(Bucket="rules", Key="old-mtime")["LastModified"]
+    assert datetime.datetime.now(datetime.timezone.utc) - modified < datetime.timedelta(hours=1), modified
+    listed = S3.list_objects_v2(Bucket="rules")["Contents"]
+    S3.put_object_tagging(Bucket="rules", Key="old-mtime", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    assert S3.list_objects_v2(Bucket="rules")["Contents"] == listed, "tags do not make it younger"
+    versioning("rules")
+    for key in ("all/k", "spared/k", "young/k", "marker/k"):
+        for body in (b"1", b"2", b"3"):
+            put("rules", key, body=body)
+    put("rules", "current/", "current/k")
+    S3.delete_object(Bucket="rules", Key="marker/k")
+    rules = {
+        "old-mtime": {"Expiration": {"Days": 30}},
+        "current/": {"Expiration": {"Days": 5}},
+        "all/": {"NoncurrentVersionExpiration": {"NoncurrentDays": 5}},
+        "spared/": {"NoncurrentVersionExpiration": {"NoncurrentDays": 5, "NewerNoncurrentVersions": 1}},
+        "young/": {"NoncurrentVersionExpiration": {"NoncurrentDays": 30}},
+        "marker/": {
+            "NoncurrentVersionExpiration": {"NoncurrentDays": 5},
+            "Expiration": {"ExpiredObjectDeleteMarker": True},
+        },
+    }
+    rules = [{"Status": "Enabled", "Filter": {"Prefix": prefix}, **rule} for prefix, rule in rules.items()]
+    S3.put_bucket_lifecycle_configuration(Bucket="rules", LifecycleConfiguration={"Rules": rules})
+
+
+def rules_were_applied():
+    """A gateway whose clock is ten days ahead has applied them."""
+    assert keys("rules") == (["all/k", "old-mtime", "spared/k", "young/k"], [])
+    assert versions("rules", "all/k") == ([b"3"], 0)
+    assert versions("rules", "spared/k") == ([b"3", b"2"], 0)
+    assert versions("rules", "young/k") == ([b"3", b"2", b"1"], 0)
+    assert versions("rules", "marker/k") == ([], 0)
+    assert versions("rules", "current/") == versions("rules", "current/k") == ([b""], 1)
+
+
+if __name__ == "__main__":
+    for step in sys.argv[2:]:
+        globals()[step]()
