@@ -61,6 +61,7 @@ wordings! {
         ConditionFailed: other_version_required(path) = "changed since the required version: {path}";
         ConditionFailed: other_version_written(path) =
             "the file has changed since the version that the write builds on: {path}";
+        ConditionFailed: keeps_being_replaced(path) = "other clients keep replacing it: {path}";
         PastExpired: past_expired(horizon, at) = "the past is kept from {horizon} on; {at} is earlier";
         ChangesExpired: changes_expired(after) =
             "changes after {after} are not known any more: list the directory again";

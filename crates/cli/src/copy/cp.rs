@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
 
 use clap::Args;
+use minfs_client::proto::refusals;
 use minfs_client::{Client, Error, Moment};
 
 use super::location::remote_path;
@@ -159,8 +160,7 @@ impl Copying<'_> {
             return Err(source.not_a_directory());
         }
         if directory && !recursive {
-            let message = format!("a directory needs -r: {}", source.shown());
-            return Err(Error::FailedPrecondition(message).into());
+            return Err(Error::from(refusals::needs_recursion(source.shown())).into());
         }
         let (target, there) = match (there, found.kind) {
             (Some(Kind::Directory), _) if from.content => (to.location.clone(), There::Unknown),

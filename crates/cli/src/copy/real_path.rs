@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
+use minfs_client::proto::refusals;
 use minfs_client::{Client, Error};
 
 use crate::output::{join, parent_of};
@@ -41,9 +42,7 @@ impl RealPaths {
             }
             links += 1;
             if links > MAX_LINKS {
-                return Err(Error::FailedPrecondition(format!(
-                    "too many symbolic links: {path}"
-                )));
+                return Err(Error::from(refusals::too_many_links(path)));
             }
             if to.starts_with('/') {
                 real = "/".to_owned();

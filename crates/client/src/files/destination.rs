@@ -10,6 +10,7 @@
 //! | nothing | a delete of the name, which usually finds nothing, and the write |
 //! | nothing, and what appears must stay | a create, which refuses any entry, and the write: both or none |
 
+use minfs_proto::refusals;
 use minfs_proto::v1::{Condition, Create, Delete, Kind, Node, Target};
 
 use super::Files;
@@ -118,9 +119,7 @@ impl Files {
             };
         }
         let name = &to.target.path;
-        Err(Error::FailedPrecondition(format!(
-            "other clients keep replacing it: {name}"
-        )))
+        Err(refusals::keeps_being_replaced(name).into())
     }
 
     /// The condition "no file" is not enough: a link that points to nothing meets it.
