@@ -48,6 +48,7 @@ mod rights;
 mod s3;
 mod s3_versions;
 mod security;
+mod stand_ins;
 mod standalone;
 mod start_order;
 mod state_hash;

@@ -1,0 +1,124 @@
+//! A read at a moment whose version was thinned out says which version it gives instead.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::{Client, Moment};
+use serde_json::Value;
+
+use crate::support::blocks::DataServers;
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::minfs::{ended, minfs};
+use crate::support::wait::until;
+
+/// Writes seven files below `directory`. Returns the time of the version of the first, and of the last, in Unix milliseconds.
+async fn write_files(client: &Client, directory: &str, text: &'static str) -> (i64, i64) {
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let mut times = Vec::new();
+    for number in 0..7 {
+        let path = format!("{directory}/sub/f{number}");
+        let content = Content::new(Box::new(text.as_bytes()), Some(text.len() as u64), text);
+        files.put(content, &path, &|_| ()).await.unwrap();
+        times.push(Moment::of_change(client.stat(&path).await.unwrap().version).unix_ms());
+    }
+    until("the millisecond has passed", EVENTUALLY, async || {
+        (Utc::now().timestamp_millis() > times[6]).then_some(())
+    })
+    .await;
+    (times[0], times[6])
+}
+
+fn time(unix_ms: i64) -> String {
+    let time = DateTime::from_timestamp_millis(unix_ms).unwrap();
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// Writes three versions of the files within one minute. Returns their directory, the moments of the first and of the second
+/// versions, and the time of the second version of `sub/f0`.
+async fn three_versions(client: &Client) -> (String, [String; 3]) {
+    for attempt in 0..3 {
+        let directory = format!("/d{attempt}");
+        let below = format!("{directory}/sub");
+        client.create_with_parents(&below).await.unwrap();
+        let (begun, first) = write_files(client, &directory, "one").await;
+        let (given, second) = write_files(client, &directory, "two").await;
+        let (_, end) = write_files(client, &directory, "three").await;
+        // What stands at the end of a minute is kept.
+        if begun / 60_000 == end / 60_000 {
+            return (directory, [first, second, given].map(time));
+        }
+    }
+    panic!("each attempt met the end of a minute");
+}
+
+/// Runs a line in the shell, which runs it as `minfs` does. Returns stdout and stderr.
+fn run(servers: &str, line: &str) -> (String, String) {
+    let mut shell = minfs(servers, &["shell"]).stdin(Stdio::piped()).spawn().unwrap();
+    writeln!(shell.stdin.take().unwrap(), "{line}").unwrap();
+    let output = ended(shell, line);
+    assert!(output.status.success(), "{line}: {output:?}");
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (text(output.stdout), text(output.stderr))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_that_reads_the_past_names_a_stand_in() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    let _data_servers = DataServers::started(&cluster, 3).await;
+    let (top, [first, second, given]) = three_versions(&cluster.any_client().await).await;
+    let (servers, file) = (cluster.servers(), format!("{top}/sub/f0"));
+    let local = tempfile::tempdir().unwrap();
+    let local = local.path().display();
+    let note =
+        format!("minfs: {file}: the version of that moment was thinned out; using the one of {given}\n");
+
+    for command in [
+        format!("ls {file}"),
+        format!("ls '{top}/sub/*0'"),
+        format!("stat {file}"),
+        format!("cat {file}"),
+        format!("get {file} {local}/got"),
+        format!("cp minfs:{file} {local}/copied"),
+        format!("cp minfs:{file} minfs:/copied"),
+        format!("restore {file} --to /restored"),
+    ] {
+        let (_, said) = run(&servers, &format!("{command} --at {first}"));
+        assert_eq!(said, note, "{command}");
+    }
+    for command in [
+        format!("ls -R {top}"),
+        format!("du {top}"),
+        format!("cp -r minfs:{top} {local}/tree"),
+        format!("cp -r minfs:{top} minfs:/tree"),
+        format!("sync minfs:{top} {local}/synced"),
+        format!("sync minfs:{top} minfs:/synced"),
+        format!("restore {top} --to /restored-tree"),
+    ] {
+        let (_, said) = run(&servers, &format!("{command} --at {first}"));
+        assert!(said.starts_with(&note), "{command}: {said}");
+        assert_eq!(said.matches("thinned out").count(), 5, "{command}: {said}");
+        assert!(said.contains("for 2 more"), "{command}: {said}");
+    }
+
+    assert_eq!(run(&servers, &format!("cat {file} --at {first}")).0, "two");
+    let exact = run(&servers, &format!("cat {file} --at {second}"));
+    assert_eq!(exact, ("two".to_owned(), String::new()));
+    let json = |line: String| serde_json::from_str::<Value>(&run(&servers, &line).0).unwrap();
+    assert_eq!(
+        json(format!("--json stat {file} --at {first}"))["stand_in"],
+        given
+    );
+    let listed = json(format!("--json ls {top}/sub --at {first}"));
+    assert_eq!(listed["entries"][0]["stand_in"], given);
+    assert_eq!(
+        json(format!("--json stat {file} --at {second}")).get("stand_in"),
+        None
+    );
+}
