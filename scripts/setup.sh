@@ -8,6 +8,7 @@
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
 #   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
 #   scripts/setup.sh s3             an S3 server (moto) and a client (boto3), for the tests of backups and of the gateway
+#   scripts/setup.sh lint           shellcheck and ruff, for scripts/lint.sh
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
 # to run. It never installs Rust. The exit code is 0 when nothing is missing.
@@ -17,6 +18,7 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 packages=()
 problems=()
 s3=
+ruff=
 
 # need COMMAND PACKAGE...
 need() {
@@ -58,8 +60,14 @@ for what in "$@"; do
         python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
         s3="$HOME/.cache/minfs/s3"
         ;;
+    lint)
+        need shellcheck shellcheck
+        need python3 python3
+        python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
+        ruff="$HOME/.cache/minfs/ruff"
+        ;;
     *)
-        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus, rsync or s3" >&2
+        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus, rsync, s3 or lint" >&2
         exit 2
         ;;
     esac
@@ -101,6 +109,16 @@ if [[ -n "$s3" && ! (-e "$s3/complete" && -d "$s3/botocore-$boto.dist-info") && 
     else
         tail -n 20 <<<"$said" >&2
         problems+=("pip could not install moto; its last output is above")
+    fi
+fi
+
+# Not a Debian package either.
+if [[ -n "$ruff" && ! -x "$ruff/bin/ruff" && ${#problems[@]} == 0 ]]; then
+    echo "setup.sh: installing ruff in $ruff"
+    rm -rf "$ruff"
+    if ! said="$(python3 -m pip install --no-compile --target "$ruff" ruff==0.17.5 2>&1 </dev/null)"; then
+        tail -n 20 <<<"$said" >&2
+        problems+=("pip could not install ruff; its last output is above")
     fi
 fi
 

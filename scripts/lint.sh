@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Checks shell scripts with shellcheck, and Python files with ruff (ruff.toml has the rules).
+#
+#   scripts/lint.sh
+#
+# It checks every such file that git tracks or could track, except those in scripts/lint-exempt.txt.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+scripts/setup.sh lint
+listed="$(git -c core.quotePath=false ls-files --cached --others --exclude-standard)"
+shell=()
+python=()
+while IFS= read -r file; do
+    [[ -f "$file" ]] || continue
+    # A program without an extension is known by its first line.
+    first=
+    if [[ -x "$file" ]]; then
+        IFS= read -r -n 100 first <"$file" || true
+    fi
+    if [[ "$file" == *.sh || "$first" =~ ^#!.*[/\ ](ba)?sh($|\ ) ]]; then
+        shell+=("$file")
+    elif [[ "$file" == *.py || "$first" =~ ^#!.*python ]]; then
+        python+=("$file")
+    fi
+done < <(grep --invert-match --line-regexp --fixed-strings --file scripts/lint-exempt.txt <<<"$listed")
+
+status=0
+((${#shell[@]} == 0)) || shellcheck --external-sources -- "${shell[@]}" || status=1
+((${#python[@]} == 0)) || "$HOME/.cache/minfs/ruff/bin/ruff" check --no-cache -- "${python[@]}" || status=1
+echo "lint.sh: checked ${#shell[@]} shell scripts and ${#python[@]} Python files"
+exit "$status"
