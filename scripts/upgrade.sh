@@ -4,7 +4,7 @@
 #
 #   scripts/upgrade.sh [REVISION]
 #
-# REVISION is any revision that git knows. The default is the last release in CHANGELOG.md. Its programs are built in
+# REVISION is release 0.3.0 or a later revision. The default is the last release in CHANGELOG.md. Its programs are built in
 # target/former, which stays for the next run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

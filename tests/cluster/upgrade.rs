@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use minfs::encoding::FORMAT;
+
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::done;
@@ -137,9 +139,14 @@ async fn each_server_changes_its_release_and_no_request_fails() {
         [&former, &new].map(|release| release.program("minfs")),
     );
     transfers.go_on(2).await;
+    let former_format = until("the former release sets its format", EVENTUALLY, async || {
+        format(&cluster)
+    })
+    .await;
 
     let begun = Instant::now();
-    // Two of three get the new release, one of them by a crash, and both go back. Then all get it.
+    // Two of three get the new release, one of them by a crash, and both go back. Then all get it. A DataServer changes
+    // with each, and keeps its packs.
     let steps = [
         (0, &new, false),
         (1, &new, true),
@@ -149,7 +156,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
         (0, &new, true),
         (1, &new, false),
     ];
-    for (step, (n, release, crashes)) in steps.into_iter().enumerate() {
+    for (n, release, crashes) in steps {
         match crashes {
             true => cluster.kill(n),
             false => assert!(cluster.terminate(n).await.success()),
@@ -157,15 +164,14 @@ async fn each_server_changes_its_release_and_no_request_fails() {
         cluster.binary(n, &release.program("metaserver"));
         cluster.start(n);
         cluster.complete().await;
-        let server = step % 4;
-        data.terminate(server).await;
+        data.terminate(n).await;
         data.binary(&release.program("dataserver"));
-        data.start(server);
+        data.start(n);
         data.alive(&cluster.any_client().await, 4).await;
         writers.go_on(30).await;
         transfers.go_on(1).await;
         println!(
-            "{:>6.1?}: {} and DataServer {server} have {}",
+            "{:>6.1?}: {} and DataServer {n} have {}",
             begun.elapsed(),
             cluster.node(n).name,
             release.name
@@ -184,18 +190,24 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     println!("{written} files created and {transferred} transferred, no request failed");
     done(&cluster.servers(), &["cluster", "--verify"]);
     data.healthy(&cluster.any_client().await, 3 * EVENTUALLY).await;
-    the_former_release_is_refused_if_it_cannot_read_the_state(&mut cluster, &former).await;
+    let raised = async || (format(&cluster) == Some(FORMAT)).then_some(());
+    until("the state has the format of this release", EVENTUALLY, raised).await;
+    match former_format == FORMAT {
+        true => println!("both releases have the same format"),
+        false => the_former_release_is_refused(&mut cluster, &former).await,
+    }
 }
 
-async fn the_former_release_is_refused_if_it_cannot_read_the_state(cluster: &mut Cluster, former: &Release) {
-    let raised = "so the state uses it from now on";
-    if cluster
-        .all()
-        .into_iter()
-        .all(|n| !cluster.log(n).contains(raised))
-    {
-        return println!("both releases have the same format");
-    }
+/// The highest format that a leader has given the state. A new cluster gets one, too.
+fn format(cluster: &Cluster) -> Option<u32> {
+    let logs: String = cluster.all().into_iter().map(|n| cluster.log(n)).collect();
+    let raises = logs.split("all MetaServers can read format ").skip(1);
+    raises
+        .filter_map(|rest| rest.split_once(',')?.0.parse().ok())
+        .max()
+}
+
+async fn the_former_release_is_refused(cluster: &mut Cluster, former: &Release) {
     assert!(cluster.terminate(0).await.success());
     cluster.binary(0, &former.program("metaserver"));
     cluster.start(0);
