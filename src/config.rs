@@ -9,6 +9,7 @@
 //!
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
 
+pub mod arguments;
 mod read;
 #[cfg(test)]
 mod tests;

@@ -61,18 +61,23 @@ fn start(arguments: &ServerArguments) -> Result<()> {
     durable::create_dir_all(&dir)?;
     // The second one to start must not touch the settings.
     let _lock = durable::lock_directory(&dir)?;
-    let settings = settings(&dir)?;
+    let (settings, warnings) = settings(&dir)?;
     logging::init(&Logging {
         level: settings.config.logging.level.clone(),
         file: settings.config.logging.file.clone(),
         stderr: false,
     })?;
+    for warning in warnings {
+        log::warn!("{warning}");
+        // The log is in a file that few read.
+        eprintln!("minfs server: warning: {warning}");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(arguments, &dir, settings))
 }
 
-/// Reads `config.yaml`. Writes it first, if it is missing.
-fn settings(dir: &Path) -> Result<NodeSettings> {
+/// Reads `config.yaml`. Writes it first, if it is missing. Also returns warnings about it.
+fn settings(dir: &Path) -> Result<(NodeSettings, Vec<String>)> {
     let path = dir.join("config.yaml");
     if !path.try_exists()? {
         // Keys of users are encrypted with it. A start that was interrupted may have made it already.
@@ -85,10 +90,11 @@ fn settings(dir: &Path) -> Result<NodeSettings> {
     }
     let loaded = Config::load(&path)?;
     let data_dir = Some(dir.join("meta"));
-    Ok(loaded.config.for_node(Overrides {
+    let settings = loaded.config.for_node(Overrides {
         data_dir,
         ..Overrides::default()
-    })?)
+    })?;
+    Ok((settings, loaded.warnings))
 }
 
 fn first_config(dir: &Path) -> Result<String> {
@@ -141,7 +147,9 @@ async fn serve(arguments: &ServerArguments, dir: &Path, settings: NodeSettings) 
         // Also ends when the sender is dropped.
         let _ = stopped.await;
     };
-    let gateway = minfs_s3::serve(s3, client, Arc::new(keys), minfs_s3::Settings::default(), stopped);
+    let mut s3_settings = minfs_s3::Settings::default();
+    s3_settings.domains.extend_from_slice(&arguments.domain);
+    let gateway = minfs_s3::serve(s3, client, Arc::new(keys), s3_settings, stopped);
     let gateway = tokio::spawn(gateway);
     // A closed terminal does not end the servers.
     let _ = io::stdout().write_all(credentials.instructions(s3_address, &address).as_bytes());

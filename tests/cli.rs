@@ -62,7 +62,7 @@ fn exit_codes_match_the_help_text() {
     ] {
         let output = minfs(&server, arguments);
         assert_eq!(code(&output), expected, "{arguments:?}: {output:?}");
-        let told = !stderr(&output).is_empty();
+        let told = stderr(&output).lines().any(|line| !line.contains("names only"));
         assert_eq!(
             told,
             expected > 1,
@@ -72,6 +72,49 @@ fn exit_codes_match_the_help_text() {
     let help = minfs(&server, &["--help"]);
     for line in ["0  done", "6  unavailable", "9  any other"] {
         assert!(stdout(&help).contains(line), "{}", stdout(&help));
+    }
+}
+
+#[test]
+fn mirror_and_diff_say_that_they_look_at_names_only_and_are_not_advertised() {
+    let server = Cluster::default().serve();
+    let tree = tempfile::tempdir().unwrap();
+    let help = minfs(&server, &["--help"]);
+    for name in ["mirror", "diff"] {
+        let output = minfs(&server, &[name, tree.path().to_str().unwrap(), "/a"]);
+        assert_eq!(code(&output), 0, "{output:?}");
+        assert!(stderr(&output).contains("names only"), "{output:?}");
+        assert!(!stdout(&help).split_whitespace().any(|word| word == name));
+        assert!(stdout(&minfs(&server, &[name, "--help"])).contains("<LOCAL> <REMOTE>"));
+    }
+}
+
+#[test]
+fn a_capital_m_in_a_duration_is_refused_as_ambiguous() {
+    let server = Cluster::default().serve();
+    let dir = tempfile::tempdir().unwrap();
+    for duration in ["30M", "1h30M", "30M 5s", "1.5 M"] {
+        for before in [
+            &["ls", "--at"][..],
+            &["snapshot", "create", "s", "--at"],
+            &["ls", "--timeout"],
+            &["token", "narrow", "--for"],
+            &["node", "maintenance", "d1", "--for"],
+            &["security", "issue", "user", "anna", "--valid"],
+        ] {
+            let mut command = command(&server, before);
+            let output = command.arg(duration).current_dir(&dir).output().unwrap();
+            assert_eq!(code(&output), 2, "{before:?} {duration}: {output:?}");
+            assert!(stderr(&output).contains("ambiguous"), "{before:?}: {output:?}");
+        }
+    }
+    assert_eq!(code(&minfs(&server, &["ls", "--at", "30M ago"])), 2);
+    for duration in ["30m", "2months", "1month 30min"] {
+        assert_eq!(
+            code(&minfs(&server, &["ls", "--timeout", duration])),
+            0,
+            "{duration}"
+        );
     }
 }
 

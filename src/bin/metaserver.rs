@@ -1,10 +1,11 @@
 //! The MetaServer: `metaserver --config config.yaml --port 9090 --raft-port 10090 [--bootstrap]`.
 
 use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::Parser;
+use minfs::config::arguments::{Arguments, Command, NodeArguments};
 use minfs::config::{self, Config, NodeSettings, Overrides};
 use minfs::node::recover::Remains;
 use minfs::node::restore::Restoration;
@@ -20,79 +21,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The exit code when the disk is full: `EX_TEMPFAIL` of sysexits.h. After a restart the server waits until there is
 /// space.
 const DISK_FULL: u8 = 75;
-
-/// The metadata server of MinFS.
-#[derive(Debug, Parser)]
-#[command(
-    name = "metaserver",
-    version,
-    about = "MinFS's metadata server, replicated through Raft",
-    args_conflicts_with_subcommands = true
-)]
-struct Arguments {
-    #[command(flatten)]
-    node: NodeArguments,
-    /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts
-    #[arg(long)]
-    bootstrap: bool,
-    #[command(subcommand)]
-    command: Option<Command>,
-}
-
-/// Which node this is.
-#[derive(Debug, Args)]
-struct NodeArguments {
-    /// Configuration file
-    #[arg(long, default_value = "config.yaml")]
-    config: PathBuf,
-    /// Port for clients and DataServers [default: server.grpc_port]
-    #[arg(long)]
-    port: Option<u16>,
-    /// Port for the other MetaServers [default: that of this node's raft_addr]
-    #[arg(long)]
-    raft_port: Option<u16>,
-    /// This node's id in raft.peers [default: meta-PORT]
-    #[arg(long)]
-    node_id: Option<String>,
-    /// This node's data directory [default: database.dir]
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
-    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: monitoring.port]
-    #[arg(long)]
-    monitoring_port: Option<u16>,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Make the one MetaServer that is left a cluster of its own, after a majority was lost for good
-    ///
-    /// The MetaServer must be stopped. What the others acknowledged without it is lost. They come back with empty data
-    /// directories and are refilled; their old data are refused.
-    Recover {
-        /// The data directory: the one with lmdb/ and raft/ in it
-        #[arg(long)]
-        data_dir: PathBuf,
-        /// Of a secured cluster: to ask which of the others are left
-        #[command(flatten)]
-        security: security::Arguments,
-        /// Do not ask
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Begin the cluster anew from a backup, after all MetaServers were lost
-    ///
-    /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start.
-    /// Every change after the backup is missing. The others come with empty data directories and are refilled.
-    Restore {
-        #[command(flatten)]
-        node: NodeArguments,
-        /// Do not ask
-        #[arg(long)]
-        yes: bool,
-        /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
-        backup: String,
-    },
-}
 
 fn main() -> ExitCode {
     let Arguments {
@@ -118,7 +46,12 @@ fn main() -> ExitCode {
             yes,
         }) => ("recover", system.block_on(recover(&data_dir, &security, yes))),
         Some(Command::Restore { node, yes, backup }) => match settings(node) {
-            Ok((settings, _)) => ("restore", system.block_on(restore(settings, yes, &backup))),
+            Ok((settings, warnings)) => {
+                for warning in warnings {
+                    eprintln!("metaserver restore: warning: {warning}");
+                }
+                ("restore", system.block_on(restore(settings, yes, &backup)))
+            }
             Err(error) => {
                 eprintln!("metaserver restore: {error}");
                 return ExitCode::from(2);

@@ -6,11 +6,14 @@
 //!
 //! Each known key is removed from its table when it is read. The keys that are left at the end are unknown.
 
+use std::any::Any;
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use config::{File, FileFormat, Value, ValueKind};
 use ipnet::IpNet;
+use minfs_daemon::values::months_warning;
 use minfs_security::old_clients::parse_network;
 
 use super::values::{display, node_id, peer_addr, read_mode, text};
@@ -120,19 +123,19 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
     let Diagnostics {
         mut problems,
         mut obsolete,
+        mut warnings,
     } = diagnostics;
     if !problems.is_empty() {
         problems.sort_by(|a, b| a.key.cmp(&b.key));
         return Err(ParseError::Problems(problems));
     }
     obsolete.sort();
-    let warnings = match obsolete.as_slice() {
-        [] => vec![],
-        keys => vec![format!(
-            "keys of the first server that mean nothing any more: {}",
-            keys.join(", ")
-        )],
-    };
+    if !obsolete.is_empty() {
+        let keys = obsolete.join(", ");
+        warnings.push(format!(
+            "keys of the first server that mean nothing any more: {keys}"
+        ));
+    }
     Ok(Loaded { config, warnings })
 }
 
@@ -201,11 +204,12 @@ fn validate(config: &Config, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Problems and obsolete keys found so far.
+/// Problems, obsolete keys and warnings found so far.
 #[derive(Default)]
 pub(super) struct Diagnostics {
     problems: Vec<Problem>,
     obsolete: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Diagnostics {
@@ -264,7 +268,7 @@ impl Section {
     }
 
     /// Removes a key and reads its value. Returns the default if the key is missing or the value is invalid.
-    pub(super) fn value<T, E: Into<InvalidValue>>(
+    pub(super) fn value<T: Any, E: Into<InvalidValue>>(
         &mut self,
         key: &str,
         default: T,
@@ -274,6 +278,14 @@ impl Section {
         let Some(value) = self.table.remove(key) else {
             return default;
         };
+        if let ValueKind::String(text) = &value.kind
+            && (&default as &dyn Any).is::<Duration>()
+            && let Some(warning) = months_warning(text)
+        {
+            diagnostics
+                .warnings
+                .push(format!("{}: {warning}", self.full_name(key)));
+        }
         read(&value).unwrap_or_else(|invalid| {
             for problem in invalid.into().0 {
                 diagnostics.add(self.full_name(key) + &problem.key, problem.what);

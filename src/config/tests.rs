@@ -660,6 +660,19 @@ logging: { level: "info", file: "./logs/metaServer.log" }
 }
 
 #[test]
+fn a_capital_m_means_months_with_a_warning() {
+    let loaded = parse(&with("history.keep", "2M")).unwrap();
+    assert_eq!(loaded.config, set("history.keep", "2months"));
+    let [warning] = loaded.warnings.as_slice() else {
+        panic!("{:?}", loaded.warnings)
+    };
+    assert!(warning.starts_with("history.keep: `M` in `2M` is ambiguous and means months"));
+    assert!(refusal("backup.every", "30M").contains("means months"));
+    // It is no duration.
+    assert_eq!(set("database.dir", "2M").database.dir, Path::new("2M"));
+}
+
+#[test]
 fn badger_dir_must_not_differ_from_dir() {
     let both = |old: &str| parse(&format!("{PEERS}database: {{ dir: /d, badger_dir: {old} }}\n"));
     assert_eq!(both("/d").unwrap().config.database.dir, Path::new("/d"));

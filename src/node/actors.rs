@@ -22,6 +22,7 @@ use crate::actors::raft_node::messages::LeadershipChanged;
 use crate::actors::raft_node::{RaftNodeActor, RaftNodeSettings};
 use crate::actors::registrar::{Registrar, RegistrarSettings};
 use crate::actors::scheduler::{SchedulerActor, SchedulerNeighbours, SchedulerSettings};
+use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
 use crate::config::{Backup, Config};
 use crate::connections::{self, Threads};
@@ -280,6 +281,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         min_write_replicas: config.cluster.min_write_replicas,
         backup_to: config.backup.to.clone(),
         max_file_size: config.cluster.max_file_size,
+        member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),
         security: core.security.clone(),
     }
 }

@@ -11,6 +11,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 
 use minfs_daemon::durable;
@@ -250,6 +251,14 @@ impl Identity {
     /// The incarnation, which is the Raft node id. It differs from that of an earlier directory of the same node.
     pub fn incarnation(&self) -> NodeId {
         self.inner.incarnation
+    }
+
+    /// When the directory was made or entered its cluster, in Unix milliseconds, as far as the file system knows it.
+    pub fn written_ms(&self) -> Option<i64> {
+        let written = fs::metadata(&self.inner.path).ok()?.modified().ok()?;
+        let since_1970 = written.duration_since(UNIX_EPOCH).ok()?;
+        // Some archives and images give all files the time 0.
+        i64::try_from(since_1970.as_millis()).ok().filter(|ms| *ms > 1000)
     }
 
     /// The cluster to which the directory belongs. `None` for a new directory.

@@ -19,10 +19,11 @@ struct Standalone {
 
 impl Standalone {
     /// Starts it, and waits until it says that it is ready.
-    fn start(data: &Path) -> Standalone {
+    fn start(data: &Path, more: &[&str]) -> Standalone {
         let mut command = minfs("", &["server", "--s3", "127.0.0.1:0", "--data"]);
         command
             .arg(data)
+            .args(more)
             .env("MINFS_ACCESS_KEY", "anna")
             .env("MINFS_SECRET_KEY", "a-secret-of-anna");
         let mut process = command.stderr(Stdio::inherit()).spawn().unwrap();
@@ -72,7 +73,7 @@ fn one_process_has_everything_and_survives_a_crash() {
     let _turn = shared_turn();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("new/data");
-    let first = Standalone::start(&data);
+    let first = Standalone::start(&data, &[]);
     done(&first.server, &["mkdir", "/bucket"]);
     first.python("s3.put_object(Bucket='bucket', Key='a/b', Body=b'written by s3')");
     if modules().is_some() {
@@ -89,8 +90,32 @@ fn one_process_has_everything_and_survives_a_crash() {
     );
     drop(first);
 
-    let mut again = Standalone::start(&data);
+    let mut again = Standalone::start(&data, &[]);
     again.python("assert s3.get_object(Bucket='bucket', Key='a/b')['Body'].read() == b'written by s3'");
     signal(&again.process, Signal::TERM);
     assert!(again.process.wait().unwrap().success());
+}
+
+#[test]
+fn a_host_below_a_domain_names_the_bucket() {
+    let _turn = shared_turn();
+    let dir = tempfile::tempdir().unwrap();
+    let server = Standalone::start(dir.path(), &["--domain", "s3.test", "--domain", "other.test"]);
+    done(&server.server, &["mkdir", "/photos", "/logs"]);
+    // The names are not in the DNS, so only the header has them.
+    server.python(
+        "
+import botocore.auth, botocore.awsrequest, urllib.request
+for domain in ['s3.test', 'other.test', 'localhost']:
+    url = f'{sys.argv[1]}/logs/{domain}'
+    request = botocore.awsrequest.AWSRequest('PUT', url, {'Host': f'photos.{domain}', 'Content-Type': 'text/plain'}, b'x')
+    botocore.auth.S3SigV4Auth(boto3.Session().get_credentials(), 's3', 'us-east-1').add_auth(request)
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    direct.open(urllib.request.Request(url, b'x', dict(request.headers), method='PUT'))",
+    );
+    if modules().is_some() {
+        let photos = done(&server.server, &["ls", "/photos/logs"]);
+        assert_eq!(photos, "localhost\nother.test\ns3.test\n");
+        assert_eq!(done(&server.server, &["ls", "/logs"]), "");
+    }
 }

@@ -9,6 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use minfs_client::Source;
 use minfs_client::names::escape_typed;
+use minfs_daemon::values::check_unambiguous;
 use minfs_security::{Tls, settings as security};
 
 use super::Failure;
@@ -36,11 +37,11 @@ pub(super) const REMOTE: &str = "minfs:";
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
-  1  diff or cluster --verify found differences, fsck or cluster found a problem, or a node
-     is not safe to stop
+  1  cluster --verify found differences, fsck or cluster found a problem, or a node is not
+     safe to stop
   2  the command line is wrong
   3  not found
-  4  already exists (mirror: an entry of another type exists)
+  4  already exists
   5  another wrong request: invalid argument, directory not empty, not a directory, ...
   6  unavailable: the failed request changed nothing, try again
   7  outcome unknown: the failed request may have been executed, check before you try again
@@ -170,6 +171,7 @@ impl Connection {
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    check_unambiguous(text)?;
     if time.is_zero() {
         return Err("must be more than 0".to_string());
     }
@@ -237,7 +239,10 @@ pub(super) enum Command {
     ///
     /// Only the new blocks are written. Other clients see the file grow in one step.
     Append(Append),
-    /// Cut a file after some bytes
+    /// Shrink or extend a file to a size
+    ///
+    /// The rules are those of coreutils' truncate: a missing file is created, and a shorter one is extended with zeros. The
+    /// zeros are stored like other bytes: there are no sparse files.
     Truncate(Truncate),
     /// Make one file of several
     ///
@@ -246,7 +251,8 @@ pub(super) enum Command {
     /// Copy the names of a local tree: create its directories, and an empty file for each file
     ///
     /// Existing entries of the same type are accepted, so you can repeat a mirror. Symbolic links, special
-    /// files and names that are not UTF-8 are skipped and counted.
+    /// files and names that are not UTF-8 are skipped and counted. The exit code is 4 if an entry of another type exists.
+    #[command(hide = true)]
     Mirror {
         #[command(flatten)]
         jobs: Jobs,
@@ -259,7 +265,8 @@ pub(super) enum Command {
     ///
     /// Prints one line per difference: `< path` exists only locally, `> path` exists only in the cluster, `!
     /// path` has different types. Entries that mirror skips are not compared. With exactly one address in
-    /// --server, only this MetaServer is asked.
+    /// --server, only this MetaServer is asked. The exit code is 1 if there are differences.
+    #[command(hide = true)]
     Diff {
         #[command(flatten)]
         jobs: Jobs,
@@ -431,6 +438,10 @@ pub struct ServerArguments {
     /// Where S3 listens. Without a host: only on this machine
     #[arg(long, value_name = "[HOST:]PORT", default_value = "localhost:9000")]
     pub s3: String,
+    /// A name of this machine below which each bucket has a name of its own (photos.s3.example.com); may be repeated
+    /// [default: localhost]
+    #[arg(long, value_name = "NAME")]
+    pub domain: Vec<String>,
 }
 
 impl Command {

@@ -1,8 +1,11 @@
 //! `append`, `truncate`, `join`: changes of a part of a file.
 
+use std::io::{self, Read};
 use std::path::PathBuf;
 
 use clap::Args;
+use minfs_client::files::{Content, TransferError};
+use minfs_client::proto::v1::Condition;
 use minfs_client::{AttributeChange, Client, Error, Target};
 use serde_json::json;
 
@@ -10,6 +13,7 @@ use super::arguments::Blocks;
 use super::nodes::target;
 use super::output::{Output, printable};
 use super::progress::Progress;
+use super::size_change::SizeChange;
 use super::transfer::{files, open_named};
 use super::{Exit, Failure, glob};
 
@@ -48,20 +52,41 @@ fn print_size(out: &mut Output, path: &str, size: u64) {
     }
 }
 
+/// The most blocks in transfer at once when a file is extended.
+const ZERO_BLOCKS: usize = 4;
+
 /// The arguments of `truncate`.
 #[derive(Debug, Args)]
 pub(super) struct Truncate {
-    /// The new size in bytes; the file must have at least as many
-    #[arg(short, long, value_name = "BYTES")]
-    size: u64,
+    /// The new size in bytes, or with a unit: K, M, G, T (also KiB, …: powers of 1,024), KB, MB, … (powers of 1,000). Before
+    /// it: + extend by, - reduce by, < at most, > at least, / round down to a multiple of, % round up to a multiple of
+    #[arg(short, long, value_name = "SIZE", allow_hyphen_values = true, value_parser = SizeChange::parse)]
+    size: SizeChange,
+    /// Do not create a missing file
+    #[arg(short = 'c', long)]
+    no_create: bool,
     /// Absolute path
     pub(super) path: String,
 }
 
 impl Truncate {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        files(client, 1).truncate(&self.path, self.size).await?;
-        print_size(out, &self.path, self.size);
+        let (files, path) = (files(client, ZERO_BLOCKS), self.path.as_str());
+        let size = match files.resize(path, |size| self.size.apply(size), &|_| ()).await {
+            Err(TransferError::Meta(Error::NotFound(_))) if self.no_create => None,
+            Err(TransferError::Meta(Error::NotFound(_))) => {
+                let size = self.size.apply(0);
+                let mut zeros = Content::new(Box::new(io::repeat(0).take(size)), Some(size), path);
+                zeros.condition = Some(Condition::MISSING);
+                Some(files.put(zeros, path, &|_| ()).await?.size)
+            }
+            resized => Some(resized?),
+        };
+        match size {
+            Some(size) => print_size(out, path, size),
+            None if out.json() => out.document(&json!({ "path": path, "size": null })),
+            None => (),
+        }
         Ok(Exit::Ok)
     }
 }

@@ -40,6 +40,7 @@ mod replicas;
 mod s3;
 mod security;
 mod shell;
+mod size_change;
 mod stand_ins;
 #[cfg(test)]
 mod tests;
@@ -393,9 +394,13 @@ impl Session {
             Command::Truncate(truncate) => truncate.run(client, out).await,
             Command::Join(join) => join.run(client, out).await,
             Command::Mirror { local, remote, jobs } => {
+                out.remark(
+                    "mirror copies names only, and its files are empty: `minfs sync` copies the content",
+                );
                 mirror::mirror(client, out, &local, &remote, jobs.get()).await
             }
             Command::Diff { local, remote, jobs } => {
+                out.remark("diff compares names only, not content: `minfs sync --dry-run --checksum` does");
                 let client = self.pinned().await?;
                 diff::diff(&client, out, &local, &remote, jobs.get()).await
             }

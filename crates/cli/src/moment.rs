@@ -1,10 +1,12 @@
 //! `--at`: which earlier moment a command shows.
 //!
-//! A time without a zone is a local time. What could mean several moments is refused.
+//! A time without a zone is a local time. What could mean several moments is refused, and so is a time at which the cluster
+//! did not exist.
 
 use chrono::{DateTime, Days, Local, NaiveDateTime, NaiveTime, TimeZone};
 use clap::Args;
 use minfs_client::{Client, Error, Moment};
+use minfs_daemon::values::check_unambiguous;
 
 use super::Failure;
 
@@ -37,12 +39,15 @@ impl At {
 async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
     let now = Local::now();
     if let Some(time) = parse(typed, now)? {
-        return match time > now {
-            true => Err(Failure::Usage(format!(
-                "{typed} is in the future: {}",
-                time.to_rfc3339()
-            ))),
-            false => Ok(Moment::time(time.timestamp_millis())),
+        if time > now {
+            let message = format!("{typed} is in the future: {}", time.to_rfc3339());
+            return Err(Failure::Usage(message));
+        }
+        let moment = Moment::time(time.timestamp_millis());
+        // The servers refuse the root before the cluster existed. For another path they would only say "not found".
+        return match client.at(moment).stat("/").await {
+            Ok(_) | Err(Error::Denied(_)) => Ok(moment),
+            Err(error) => Err(error.into()),
         };
     }
     let snapshots = client.snapshots().await?.snapshots;
@@ -78,8 +83,11 @@ fn parse(typed: &str, now: DateTime<Local>) -> Result<Option<DateTime<Local>>, F
         };
     }
     let distance = typed.strip_suffix(" ago").unwrap_or(typed);
-    let distance = humantime::parse_duration(distance).ok();
-    let distance = distance.and_then(|distance| chrono::Duration::from_std(distance).ok());
+    let Ok(parsed) = humantime::parse_duration(distance) else {
+        return Ok(None);
+    };
+    check_unambiguous(distance).map_err(Failure::Usage)?;
+    let distance = chrono::Duration::from_std(parsed).ok();
     Ok(distance.and_then(|distance| now.checked_sub_signed(distance)))
 }
 

@@ -23,9 +23,39 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .map_err(|error| format!("must be a duration such as 500ms, 1s or 2m, is `{text}` ({error})"))?;
     match duration {
         _ if duration < Duration::from_millis(1) => Err(format!("must be at least 1ms, is `{text}`")),
-        _ if duration > MAX_DURATION => Err(format!("must be at most a year, is `{text}`")),
+        _ if duration > MAX_DURATION => match months_warning(text) {
+            Some(warning) => Err(format!("must be at most a year: {warning}")),
+            None => Err(format!("must be at most a year, is `{text}`")),
+        },
         _ => Ok(duration),
     }
+}
+
+/// Whether a duration has the unit `M`. It means months here, and minutes in other programs.
+fn has_capital_m(duration: &str) -> bool {
+    duration
+        .split(|c: char| !c.is_alphabetic())
+        .any(|unit| unit == "M")
+}
+
+/// Checks a duration that somebody has typed.
+///
+/// # Errors
+/// It has the unit `M`.
+pub fn check_unambiguous(duration: &str) -> Result<(), String> {
+    match has_capital_m(duration) {
+        true => Err(format!(
+            "`{duration}` is ambiguous: write `m` for minutes or `months` for months, not `M`"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The warning for a server's setting with the unit `M`. It is not refused, because the server must start after an upgrade.
+pub fn months_warning(duration: &str) -> Option<String> {
+    has_capital_m(duration).then(|| {
+        format!("`M` in `{duration}` is ambiguous and means months: write `months`, or `m` for minutes")
+    })
 }
 
 /// Parses a number of bytes such as `4194304` or `4MiB`.

@@ -68,7 +68,10 @@ pub(super) fn completions(
     let quote = line[start..].chars().next().filter(|c| "'\"".contains(*c));
     let commands = Arguments::command();
     let Some(command) = words.first() else {
-        let known = commands.get_subcommands().map(|command| command.get_name());
+        let listed = commands
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set());
+        let known = listed.map(|command| command.get_name());
         let names = known.chain(BUILT_IN).filter(|name| name.starts_with(&begun));
         let mut completions: Vec<Pair> = names.map(|name| pair(name, format!("{name} "))).collect();
         completions.sort_by(|a, b| a.display.cmp(&b.display));

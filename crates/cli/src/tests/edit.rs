@@ -1,7 +1,10 @@
 //! `append`, `truncate`, `join`, and `rm --forever`.
 
+use futures::stream::{self, StreamExt};
+
 use super::transfer::TestEnv;
 use super::*;
+use crate::size_change::SizeChange;
 
 #[tokio::test]
 async fn a_part_of_a_file_changes() {
@@ -15,7 +18,6 @@ async fn a_part_of_a_file_changes() {
 
     let (_, printed) = scene.minfs(&["truncate", "-s", "3", "/f"]).await;
     assert_eq!(printed, "/f: 3 bytes\n");
-    assert_eq!(scene.minfs(&["truncate", "-s", "4", "/f"]).await.0, Exit::Mistake);
 
     scene.minfs(&["put", &two, "/g"]).await;
     let (exit, printed) = scene.minfs(&["join", "/g", "/f", "/both"]).await;
@@ -25,6 +27,89 @@ async fn a_part_of_a_file_changes() {
         scene.minfs(&["join", "/g", "/missing", "/x"]).await.0,
         Exit::NotFound
     );
+}
+
+/// Runs coreutils' `truncate`. Returns whether it succeeds.
+fn truncate(arguments: &[&str]) -> bool {
+    let output = std::process::Command::new("truncate").args(arguments).output();
+    output.unwrap().status.success()
+}
+
+#[tokio::test]
+async fn truncate_gives_the_bytes_that_coreutils_gives() {
+    let scene = TestEnv::new();
+    let numbers = ["0", "010", "1024", "1500", "2K", "K"];
+    let relations = ["", "+", "-", "<", ">", "/", "%"];
+    let regular = relations
+        .iter()
+        .flat_map(|relation| numbers.map(|number| format!("{relation}{number}")));
+    let odd = [
+        "2k",
+        "1KB",
+        "2kB",
+        "3KiB",
+        "",
+        "+",
+        " 5",
+        "5 ",
+        "< 5",
+        "+ 5",
+        "<+5",
+        "++5",
+        "+-5",
+        "0x10",
+        "1.5K",
+        "1B",
+        "1b",
+        "1Ki",
+        "1KIB",
+        "1Kb",
+        "1p",
+        "é",
+        "-1M",
+        "<1g",
+        "<1TB",
+        "/1P",
+        "<7E",
+        "<8E",
+        "0Z",
+        "1Y",
+        "+9223372036854775807",
+        "99999999999999999999",
+    ];
+    let compare = async |(n, size): (usize, String)| {
+        let (name, remote) = (n.to_string(), format!("/{n}"));
+        let local = scene.write(&name, &"0123456789".repeat(150));
+        scene.minfs(&["put", &local, &remote]).await;
+        let done = SizeChange::parse(&size).is_ok()
+            && scene.minfs(&["truncate", "-s", &size, &remote]).await.0 == Exit::Ok;
+        assert_eq!(done, truncate(&["-s", &size, &local]), "{size:?}");
+        assert_eq!(scene.cat(&remote).await, scene.read(&name), "{size:?}");
+    };
+    let sizes = regular.chain(odd.map(str::to_owned)).enumerate();
+    stream::iter(sizes).for_each_concurrent(16, compare).await;
+}
+
+#[tokio::test]
+async fn truncate_creates_a_missing_file_as_coreutils_does() {
+    let scene = TestEnv::new();
+    for (name, size) in [("a", "0"), ("b", "+1500"), ("c", "-5"), ("d", "%4K")] {
+        let (local, remote) = (scene.local(name), format!("/{name}"));
+        assert_eq!(
+            scene.minfs(&["truncate", "-c", "-s", size, &remote]).await.0,
+            Exit::Ok
+        );
+        assert_eq!(scene.minfs(&["stat", &remote]).await.0, Exit::NotFound);
+        assert!(truncate(&["-s", size, &local]));
+        let (_, printed) = scene.json(&["truncate", "-s", size, &remote]).await;
+        assert_eq!(printed, json!({"path": remote, "size": scene.read(name).len()}));
+        assert_eq!(scene.cat(&remote).await, scene.read(name), "{size}");
+    }
+    assert_eq!(
+        scene.minfs(&["truncate", "-s", "1", "/no/f"]).await.0,
+        Exit::NotFound
+    );
+    assert_eq!(scene.minfs(&["truncate", "-s", "1", "/"]).await.0, Exit::Mistake);
 }
 
 #[tokio::test]

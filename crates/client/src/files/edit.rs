@@ -81,6 +81,29 @@ impl Files {
         Ok(())
     }
 
+    /// Gives the file at `path` the size that `new_size` computes from its present one, and returns it. The file is cut, or
+    /// extended with zeros, which take space like other bytes.
+    ///
+    /// # Errors
+    /// Those of [`Self::append`], and [`Error::NotFound`] if the file is missing.
+    pub async fn resize(
+        &self,
+        path: &str,
+        new_size: impl FnOnce(u64) -> u64,
+        progress: Progress<'_>,
+    ) -> Result<u64, TransferError> {
+        let located = self.locate(path).await?;
+        let has = located.node.size;
+        let size = new_size(has);
+        if i64::try_from(size).is_err() {
+            return Err(Error::InvalidArgument(format!("no file can have {size} bytes: {path}")).into());
+        }
+        let added = size.saturating_sub(has);
+        let zeros = Content::new(Box::new(std::io::repeat(0).take(added)), Some(added), path);
+        self.splice(path, &located, size.min(has)..has, zeros, progress)
+            .await
+    }
+
     /// Replaces the bytes `replaced` of a file by `content`. Returns the new size of the file.
     async fn splice(
         &self,

@@ -14,6 +14,7 @@ use super::status::{Failure, code_of};
 use crate::domain::command;
 use crate::encoding::DecodeError;
 
+mod beginning;
 mod changes;
 mod objects;
 mod operations;

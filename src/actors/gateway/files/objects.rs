@@ -6,6 +6,7 @@ use minfs_proto::v1;
 use super::reads::{directory_at, node};
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::files::beginning::check_existed;
 use crate::actors::gateway::rights::{Reader, Rule};
 use crate::actors::gateway::scanner::{ScanError, answer};
 use crate::actors::gateway::status::Failure;
@@ -99,6 +100,7 @@ async fn page<P: Send>(
     };
     let scan = |view: &StateView<'_>, records: usize| {
         let bucket = directory_at(view, &reader, &target, at)?;
+        check_existed(backend, view, bucket.inode, at)?;
         // The walk stays in the last directory of the prefix, so the right is needed there. The walk itself checks
         // directories that have moved away.
         let below = request

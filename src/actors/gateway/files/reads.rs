@@ -18,6 +18,7 @@ use tonic::codegen::BoxStream;
 use crate::actors::gateway::about::path_of;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::files::beginning::check_existed;
 use crate::actors::gateway::files::refused;
 use crate::actors::gateway::locator::Locator;
 use crate::actors::gateway::rights::Reader;
@@ -69,6 +70,7 @@ pub(super) async fn stat(
     let stat = |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry) = existing(view, look.demand(), &target, at, last_link)?;
+        check_existed(backend, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
         Ok(node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?)
     };
@@ -326,11 +328,12 @@ pub(super) async fn list(
     let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
-    let found = backend
-        .scanner
-        .state
-        .read(|view| Ok(directory_at(view, &reader, &target, at)))?;
-    let directory = answer(call, found)?.inode;
+    let find = |view: &StateView<'_>| {
+        let directory = directory_at(view, &reader, &target, at)?.inode;
+        check_existed(backend, view, directory, at)?;
+        Ok(directory)
+    };
+    let directory = answer(call, backend.scanner.state.read(|view| Ok(find(view)))?)?;
     let v1::ListRequest {
         prefix, after, limit, ..
     } = request;

@@ -467,6 +467,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         min_write_replicas: 2,
         backup_to: None,
         max_file_size: LARGEST,
+        member_since_ms: 0,
         security: Default::default(),
     }
 }

@@ -1,0 +1,48 @@
+//! Refuses to show the root at a moment before the cluster existed. Everything else is simply not found then. But the root
+//! has no beginning, and would look like a tree without files: a `sync --delete` from it would empty its destination.
+//!
+//! The state does not know when the cluster was formed. So a moment counts if anything shows that the cluster existed: this
+//! node's data directory, or a change in the state. Only reads ask this, because nodes may differ in the answer. They differ
+//! only in the time before the first change that they find.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::scanner::ScanError;
+use crate::domain::command::Refusal;
+use crate::domain::past::children_at;
+use crate::domain::state::Stamp;
+use crate::domain::tables::{ExpiryKey, ReadTables};
+use crate::storage::StorageError;
+use crate::storage::tables::StateView;
+
+/// The most names of the root that are looked at: it takes a few milliseconds.
+const MAX_NAMES: usize = 4096;
+
+/// Checks that `inode`, which was found at the readable moment `at`, existed then.
+pub(super) fn check_existed(
+    backend: &Backend,
+    view: &StateView<'_>,
+    inode: InodeId,
+    at: Stamp,
+) -> Result<(), ScanError> {
+    if inode != InodeId::ROOT || at.ms() >= backend.settings.member_since_ms || had_changed(view, at)? {
+        return Ok(());
+    }
+    Err(Refusal::from(refusals::before_cluster(at)).into())
+}
+
+/// Whether the state shows a change at `at` or before.
+fn had_changed(view: &StateView<'_>, at: Stamp) -> Result<bool, StorageError> {
+    let counters = view.counters()?;
+    let is_reached = |stamp: Stamp| stamp != Stamp::default() && stamp <= at;
+    let first_ended = view.next_to_expire(&ExpiryKey::default())?;
+    Ok(at == Stamp::PRESENT
+        || is_reached(counters.horizon)
+        || is_reached(counters.last_stamp)
+        || first_ended.is_some_and(|first| is_reached(first.until))
+        // A snapshot is always readable.
+        || view.snapshot_in(at, Stamp(at.0.saturating_add(1)))?
+        || !children_at(view, InodeId::ROOT, "", at, MAX_NAMES)?.children.is_empty())
+}

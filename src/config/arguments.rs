@@ -1,0 +1,83 @@
+//! The command line of `metaserver`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Parser, Subcommand};
+use minfs_security::settings as security;
+
+/// The metadata server of MinFS.
+#[derive(Debug, Parser)]
+#[command(
+    name = "metaserver",
+    version,
+    about = "MinFS's metadata server, replicated through Raft",
+    args_conflicts_with_subcommands = true
+)]
+pub struct Arguments {
+    /// Which node this is.
+    #[command(flatten)]
+    pub node: NodeArguments,
+    /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts
+    #[arg(long)]
+    pub bootstrap: bool,
+    /// `None`: it serves.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+/// Which node this is.
+#[derive(Debug, Args)]
+pub struct NodeArguments {
+    /// Configuration file
+    #[arg(long, default_value = "config.yaml")]
+    pub config: PathBuf,
+    /// Port for clients and DataServers [default: server.grpc_port]
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// Port for the other MetaServers [default: that of this node's raft_addr]
+    #[arg(long)]
+    pub raft_port: Option<u16>,
+    /// This node's id in raft.peers [default: meta-PORT]
+    #[arg(long)]
+    pub node_id: Option<String>,
+    /// This node's data directory [default: database.dir]
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: monitoring.port]
+    #[arg(long)]
+    pub monitoring_port: Option<u16>,
+}
+
+/// What an operator does with a MetaServer that is stopped.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Make the one MetaServer that is left a cluster of its own, after a majority was lost for good
+    ///
+    /// The MetaServer must be stopped. What the others acknowledged without it is lost. They come back with empty data
+    /// directories and are refilled; their old data are refused.
+    Recover {
+        /// The data directory: the one with lmdb/ and raft/ in it
+        #[arg(long)]
+        data_dir: PathBuf,
+        /// Of a secured cluster: to ask which of the others are left
+        #[command(flatten)]
+        security: security::Arguments,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Begin the cluster anew from a backup, after all MetaServers were lost
+    ///
+    /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start.
+    /// Every change after the backup is missing. The others come with empty data directories and are refilled.
+    Restore {
+        /// Which node this is.
+        #[command(flatten)]
+        node: NodeArguments,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+        /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
+        backup: String,
+    },
+}
