@@ -109,3 +109,41 @@ pub use self::users::NewKey;
 
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The frozen program of the last release compiles against this crate with an addition:
+///
+/// ```no_run
+/// mod program {
+///     mod minfs_client {
+///         pub use ::minfs_client::*;
+///         pub fn planted() {}
+///     }
+///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
+/// }
+/// ```
+///
+/// It does not compile if a function is private:
+///
+/// ```compile_fail,E0603
+/// mod program {
+///     mod minfs_client {
+///         pub use ::minfs_client::*;
+///         fn host_port() {}
+///     }
+///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
+/// }
+/// ```
+///
+/// Or if something has another type:
+///
+/// ```compile_fail,E0308
+/// mod program {
+///     mod minfs_client {
+///         pub use ::minfs_client::*;
+///         pub const MAX_OPERATIONS: u32 = 1000;
+///     }
+///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
+/// }
+/// ```
+#[cfg(doctest)]
+mod planted_breaks {}
