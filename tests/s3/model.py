@@ -4,6 +4,9 @@ Usage: model.py ENDPOINT [NAME...], like behaviour.py. When a newer botocore has
 is in one of the lists below. `crates/s3/src/http/operations.rs` has what the gateway understands.
 """
 
+# ruff: noqa: SIM905
+# Long lists of names are easier to read without quotes.
+
 import datetime
 
 from behaviour import ENDPOINT, S3, client, content, main

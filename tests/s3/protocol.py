@@ -54,8 +54,11 @@ def presigned(method, path):
     return request.url
 
 
-def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None):
-    """Sends a form that was made `age` minutes ago. Its policy has `fields`. `free` is added to them afterwards."""
+def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None, url=None):
+    """Sends a form that was made `age` minutes ago. Its policy has `fields`. `free` is added to them afterwards.
+
+    A `url` has the content type in its query.
+    """
     made = datetime.datetime.now(datetime.UTC) - datetime.timedelta(minutes=age)
     fields = fields | {"x-amz-algorithm": "AWS4-HMAC-SHA256", "x-amz-date": f"{made:%Y%m%dT%H%M%SZ}",
                        "x-amz-credential": f"{KEY.access_key}/{made:%Y%m%d}/us-east-1/s3/aws4_request"}
@@ -69,7 +72,8 @@ def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None):
     head = "--boundary\r\nContent-Disposition: form-data; name="
     body = "".join(f'{head}"{name}"\r\n\r\n{value}\r\n' for name, value in (fields | (free or {})).items())
     body += f'{head}"file"; filename="{file}"\r\n\r\nhello\r\n--boundary--\r\n'
-    return unsigned("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=boundary"}, body.encode())
+    headers = {} if url else {"Content-Type": "multipart/form-data; boundary=boundary"}
+    return unsigned("POST", url or f"/{bucket}", headers, body.encode())
 
 
 def encoded(digest):
@@ -289,6 +293,8 @@ def test_the_fields_of_a_form_are_carried_out(bucket):
         assert post(bucket, {"key": "k"} | wrong).status == 400, wrong
     inner = '--boundary\r\nContent-Disposition: form-data; name="key"\r\n\r\nk'
     assert post(bucket, {"key": "k"}, free={"key": "other", "x-ignore-a": inner}).status == 400
+    other = f"/{bucket}/other?uploads&content-type=multipart%2Fform-data%3Bboundary%3Dboundary"
+    assert post(bucket, {"key": "k"}, url=other).status == 405, "the signature of a form allows nothing else"
     assert keys(bucket)[0] == [where["Key"]]
 
 
@@ -318,6 +324,7 @@ def test_each_error_has_a_message(bucket):
         ("GET", "%ff/k", b""), ("GET", "-/k", b""), ("GET", f"{bucket}/{'k' * 1025}", b""), ("GET", f"{bucket}/%01", b""),
         ("PUT", f"{bucket}?tagging", b""), ("PUT", f"{bucket}?tagging", b"<Tagging/>"), ("PUT", f"{bucket}?cors", b"\xff"),
         ("PATCH", f"{bucket}/k", b""), ("DELETE", "", b""), ("GET", f"{bucket}?max-keys=x", b""), ("GET", "?max-buckets=-1", b""),
+        ("DELETE", f"{bucket}/k?versionId=%00", b""),
     ]:
         assert 400 <= send(method, path, body=body).status < 500, (method, path)
     assert unsigned("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=a"}, b"b").status == 400

@@ -133,6 +133,13 @@ pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
         if !is_known && !is_harmless {
             return Err(not_understood(operation, "query parameter", &name));
         }
+        // The answer repeats it in a header.
+        if name == "versionId" && value.contains(char::is_control) {
+            return Err(s3_error!(
+                InvalidArgument,
+                "the version id has control characters"
+            ));
+        }
     }
     Ok(())
 }

@@ -43,12 +43,14 @@ impl Service {
     }
 
     pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
-        if is_form(&request) {
-            return self.forms.answer(request).await;
-        }
         let (mut parts, body) = request.into_parts();
+        // First, because the query may have the content type that makes the request a form.
         add_headers_of_query(&parts.uri, &mut parts.headers)?;
-        answer_of(&self.signatures, Request::from_parts(parts, body)).await
+        let request = Request::from_parts(parts, body);
+        match is_form(&request) {
+            true => self.forms.answer(request).await,
+            false => answer_of(&self.signatures, request).await,
+        }
     }
 }
 
