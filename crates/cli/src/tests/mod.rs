@@ -62,7 +62,8 @@ async fn minfs_at(servers: &str, arguments: &[&str]) -> (Exit, String) {
         server: Some(servers.to_string()),
         ..Environment::default()
     };
-    let exit = run(arguments, &environment, &mut out).await;
+    // Unoptimized, each command of a test would have its own place on the stack, which then overflows.
+    let exit = Box::pin(run(arguments, &environment, &mut out)).await;
     out.finish().unwrap();
     let printed = String::from_utf8(std::mem::take(&mut *sink.0.lock().unwrap())).unwrap();
     (exit, printed)
