@@ -295,6 +295,9 @@ fn release_empty<T: Tables>(
         if record.deleted.is_some() {
             release(tables, directory)?;
             deleted = deletion_above(tables, parent)?;
+        } else if name == FOLDER && is_object(tables, parent)? {
+            // The past entry of that object will need this name.
+            break;
         } else {
             tables.remove_entry(parent, &name)?;
             add_totals(tables, parent, Growth::of_directory(&record).reversed(), None)?;
@@ -314,6 +317,13 @@ fn release_empty<T: Tables>(
         directory = parent;
     }
     Ok(())
+}
+
+fn is_object<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Error> {
+    Ok(match tables.directory(directory)? {
+        Some(record) => entry_of(tables, &record)?.as_ref().is_some_and(is_folder),
+        None => false,
+    })
 }
 
 /// When a directory, or the nearest one above it, was deleted.
