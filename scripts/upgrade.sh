@@ -18,7 +18,7 @@ commit="$(git rev-parse --verify --quiet "$revision^{commit}")" || {
     exit 2
 }
 
-scripts/setup.sh build
+scripts/setup.sh build s3
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 source="$target/former/source"
 remove_source() { git worktree remove --force "$source" 2>/dev/null || true; }

@@ -33,11 +33,22 @@ fn steps(gateway: &Gateway, steps: &[&str]) -> bool {
     })
 }
 
+/// Waits for a name that expires after all that has ended so far.
+pub async fn until_the_past_has_expired(cluster: &Cluster) {
+    done(&cluster.servers(), &["mkdir", "/last"]);
+    done(&cluster.servers(), &["rm", "/last"]);
+    let client = cluster.any_client().await;
+    until("the past has expired", EVENTUALLY, async || {
+        matches!(client.history("/last").await, Err(Error::NotFound(_))).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_stay_when_the_past_expires() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_without_a_past().await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
     let gateway = Gateway::start(&servers, &[]);
     if !steps(
         &gateway,
@@ -54,13 +65,7 @@ async fn versions_stay_when_the_past_expires() {
         said.contains("bytes: 90014 (90009 in noncurrent versions), at most 90020"),
         "{said}"
     );
-    // It expires after all that ended before.
-    done(&servers, &["mkdir", "/last"]);
-    done(&servers, &["rm", "/last"]);
-    until("the past has expired", EVENTUALLY, async || {
-        matches!(client.history("/last").await, Err(Error::NotFound(_))).then_some(())
-    })
-    .await;
+    until_the_past_has_expired(&cluster).await;
     steps(&gateway, &["all_are_there"]);
 }
 

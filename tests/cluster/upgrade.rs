@@ -14,9 +14,12 @@ use std::time::Instant;
 
 use minfs::encoding::FORMAT;
 
+use crate::s3::python;
+use crate::s3_versions::until_the_past_has_expired;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::done;
+use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
 use crate::support::writers::Writers;
 
@@ -93,6 +96,64 @@ fn run(program: &Path, servers: &str, arguments: [&str; 3]) {
         output.status.success(),
         "{} {arguments:?}: {output:?}",
         program.display()
+    );
+}
+
+/// What these steps of `tests/s3/versions.py` print.
+fn printed(gateway: &Gateway, steps: &[&str]) -> String {
+    let mut command = python(gateway, "tests/s3/versions.py").expect("scripts/setup.sh s3 installs boto3");
+    let output = command.arg(&gateway.endpoint).args(steps).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "scripts/upgrade.sh builds the former release and runs it"]
+async fn the_versions_of_objects_stay_with_their_ids() {
+    let _turn = turn();
+    let former =
+        PathBuf::from(std::env::var_os("MINFS_FORMER_PROGRAMS").expect("scripts/upgrade.sh sets it"));
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        history: "{ keep: 7d, min_free: 0 }",
+        ..Setup::default()
+    });
+    cluster.binary(0, &former.join("metaserver"));
+    cluster.bootstrap(0);
+    let _data = DataServers::started(&cluster, 3).await;
+    let old = Gateway::start_program(&former.join("minfs"), &cluster.servers());
+    printed(&old, &["former_writes"]);
+    done(&cluster.servers(), &["rm", "-r", "/upgraded/dir"]);
+
+    cluster.terminate(0).await;
+    cluster.binary(0, Path::new(env!("CARGO_BIN_EXE_metaserver")));
+    cluster.start(0);
+    let client = cluster.any_client().await;
+    until("the versions are adopted", EVENTUALLY, async || {
+        (client.stat("/upgraded").await.ok()?.version_files > 0).then_some(())
+    })
+    .await;
+    let before = printed(&old, &["former_goes_on", "show"]);
+    assert_eq!(before.lines().count(), 17, "{before}");
+
+    cluster.terminate(0).await;
+    let config = cluster.dir().join("config.yaml");
+    fs::write(
+        &config,
+        fs::read_to_string(&config)
+            .unwrap()
+            .replace("keep: 7d", "keep: 0"),
+    )
+    .unwrap();
+    cluster.start(0);
+    until_the_past_has_expired(&cluster).await;
+    assert_eq!(
+        printed(&Gateway::start(&cluster.servers(), &[]), &["show"]),
+        before
     );
 }
 

@@ -7,8 +7,9 @@ import concurrent.futures
 import datetime
 import sys
 import threading
+import zlib
 
-from behaviour import S3, content, keys, put, refused
+from behaviour import S3, content, keys, put, refused, upload
 
 
 def versioning(bucket, status="Enabled"):
@@ -123,6 +124,40 @@ def reads_while_others_write():
             done.set()
     for writer in writers:
         writer.result()
+
+
+def former_writes():
+    """Through a gateway of the former release. Each key is put twice, so each has a noncurrent version."""
+    bucket = new_bucket("upgraded")
+    for key in ("tagged", "deleted", "both", "dir/k"):
+        put(bucket, key, body=b"one")
+        put(bucket, key, body=b"two" * 10_000)
+    S3.put_object_tagging(Bucket=bucket, Key="tagged", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    put(bucket, "both/below", "folder/")
+    for key in ("deleted", "never"):
+        S3.delete_object(Bucket=bucket, Key=key)
+    begun, parts = upload(bucket, "parts", [(1, b"a" * 100), (2, b"b" * 200)])
+    S3.complete_multipart_upload(Bucket=bucket, Key="parts", UploadId=begun, MultipartUpload={"Parts": parts})
+    put(bucket, "parts", body=b"replaced")
+
+
+def former_goes_on():
+    """The same gateway, with MetaServers of this release."""
+    first = S3.put_object(Bucket="upgraded", Key="later", Body=b"first")["VersionId"]
+    put("upgraded", "later", body=b"second")
+    third = S3.put_object(Bucket="upgraded", Key="later", Body=b"third")["VersionId"]
+    S3.delete_object(Bucket="upgraded", Key="later", VersionId=third)
+    assert (content("upgraded", "later"), content("upgraded", "later", VersionId=first)) == (b"second", b"first")
+
+
+def show():
+    """Prints each version with its content, and each delete marker."""
+    listed = S3.list_object_versions(Bucket="upgraded")
+    for one in listed["Versions"]:
+        digest = zlib.crc32(content("upgraded", one["Key"], VersionId=one["VersionId"]))
+        print(one["Key"], one["VersionId"], one["IsLatest"], one["ETag"], digest)
+    for one in listed["DeleteMarkers"]:
+        print(one["Key"], one["VersionId"], one["IsLatest"])
 
 
 def set_rules():

@@ -1,6 +1,7 @@
 //! The gateway `minfs s3` as a process.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -50,6 +51,21 @@ impl Gateway {
     pub fn start_with(servers: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Gateway {
         let mut command = minfs(servers, &["s3", "--listen", "127.0.0.1:0"]);
         command.args(arguments).envs(environment.iter().copied());
+        Gateway::spawn(command)
+    }
+
+    /// Starts the gateway of another release: `program` is its `minfs`.
+    pub fn start_program(program: &Path, servers: &str) -> Gateway {
+        let mut command = Command::new(program);
+        command.args(["--server", servers, "s3", "--listen", "127.0.0.1:0"]);
+        command
+            .env("MINFS_ACCESS_KEY", KEY[0])
+            .env("MINFS_SECRET_KEY", KEY[1]);
+        command.stdout(Stdio::piped());
+        Gateway::spawn(command)
+    }
+
+    fn spawn(mut command: Command) -> Gateway {
         let mut process = command.stderr(Stdio::inherit()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap())
