@@ -81,7 +81,7 @@ pub enum What {
     /// A common prefix.
     Prefix,
     /// What the key stands for, or stood for.
-    Stood(Version),
+    Stood(Box<Version>),
     /// With [`Question::view`]: a version or a delete marker.
     Listed(Box<versions::Version>),
 }
@@ -305,7 +305,7 @@ impl<T: ReadTables> Walk<'_, T> {
             }
             None => {
                 versions.retain(|version| seen.is_none_or(|seen| version.since < seen));
-                versions.into_iter().map(What::Stood).collect()
+                versions.into_iter().map(Box::new).map(What::Stood).collect()
             }
         };
         Ok(match all.is_empty() {

@@ -84,6 +84,7 @@ def the_version_null():
 
 def folders():
     for bucket in (new_bucket("folders", None), new_bucket("folder-versions")):
+        refused("BadDigest", 400, S3.put_object, Bucket=bucket, Key="a/", ContentMD5="A" * 22 + "==")
         S3.put_object(Bucket=bucket, Key="a/", Metadata={"n": "1"})
         S3.copy_object(Bucket=bucket, Key="file", CopySource=f"{bucket}/a/")
         S3.copy_object(Bucket=bucket, Key="b/", CopySource=f"{bucket}/file")

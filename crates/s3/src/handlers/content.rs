@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use md5::{Digest, Md5};
-use minfs_client::files::{Files, Written};
+use minfs_client::files::Files;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, TrailingHeaders, s3_error};
@@ -233,8 +233,8 @@ impl Content for Arriving {
         self.size
     }
 
-    fn verify(self, written: &Written) -> Result<Option<StoredChecksum>, Failed> {
-        self.announced.verify(written.md5()).map_err(Failed)
+    fn verify(self, actual_md5: &str) -> Result<Option<StoredChecksum>, Failed> {
+        self.announced.verify(actual_md5).map_err(Failed)
     }
 }
 

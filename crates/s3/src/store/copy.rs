@@ -10,10 +10,9 @@ use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
 use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
-use crate::store::folders;
 use crate::store::objects::{Object, stored_at};
 use crate::store::session::Session;
-use crate::store::write::{MAX_PUT, Stored, condition_for_file};
+use crate::store::write::{MAX_PUT, Stored, condition_for_file, put_empty_folder};
 
 /// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. For
 /// that, the source must have been found with its content.
@@ -45,16 +44,11 @@ pub(crate) async fn copy(
         (content.size, content.crc32c) = (source.size(), source.node.crc32c);
         content.checksum = Some(checksum.clone());
     }
-    let folder = match key.ends_with('/') && source.size() == 0 {
-        true => folders::put_folder(session, (bucket, key), &attributes, expected).await?,
-        false => None,
-    };
-    let stored = match folder {
-        Some(stored) => stored,
-        None => {
-            let condition = condition_for_file(session, (bucket, key), expected).await?;
-            copy_file(session, source, (bucket, key), attributes, condition).await?
-        }
+    let stored = if key.ends_with('/') && source.size() == 0 {
+        put_empty_folder(session, (bucket, key), &attributes, expected).await?
+    } else {
+        let condition = condition_for_file(session, (bucket, key), expected).await?;
+        copy_file(session, source, (bucket, key), attributes, condition).await?
     };
     Ok(Stored::new(
         source.etag(),

@@ -45,9 +45,7 @@ pub(crate) async fn set_object_tags(
         ];
         match session.client().change_all(steps).await {
             Ok(_) => return Ok(id),
-            Err(failure) if matches!(failure.reason(), Some(Reason::ConditionFailed | Reason::NotFound)) => {
-                ()
-            }
+            Err(failure) if matches!(failure.reason(), Some(Reason::ConditionFailed | Reason::NotFound)) => {}
             Err(failure) => return Err(failure.into()),
         }
     }

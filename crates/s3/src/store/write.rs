@@ -1,11 +1,11 @@
 //! Puts objects.
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use minfs_client::Reason;
 use minfs_client::files::{Begun, TransferError, Written};
 use minfs_client::proto::object_keys::version_id;
-use minfs_client::proto::v1::Condition;
+use minfs_client::proto::v1::{Compose, Condition};
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
@@ -27,8 +27,8 @@ pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Se
     /// The length that the client has announced, in bytes.
     fn size(&self) -> u64;
 
-    /// Compares the checksums of what has arrived with those that the client sent. Returns the one to keep.
-    fn verify(self, written: &Written) -> Result<Option<StoredChecksum>, Self::Error>;
+    /// Compares the checksums of what has arrived, and its `md5`, with those that the client sent. Returns the one to keep.
+    fn verify(self, md5: &str) -> Result<Option<StoredChecksum>, Self::Error>;
 }
 
 /// An object or a part that was written.
@@ -62,15 +62,16 @@ pub(crate) async fn put<C: Content>(
     (bucket, key): (&str, &str),
     mut attributes: Attributes,
     expected: &Expected,
-    content: C,
+    mut content: C,
 ) -> Result<Stored, C::Error> {
     let versioning = session.bucket(bucket).await?.versioning;
     let size = content.size();
-    if key.ends_with('/')
-        && size == 0
-        && let Some(stored) = folders::put_folder(session, (bucket, key), &attributes, expected).await?
-    {
-        return Ok(Stored::new(EMPTY_MD5.to_owned(), None, versioning, stored));
+    if key.ends_with('/') && size == 0 {
+        // Checksums and signatures may come behind the content.
+        while content.try_next().await?.is_some() {}
+        let checksum = content.verify(EMPTY_MD5)?;
+        let stored = put_empty_folder(session, (bucket, key), &attributes, expected).await?;
+        return Ok(Stored::new(EMPTY_MD5.to_owned(), checksum, versioning, stored));
     }
     let condition = condition_for_file(session, (bucket, key), expected).await?;
     let path = session.path(bucket, key);
@@ -95,6 +96,27 @@ pub(crate) async fn put<C: Content>(
     ))
 }
 
+/// Puts an empty object whose key ends with a slash. Returns the stamp of that.
+pub(crate) async fn put_empty_folder(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    attributes: &Attributes,
+    expected: &Expected,
+) -> Result<u64> {
+    if let Some(stored) = folders::put_folder(session, (bucket, key), attributes, expected).await? {
+        return Ok(stored);
+    }
+    let empty = &Compose {
+        attributes: Some(attributes.change()),
+        condition: condition_for_file(session, (bucket, key), expected).await?,
+        ..Compose::default()
+    };
+    let compose = |path: String| async move { session.client().compose(&path, empty.clone()).await };
+    Ok(write_at(session, bucket, session.path(bucket, key), compose)
+        .await?
+        .1)
+}
+
 /// Prepares a key for a write of its file, and returns the condition of that write.
 pub(crate) async fn condition_for_file(
     session: &Session,
@@ -113,7 +135,7 @@ pub(crate) async fn receive<C: Content>(
 ) -> Result<(Written, Option<OfContent>), C::Error> {
     let size = content.size();
     let written = session.files.write_stream(begun, &mut content).await?;
-    let about = content.verify(&written)?.map(|checksum| OfContent {
+    let about = content.verify(written.md5())?.map(|checksum| OfContent {
         size,
         crc32c: Some(written.crc32c()),
         checksum: Some(checksum),
