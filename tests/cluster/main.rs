@@ -48,6 +48,7 @@ mod retries;
 mod revocation;
 mod rights;
 mod s3;
+mod s3_differential;
 mod s3_versions;
 mod security;
 mod stand_ins;

@@ -16,7 +16,7 @@ use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
 
 /// A cluster with so many MetaServers, and three DataServers.
-async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
+pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
     let mut cluster = Cluster::new(Setup {
         nodes,
         ..Setup::default()

@@ -448,6 +448,8 @@ def test_versions(bucket):
     marker = S3.list_object_versions(Bucket=bucket)["DeleteMarkers"]
     assert [(one["VersionId"], one["IsLatest"]) for one in marker] == [(deleted["VersionId"], True)]
     refused("MethodNotAllowed", 405, S3.get_object, Bucket=bucket, Key="d/k", VersionId=deleted["VersionId"])
+    marker = {"Bucket": bucket, "Key": "d/k", "VersionId": deleted["VersionId"]}
+    refused("InvalidRequest", 400, S3.copy_object, Bucket=bucket, Key="copy", CopySource=marker)
     S3.delete_object(Bucket=bucket, Key="d/k", VersionId=deleted["VersionId"])
     assert S3.get_object(Bucket=bucket, Key="d/k")["VersionId"] == ids[2], "the deletion is taken back"
     S3.delete_object(Bucket=bucket, Key="d/k", VersionId=ids[2])

@@ -13,6 +13,7 @@ use crate::handlers::errors::not_implemented;
 use crate::handlers::fields::time_of_change;
 use crate::handlers::properties::attributes_of;
 use crate::store::attributes::Attributes;
+use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::{copy, copy_part, versions};
 
@@ -28,13 +29,30 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
     }
 }
 
-/// Finds the source of a copy, and checks the conditions for it.
-async fn source(call: &Call, source: &CopySource, headers: &HeaderMap, what: Find) -> S3Result<Object> {
+/// Finds the source of a copy, and checks the conditions for it. Also returns the id of its version, if it has one.
+async fn source(
+    call: &Call,
+    source: &CopySource,
+    headers: &HeaderMap,
+    what: Find,
+) -> S3Result<(Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    call.session.bucket(bucket).await?;
-    let object = versions::existing(&call.session, bucket, key, version, what).await?;
+    let versioning = call.session.bucket(bucket).await?.versioning;
+    let object = match versions::existing(&call.session, bucket, key, version, what).await {
+        // Not `MethodNotAllowed`, as for a read: the method is about the target.
+        Err(StoreError::IsDeleteMarker { key, id }) => {
+            return Err(s3_error!(
+                InvalidRequest,
+                "a delete marker cannot be copied: version {id} of {key}"
+            ));
+        }
+        found => found?,
+    };
     check_source(headers, &object)?;
-    Ok(object)
+    let version = version
+        .map(str::to_owned)
+        .or_else(|| object.version_id(versioning));
+    Ok((object, version))
 }
 
 /// Whether a directive says that the copy gets what the request has, not what the source has.
@@ -92,9 +110,8 @@ pub(crate) async fn copy_object(
         .checksum_algorithm
         .as_ref()
         .map_or(Find::Attributes, |_| Find::Content);
-    let source = source(call, &input.copy_source, &request.headers, what).await?;
+    let (source, copy_source_version_id) = source(call, &input.copy_source, &request.headers, what).await?;
     let expected = expected_by(&request.headers)?;
-    let (_, _, from_version) = source_of(&input.copy_source)?;
     let attributes = attributes_of_copy(&input, &request.headers, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let stored = copy::copy(
@@ -119,7 +136,7 @@ pub(crate) async fn copy_object(
     };
     Ok(S3Response::new(CopyObjectOutput {
         copy_object_result: Some(copied),
-        copy_source_version_id: from_version.map(str::to_owned),
+        copy_source_version_id,
         version_id: stored.version,
         ..CopyObjectOutput::default()
     }))
@@ -131,7 +148,8 @@ pub(crate) async fn upload_part_copy(
 ) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
 
-    let source = source(call, &input.copy_source, &request.headers, Find::Content).await?;
+    let (source, copy_source_version_id) =
+        source(call, &input.copy_source, &request.headers, Find::Content).await?;
     let size = source.size();
     let range = match &input.copy_source_range {
         None => 0..size,
@@ -160,14 +178,13 @@ pub(crate) async fn upload_part_copy(
         input.part_number,
     )
     .await?;
-    let (_, _, version) = source_of(&input.copy_source)?;
     Ok(S3Response::new(UploadPartCopyOutput {
         copy_part_result: Some(CopyPartResult {
             e_tag: Some(ETag::Strong(etag)),
             last_modified: Some(SystemTime::now().into()),
             ..CopyPartResult::default()
         }),
-        copy_source_version_id: version.map(str::to_owned),
+        copy_source_version_id,
         ..UploadPartCopyOutput::default()
     }))
 }

@@ -53,11 +53,7 @@ async fn copy_blocks(
         return Ok(None);
     };
     let node = &source.node;
-    let about = format!("{}:{}:{range:?}", node.inode, node.version);
-    let etag: String = Md5::digest(about)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let etag = etag_of_range(source, range);
     let mtime_ms = now_ms();
     let attributes = Attributes {
         content: Some(OfContent {
@@ -88,6 +84,16 @@ async fn copy_blocks(
     };
     copy::compose_of(session, (source, piece), target, compose).await?;
     Ok(Some(etag))
+}
+
+/// The MD5 of the bytes, as in AWS, if it is known without reading them. Else a digest that names these bytes.
+fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
+    let (node, whole) = (&source.node, source.etag());
+    if *range == (0..node.size) && !whole.contains('-') {
+        return whole;
+    }
+    let digest = Md5::digest(format!("{}:{}:{range:?}", node.inode, node.version));
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Writes a part anew.
