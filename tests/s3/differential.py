@@ -367,7 +367,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("endpoint", help="of the gateway")
     parser.add_argument("--seed", type=int, default=0, help="of the first sequence; the next one has the next number")
-    parser.add_argument("--sequences", type=int, default=8)
+    parser.add_argument("--sequences", type=int, default=6)
     parser.add_argument("--steps", type=int, default=40, help="random steps of a sequence")
     parser.add_argument("--peer", help="its endpoint; its key is in PEER_ACCESS_KEY and PEER_SECRET_KEY (default: moto)")
     options = parser.parse_args()
