@@ -15,6 +15,7 @@
 use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
 use minfs_proto::refusals;
 
+use super::buckets::versioning_at;
 use super::command::{
     AllocationPlan, Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target,
 };
@@ -510,10 +511,7 @@ fn give_way<T: Tables>(
             )?;
             return Ok(same);
         }
-        // Old clients create a file before they write it. That needs no past entry.
-        Successor::New(_)
-            if old.pieces().is_empty() && is_unseen(tables, place, old.first(), cause.stamp)? =>
-        {
+        Successor::New(_) if is_placeholder(tables, cause, place, &old)? => {
             discard_open_writes(tables, cause.now_ms, &old)?;
             return Ok(Origin {
                 stands_in_from: Some(old.first()),
@@ -524,6 +522,22 @@ fn give_way<T: Tables>(
     }
     replace(tables, cause, directory, name, old)?;
     Ok(Origin::default())
+}
+
+/// Whether `old` is an empty file that needs no past entry now that it gets content. Old clients create a file before they write
+/// it. So does a request that must not replace anything, directly before: in a bucket with versioning only that is no version.
+fn is_placeholder<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    old: &Entry,
+) -> Result<bool, T::Error> {
+    let was_only_created = old.kind == EntryKind::empty_file()
+        && old.attributes.extended.is_empty()
+        && old.stored() == cause.stamp.before();
+    Ok(old.pieces().is_empty()
+        && (is_unseen(tables, place, old.first(), cause.stamp)?
+            || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }
 
 /// Frees the blocks of a run beyond `size` bytes and records that the others are written. Returns these.

@@ -4,7 +4,7 @@ use futures::StreamExt;
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
 use minfs_client::{Error, Moment, Operation, Outcome, Reason};
 
-use crate::store::attributes::{Attributes, OfContent};
+use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
@@ -158,7 +158,12 @@ async fn copy_file(
     let mut change = attributes.change();
     change.mtime_ms = mtime_ms;
     let content = &Compose {
-        md5: source.node.md5.clone(),
+        // The MetaServers take an empty file without a checksum for one that was only created.
+        md5: if source.size() == 0 {
+            EMPTY_MD5.to_owned()
+        } else {
+            source.node.md5.clone()
+        },
         crc32c: source.node.crc32c,
         attributes: Some(change),
         condition,

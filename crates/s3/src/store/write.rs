@@ -107,6 +107,7 @@ pub(crate) async fn put_empty_folder(
         return Ok(stored);
     }
     let empty = &Compose {
+        md5: EMPTY_MD5.to_owned(),
         attributes: Some(attributes.change()),
         condition: condition_for_file(session, (bucket, key), expected).await?,
         ..Compose::default()
