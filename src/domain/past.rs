@@ -7,7 +7,7 @@
 //! - Everything that stood at the end of a whole minute, or at the moment of a snapshot, stays until it expires. `thinning`
 //!   says which other versions go earlier.
 //! - The totals of directories count the entries that are kept as versions of objects. So every change of a past entry goes
-//!   through [`file_past`] or [`remove_past`].
+//!   through `file_past` or `remove_past`.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;

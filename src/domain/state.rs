@@ -579,7 +579,7 @@ pub struct Counters {
     pub epoch_from: u64,
     /// The format that all members can read, see `docs/formats.md`; 0: none was agreed on yet, which means the oldest.
     pub format: u32,
-    /// The past entries of older formats that may be versions of objects, see [`adoption`](super::adoption).
+    /// The past entries of older formats that may be versions of objects, see the module `adoption`.
     pub adoption: Adoption,
 }
 
