@@ -52,7 +52,13 @@ async fn versions_stay_when_the_past_expires() {
     let gateway = Gateway::start(&servers, &[]);
     if !steps(
         &gateway,
-        &["the_version_null", "folders", "reads_while_others_write", "write"],
+        &[
+            "the_version_null",
+            "folders",
+            "reads_while_others_write",
+            "writes_at_once",
+            "write",
+        ],
     ) {
         return;
     }

@@ -127,6 +127,24 @@ def reads_while_others_write():
         writer.result()
 
 
+def writes_at_once():
+    """Each write that is acknowledged has a version id of its own, whoever else puts or deletes that key."""
+    bucket = new_bucket("at-once", None)
+    put(bucket, "old/")
+    versioning(bucket)
+
+    def write_or_delete(number):
+        key = ("old/", "new/", "new/below/")[number // 4 % 3]
+        operation = S3.delete_object if number % 5 == 4 else S3.put_object
+        return key, operation(Bucket=bucket, Key=key)["VersionId"]
+
+    with concurrent.futures.ThreadPoolExecutor(6) as pool:
+        acknowledged = list(pool.map(write_or_delete, range(180)))
+    listed = S3.list_object_versions(Bucket=bucket)
+    found = [(one["Key"], one["VersionId"]) for one in listed["Versions"] + listed["DeleteMarkers"]]
+    assert sorted(found) == sorted([("old/", "null"), *acknowledged]), set(found) ^ set(acknowledged)
+
+
 def former_writes():
     """Through a gateway of the former release. Each key is put twice, so each has a noncurrent version."""
     bucket = new_bucket("upgraded")

@@ -1,7 +1,7 @@
 //! Folder objects: objects whose key ends with a slash.
 //!
-//! An empty one is a directory. One with content is the file `%` in that directory. So is one that takes the place of another in
-//! a bucket with versioning, because only files have versions.
+//! An empty one is a directory. One with content is the file `%` in that directory. So is each that is put in a bucket with
+//! versioning: only files have versions, and only a write of a file gets its own version id while others write the same key.
 
 use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
 use minfs_client::{Error, Kind, Reason};
@@ -28,8 +28,10 @@ pub(crate) async fn put_folder(
     attributes: &Attributes,
     expected: &Expected,
 ) -> Result<Option<u64>> {
+    if session.bucket(bucket).await?.versioning != Versioning::Never {
+        return Ok(None);
+    }
     let path = directory_of(session, bucket, key);
-    let has_versions = session.bucket(bucket).await?.versioning != Versioning::Never;
     let mut change = attributes.change();
     change.remove_extended.push(IMPLICIT.to_owned());
     for _ in 0..TRIES {
@@ -40,12 +42,12 @@ pub(crate) async fn put_folder(
         };
         let present = objects::find(session, bucket, key, Find::Attributes).await?;
         fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
-        if present.is_some_and(|present| has_versions || present.node.kind() != Kind::Directory) {
+        if present.is_some_and(|present| present.node.kind() != Kind::Directory) {
             return Ok(None);
         }
         let steps = match directory {
             None => vec![create_directory(&path, attributes.change())],
-            Some(_) if *expected == Expected::Anything && !has_versions => {
+            Some(_) if *expected == Expected::Anything => {
                 vec![set_attributes(&path, change.clone())]
             }
             Some(node) => vec![
