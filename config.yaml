@@ -98,6 +98,9 @@ security:
   legacy_user: "legacy"
   # The ids of old DataServers in these networks. They serve their blocks to everybody, without encryption.
   legacy_data_servers: []
+  # Only for `minfs server` (docs/standalone.md). false: other accounts than its owner and root need a token. true: everybody
+  # who reaches its ports may do everything, as old clients of other accounts need it.
+  open_to_all: false
 
 logging:
   level: "info"                    # or for example info,minfs::raft=debug; RUST_LOG overrides it

@@ -25,6 +25,7 @@ use minfs_daemon::values::{GIB, MIB, TIB};
 use minfs_proto::address::HostPort;
 use minfs_proto::etcd::DATA_SERVERS;
 use minfs_security::Mode;
+use minfs_security::accounts::Owner;
 use minfs_security::old_clients::OldClients;
 
 use crate::domain::command::MAX_REPLICAS;
@@ -207,6 +208,8 @@ section! {
         legacy_user: String = "legacy".into(), text;
         /// `legacy_data_servers`: the ids of old DataServers in these networks. They know neither encryption nor tickets.
         legacy_data_servers: Vec<String> = vec![], read::list(text);
+        /// `open_to_all`: only for `minfs server`. Other accounts than its owner and root need no token.
+        open_to_all: bool = false, boolean;
     }
 }
 
@@ -310,6 +313,8 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// All other settings. `logging.file` is the file of this node.
     pub config: Config,
+    /// Only this account and root need no token. `None`: all accounts are treated alike.
+    pub owner: Option<Owner>,
 }
 
 /// Why a configuration cannot be used.
@@ -516,6 +521,7 @@ impl Config {
             peer,
             data_dir,
             config,
+            owner: None,
         })
     }
 }

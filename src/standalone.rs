@@ -6,10 +6,12 @@
 //! The data directory has everything: `config.yaml`, `meta/`, `blocks/`, `security/`, `credentials` and `minfs.log`. The first start
 //! writes `config.yaml`. With it, `metaserver` starts the same MetaServer alone, so the directory can become the first node
 //! of a cluster (`docs/standalone.md`).
+//!
+//! Invariant: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::net::{self, Ipv4Addr};
+use std::net::{self, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -18,14 +20,15 @@ use std::time::{Duration, Instant};
 
 use minfs_cli::ServerArguments;
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::durable;
 use minfs_daemon::logging::{self, Logging};
+use minfs_daemon::{durable, private};
 use minfs_dataserver::DataServer;
 use minfs_proto::address::HostPort;
 use minfs_s3::keys::VARIABLES;
 use minfs_s3::{ClusterKeys, OneKey};
 use minfs_security::Secrets;
-use tokio::net::TcpListener;
+use minfs_security::accounts::Owner;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -43,6 +46,17 @@ const FIRST_PORT: u16 = 9090;
 const RAFT_OFFSET: u16 = 1000;
 const BLOCKS_OFFSET: u16 = 1089;
 
+/// What the data directory has.
+const ENTRIES: [&str; 7] = [
+    "lock",
+    "config.yaml",
+    "meta",
+    "blocks",
+    "security",
+    "credentials",
+    "minfs.log",
+];
+
 type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 
 /// Runs all servers until the process gets SIGINT or SIGTERM, or until one of them fails. Prints where they are.
@@ -57,11 +71,12 @@ pub fn run(arguments: ServerArguments) -> ExitCode {
 }
 
 fn start(arguments: &ServerArguments) -> Result<()> {
+    private::set_umask();
     let dir = std::path::absolute(&arguments.data)?;
     durable::create_dir_all(&dir)?;
     // The second one to start must not touch the settings.
     let _lock = durable::lock_directory(&dir)?;
-    let (settings, warnings) = settings(&dir)?;
+    let (mut settings, warnings) = settings(&dir)?;
     logging::init(&Logging {
         level: settings.config.logging.level.clone(),
         file: settings.config.logging.file.clone(),
@@ -71,6 +86,13 @@ fn start(arguments: &ServerArguments) -> Result<()> {
         log::warn!("{warning}");
         // The log is in a file that few read.
         eprintln!("minfs server: warning: {warning}");
+    }
+    private::close_data_directory(&dir, &ENTRIES);
+    match settings.config.security.open_to_all {
+        true => log::warn!(
+            "every account of this machine can read, change and delete all files (security.open_to_all)"
+        ),
+        false => settings.owner = Some(Owner::of_this_process()?),
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(arguments, &dir, settings))
@@ -135,8 +157,12 @@ async fn serve(arguments: &ServerArguments, dir: &Path, settings: NodeSettings) 
     let s3 = listen(&arguments.s3).await?;
     let s3_address = s3.local_addr()?;
     let address = settings.peer.grpc_addr.clone();
+    let owner = settings.owner;
+    let port = HostPort::split(&address).map(|address| address.port);
+    let blocks_port = port.map(|port| port.saturating_sub(BLOCKS_OFFSET));
+    let _reserved = [port, blocks_port].map(|port| reserve_for_ipv6(&address, port?));
     let mut meta_server = MetaServer::start(settings).await?;
-    let mut data_server = start_data_server(dir, &address).await?;
+    let mut data_server = start_data_server(dir, &address, blocks_port, owner).await?;
     let client = Client::connect(Source::servers(&address)?, Options::default()).await?;
     wait_until_writable(&client).await?;
 
@@ -175,13 +201,29 @@ async fn listen(address: &str) -> Result<TcpListener> {
     Ok(bound.map_err(|error| format!("cannot listen on {address} (--s3): {error}"))?)
 }
 
-async fn start_data_server(dir: &Path, meta_server: &str) -> Result<DataServer> {
-    let mut settings = minfs_dataserver::Settings::new(dir.join("blocks"), vec![meta_server.to_owned()]);
-    if let Some(HostPort { port, .. }) = HostPort::split(meta_server) {
-        settings.listen.set_port(port.saturating_sub(BLOCKS_OFFSET));
+/// The servers at `localhost` listen on 127.0.0.1, but clients try `::1` first. While the returned socket is open, no other
+/// account can listen there and get their requests.
+fn reserve_for_ipv6(meta_server: &str, port: u16) -> Option<TcpSocket> {
+    HostPort::split(meta_server).filter(|address| address.is_loopback() && address.ip().is_none())?;
+    let socket = TcpSocket::new_v6().ok()?;
+    if let Err(error) = socket.bind((Ipv6Addr::LOCALHOST, port).into())
+        && error.kind() == io::ErrorKind::AddrInUse
+    {
+        log::warn!("another program uses [::1]:{port}: clients of localhost:{port} may reach that program");
     }
+    Some(socket)
+}
+
+async fn start_data_server(
+    dir: &Path,
+    meta_server: &str,
+    port: Option<u16>,
+    owner: Option<Owner>,
+) -> Result<DataServer> {
+    let mut settings = minfs_dataserver::Settings::new(dir.join("blocks"), vec![meta_server.to_owned()]);
+    settings.listen.set_port(port.unwrap_or(0));
     settings.monitoring_port = None;
-    Ok(DataServer::start(settings).await?)
+    Ok(DataServer::start_for(settings, owner).await?)
 }
 
 /// Waits until the MetaServer knows a DataServer, so that the first write succeeds.

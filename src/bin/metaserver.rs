@@ -28,6 +28,7 @@ fn main() -> ExitCode {
         bootstrap,
         command,
     } = Arguments::parse();
+    minfs_daemon::private::set_umask();
     let system = actix_rt::System::new();
     let done = match command {
         None => {

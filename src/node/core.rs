@@ -67,15 +67,19 @@ impl Core {
     ) -> Result<(Core, Option<UnverifiedState>), NodeError> {
         let data = |source| data_error(&settings, source);
         let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name))?;
+        let security = security(&settings, &tls)?;
+        // Other accounts need tickets for blocks. Without the secret they cannot have a token either.
+        let has_tokens = settings.owner.is_some() && security.secrets.is_some();
         let tickets = match tls.mode() {
-            Mode::Off => TicketOffice::closed(),
-            Mode::Optional | Mode::Required => TicketOffice::open(
+            Mode::Off if !has_tokens => TicketOffice::closed(),
+            Mode::Off | Mode::Optional | Mode::Required => TicketOffice::open(
                 &settings.security().dir,
                 &settings.config.security.legacy_data_servers,
             )?,
         };
-        let security = security(&settings, &tls)?;
-        let tls = tls.on_refusal(security.record.of_connections());
+        let tls = tls
+            .owned_by(settings.owner)
+            .on_refusal(security.record.of_connections());
         let config = &settings.config;
         let options = StorageOptions {
             dir: settings.data_dir.clone(),
@@ -138,7 +142,7 @@ fn security(settings: &NodeSettings, tls: &Tls) -> Result<Security, NodeError> {
     Ok(Security {
         record: Recorder::open(logging.record.as_deref(), logging.record_keep).map_err(NodeError::Record)?,
         required,
-        open: !required && !is_local,
+        open: !required && !is_local && settings.owner.is_none(),
         old_clients: settings.old_clients(),
         secrets: Secrets::open(&settings.security().dir)?.map(Arc::new),
     })

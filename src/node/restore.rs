@@ -25,7 +25,9 @@ use crate::config::{NodeSettings, Peer};
 use crate::encoding::OtherFormat;
 use crate::raft::convert::FromProto;
 use crate::raft::epoch::begin_epoch;
-use crate::raft::identity::{ClusterId, Identity, random_incarnation, refuse_first_server};
+use crate::raft::identity::{
+    ClusterId, Identity, close_data_directory, random_incarnation, refuse_first_server,
+};
 use crate::raft::log_dir;
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::types::{Leaving, LogId, Node, NodeId};
@@ -116,6 +118,7 @@ impl Restoration {
     /// The backup is damaged or cannot be read, or the disk is full. The data directory is empty then.
     pub async fn run(self) -> io::Result<ClusterId> {
         let work = self.settings.data_dir.join(WORK);
+        close_data_directory(&self.settings.data_dir);
         let made = self.make(&work).await;
         if made.is_err() {
             let _ = fs::remove_dir_all(&work);

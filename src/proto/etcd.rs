@@ -17,6 +17,9 @@ use etcd_client::{
     LeaseKeepAliveStream, LeaseKeeper, PutOptions, TlsOptions, Txn, TxnOp, WatchOptions, WatchStream,
 };
 
+use crate::pem::{self, Block, Content};
+use crate::text_file;
+
 /// The prefix of the MetaServers' keys, followed by the node's name. The contract with clients defines it.
 pub const META_SERVERS: &str = "/minfs/metaServer/nodes/";
 
@@ -40,36 +43,67 @@ const MAX_WRITES: usize = 100;
 /// They are read for each connection, so new ones need no restart.
 ///
 /// # Errors
-/// A file cannot be read. The message names it, and no content.
+/// A file cannot be read or understood. The message names it, and no content.
 pub fn connect_options(security_dir: Option<&Path>) -> io::Result<ConnectOptions> {
-    let read = |name: &str| {
-        let Some(path) = security_dir.map(|dir| dir.join(name)) else {
-            return Ok(None);
-        };
-        match fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(io::Error::new(
-                error.kind(),
-                format!("{}: {error}", path.display()),
-            )),
-        }
+    let blocks = |name, content| {
+        read_file(security_dir, name, |file| {
+            Ok(pem::parse(file, content)?.iter().map(Block::to_pem).collect())
+        })
     };
     let mut options = ConnectOptions::new();
-    if let Some(ca) = read("etcd-ca.pem")? {
+    if let Some(ca) = blocks("etcd-ca.pem", Content::Certificates)? {
         let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(ca));
-        if let (Some(certificate), Some(key)) = (read("etcd.pem")?, read("etcd.key")?) {
-            tls = tls.identity(Identity::from_pem(certificate, key));
+        match (
+            blocks("etcd.pem", Content::Chain)?,
+            blocks("etcd.key", Content::Key)?,
+        ) {
+            (Some(certificate), Some(key)) => tls = tls.identity(Identity::from_pem(certificate, key)),
+            (None, None) => {}
+            _ => {
+                return Err(io::Error::other(
+                    "etcd.pem and etcd.key belong together: one is missing",
+                ));
+            }
         }
         options = options.with_tls(tls);
     }
-    if let Some(password) = read("etcd.password")? {
-        let Some((user, password)) = password.trim_end().split_once(':') else {
+    if let Some(password) = read_file(security_dir, "etcd.password", password)? {
+        let Some((user, password)) = password.split_once(':') else {
             return Err(io::Error::other("etcd.password must be user:password"));
         };
         options = options.with_user(user, password).with_auto_token_refresh(true);
     }
     Ok(options)
+}
+
+/// What `parse` makes of a file. `None`: it is missing.
+fn read_file(
+    dir: Option<&Path>,
+    name: &str,
+    parse: impl Fn(&[u8]) -> Result<String, String>,
+) -> io::Result<Option<String>> {
+    let Some(path) = dir.map(|dir| dir.join(name)) else {
+        return Ok(None);
+    };
+    let invalid = |why| io::Error::new(io::ErrorKind::InvalidData, why);
+    match fs::read(&path).and_then(|file| parse(&file).map_err(invalid)) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("{}: {error}", path.display()),
+        )),
+    }
+}
+
+fn password(file: &[u8]) -> Result<String, String> {
+    let text = text_file::decode(file)?;
+    match text.trim() {
+        line if line.contains(['\n', char::REPLACEMENT_CHARACTER]) => {
+            Err("must be one line in UTF-8".to_owned())
+        }
+        line => Ok(line.to_owned()),
+    }
 }
 
 /// Why a request to etcd failed.
@@ -386,5 +420,18 @@ impl KeepAlive {
         };
         let answer = bounded(self.timeout, "keeping the lease", answer).await?;
         Ok(answer.is_some_and(|answer| answer.ttl() > 0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_one_line_in_any_encoding() {
+        for file in [&b"\xef\xbb\xbfa:b\r\n"[..], b"\xff\xfea\0:\0b\0", b"a:b"] {
+            assert_eq!(password(file).as_deref(), Ok("a:b"));
+        }
+        assert!(password(b"a:b\nc:d\n").is_err() && password(b"a:\xfc").is_err());
     }
 }

@@ -9,6 +9,7 @@
 //! - [`refusals`]: the reason and the wording of each refusal
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`etcd`]: the registrations in etcd
+//! - [`pem`], [`text_file`]: the files with certificates, keys and passwords
 //! - [`object_keys`]: the paths of S3 objects
 //! - [`Rpc`]: every call of a MetaServer's port for clients
 
@@ -26,8 +27,10 @@ pub mod metadata;
 pub mod object_keys;
 pub mod old_servers;
 pub mod path;
+pub mod pem;
 pub mod refusals;
 pub mod state_hash;
+pub mod text_file;
 mod timeout;
 
 pub use timeout::grpc_timeout;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use minfs_daemon::record::{Author, Recorder};
 use minfs_proto::grpc_timeout;
+use minfs_security::accounts::{Account, OWNER_ONLY};
 use minfs_security::{Identity as Caller, Mode, Role};
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -115,7 +116,7 @@ impl PeerAdmission {
 
 impl PeerAdmission {
     /// Refuses whoever is no MetaServer. While a cluster is switched over, peers may still come without a certificate.
-    fn check_role(&self, caller: Option<&Caller>) -> Result<(), Status> {
+    fn check_role(&self, caller: Option<&Caller>, account: Option<&Account>) -> Result<(), Status> {
         match caller {
             Some(caller) if caller.role == Role::MetaServer => Ok(()),
             Some(other) => Err(Status::permission_denied(format!(
@@ -124,6 +125,7 @@ impl PeerAdmission {
             None if self.tls == Mode::Required => Err(Status::unauthenticated(
                 "only MetaServers speak here, with their certificates",
             )),
+            None if account == Some(&Account::Other) => Err(Status::unauthenticated(OWNER_ONLY)),
             None => Ok(()),
         }
     }
@@ -132,7 +134,8 @@ impl PeerAdmission {
 impl AdmissionPolicy for PeerAdmission {
     fn admit(&self, request: &mut Request<Body>) -> Result<CallLimits, Status> {
         let (caller, path) = (request.extensions().get::<Caller>(), request.uri().path());
-        self.check_role(caller).inspect_err(|refused| {
+        let account = request.extensions().get();
+        self.check_role(caller, account).inspect_err(|refused| {
             let from = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
             let author = Author::of(
                 caller.map(|caller| caller.name.as_str()),

@@ -159,6 +159,11 @@ struct Inner {
     _lock: File,
 }
 
+/// Closes the data directory of a MetaServer to other accounts.
+pub fn close_data_directory(dir: &Path) {
+    minfs_daemon::private::close_data_directory(dir, &["lock", "raft", "lmdb", "restoring"]);
+}
+
 impl Identity {
     /// Opens `dir` for the node `name`, and locks it. A new directory gets an incarnation.
     ///
@@ -175,6 +180,7 @@ impl Identity {
         let raft = dir.join("raft");
         durable::create_dir_all(&raft)?;
         let lock = durable::lock_directory(dir)?;
+        close_data_directory(dir);
         let path = raft.join("identity");
         let content = match fs::read_to_string(&path) {
             Ok(text) => {

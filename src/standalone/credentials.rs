@@ -92,7 +92,7 @@ fn quoted(path: &Path) -> String {
 }
 
 fn read(path: &Path) -> io::Result<Credentials> {
-    let text = match fs::read_to_string(path) {
+    let text = match minfs_proto::text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => create(path)?,
         text => text.map_err(|error| in_file(path, &error.to_string()))?,
     };

@@ -16,10 +16,11 @@ use minfs_proto::{DESCRIPTORS, Rpc, direct_reads};
 use minfs_security::{Authority, Identity, Mode, Role, Settings, Tls};
 use prost::Message;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tonic::Code;
 use tonic::codegen::http::Request;
 
+use crate::standalone_accounts::open_to_others;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::wait::until;
@@ -167,7 +168,7 @@ impl Record {
 }
 
 /// The HTTP paths of all calls.
-fn all_calls() -> Vec<String> {
+pub fn all_calls() -> Vec<String> {
     let mut calls = Vec::new();
     for file in DESCRIPTORS
         .into_iter()
@@ -186,7 +187,7 @@ fn all_calls() -> Vec<String> {
 }
 
 /// A call to a DataServer without a ticket, and its name in the record.
-fn without_ticket(call: &str, id: u64) -> (Vec<u8>, &'static str) {
+pub fn without_ticket(call: &str, id: u64) -> (Vec<u8>, &'static str) {
     let block_id = id;
     match call {
         "ReadBlock" => (
@@ -241,11 +242,22 @@ fn without_ticket(call: &str, id: u64) -> (Vec<u8>, &'static str) {
 
 /// Makes a call on exactly one new connection. `None`: the connection broke.
 async fn ask(tls: &Tls, (addr, role): (&str, Role), path: &str, message: &[u8]) -> Option<Code> {
-    let (mut sender, connection) = h2::client::handshake(tls.connect_to(addr, role).await.ok()?)
-        .await
-        .ok()?;
+    call_over(tls.connect_to(addr, role).await.ok()?, (addr, path), &[], message).await
+}
+
+/// Makes a call with this metadata on a connection that is open.
+pub async fn call_over(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    (addr, path): (&str, &str),
+    metadata: &[(&str, &str)],
+    message: &[u8],
+) -> Option<Code> {
+    let (mut sender, connection) = h2::client::handshake(stream).await.ok()?;
     tokio::spawn(connection);
     let request = Request::post(format!("http://{addr}{path}")).header("content-type", "application/grpc");
+    let request = metadata
+        .iter()
+        .fold(request, |request, (name, value)| request.header(*name, *value));
     let (answer, mut body) = sender.send_request(request.body(()).unwrap(), false).ok()?;
     let framed = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
     body.send_data(framed.into(), true).ok()?;
@@ -321,6 +333,14 @@ async fn every_port_refuses_intruders_and_records_them() {
     println!("{:?} refusals", site.records.each_ref().map(|record| record.seen));
     assert_eq!((site.admin.list("/").await.unwrap(), site.data.blocks(0)), before);
     assert!(site.has("/secret", &bytes).await);
+    let files = site.records.iter().map(|record| &*record.path);
+    for path in files.chain([site.data.data_dir(0), site.cluster.data_dir(0)]) {
+        assert!(
+            path.exists() && open_to_others(path).is_empty(),
+            "{}",
+            path.display()
+        );
+    }
 }
 
 #[tokio::test]

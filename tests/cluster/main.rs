@@ -53,6 +53,7 @@ mod s3_versions;
 mod security;
 mod stand_ins;
 mod standalone;
+mod standalone_accounts;
 mod start_order;
 mod state_hash;
 #[path = "../support/mod.rs"]

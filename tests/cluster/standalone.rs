@@ -3,23 +3,33 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 use crate::support::cluster::shared_turn;
 use crate::support::minfs::{done, got, minfs};
 use crate::support::process::{Signal, signal};
 use crate::support::s3::modules;
 
-struct Standalone {
+/// One test at a time: each server takes the first free ports, and needs them again after a restart.
+pub fn turn() -> impl Sized {
+    static PORTS: Mutex<()> = Mutex::new(());
+    (
+        PORTS.lock().unwrap_or_else(PoisonError::into_inner),
+        shared_turn(),
+    )
+}
+
+pub struct Standalone {
     process: Child,
     /// Where S3 is.
     endpoint: String,
     /// Where the MetaServer is.
-    server: String,
+    pub server: String,
 }
 
 impl Standalone {
     /// Starts it, and waits until it says that it is ready.
-    fn start(data: &Path, more: &[&str]) -> Standalone {
+    pub fn start(data: &Path, more: &[&str]) -> Standalone {
         let mut command = minfs("", &["server", "--s3", "127.0.0.1:0", "--data"]);
         command
             .arg(data)
@@ -70,7 +80,7 @@ impl Drop for Standalone {
 
 #[test]
 fn one_process_has_everything_and_survives_a_crash() {
-    let _turn = shared_turn();
+    let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("new/data");
     let first = Standalone::start(&data, &[]);
@@ -98,7 +108,7 @@ fn one_process_has_everything_and_survives_a_crash() {
 
 #[test]
 fn a_host_below_a_domain_names_the_bucket() {
-    let _turn = shared_turn();
+    let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
     let server = Standalone::start(dir.path(), &["--domain", "s3.test", "--domain", "other.test"]);
     done(&server.server, &["mkdir", "/photos", "/logs"]);

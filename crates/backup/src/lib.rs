@@ -14,6 +14,7 @@
 
 mod manifest;
 mod place;
+mod private_file;
 pub mod records;
 
 pub use self::manifest::{Manifest, name_at, time_of};

@@ -10,9 +10,10 @@ use minfs_client::{Client, StateStream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig, WriteMultipart};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig, WriteMultipart};
 
 use crate::manifest::{Manifest, time_of};
+use crate::private_file::{self, PrivateFile};
 use crate::records::{Reader, Records, Summary};
 use crate::{Error, Result};
 
@@ -45,6 +46,8 @@ pub struct Place {
     text: String,
     prefix: Path,
     store: Arc<dyn ObjectStore>,
+    /// `None`: it is in S3.
+    directory: Option<std::path::PathBuf>,
 }
 
 /// A backup in a list.
@@ -118,6 +121,7 @@ impl Place {
             text: text.to_owned(),
             prefix: Path::parse(prefix).map_err(|error| usage(&error))?,
             store: Arc::new(store),
+            directory: None,
         })
     }
 
@@ -133,6 +137,7 @@ impl Place {
             text: text.to_owned(),
             prefix: Path::default(),
             store: Arc::new(store.with_fsync(true)),
+            directory: Some(text.into()),
         })
     }
 
@@ -257,7 +262,11 @@ impl Place {
     async fn write(&self, state: StateStream) -> Result<Manifest> {
         let (summary, mut pieces) = (state.summary, state.records);
         let name = summary.snapshot.clone();
-        let upload = self.store.put_multipart(&self.state_of(&name)).await;
+        self.close_earlier().await?;
+        let upload = match &self.directory {
+            Some(dir) => PrivateFile::create(dir, &format!("{name}.state")).map(|file| Box::new(file) as _),
+            None => self.store.put_multipart(&self.state_of(&name)).await,
+        };
         let mut upload = WriteMultipart::new_with_chunk_size(upload.map_err(self.failed())?, PART_BYTES);
         let mut reader = Reader::default();
         let damaged = |what| Error::Damaged {
@@ -287,10 +296,30 @@ impl Place {
         let manifest = Manifest::new(summary, read);
         self.verify(&manifest).await?;
         let text = serde_json::to_vec_pretty(&manifest).map_err(|error| damaged(error.to_string()))?;
-        let object = self.manifest_of(&name);
-        let put = self.store.put(&object, PutPayload::from(text)).await;
-        put.map_err(self.failed())?;
+        self.put_manifest(&name, text.into())
+            .await
+            .map_err(self.failed())?;
         Ok(manifest)
+    }
+
+    async fn put_manifest(&self, name: &str, text: PutPayload) -> object_store::Result<()> {
+        let Some(dir) = &self.directory else {
+            return self.store.put(&self.manifest_of(name), text).await.map(drop);
+        };
+        let mut file = PrivateFile::create(dir, &format!("{name}.json"))?;
+        file.put_part(text).await?;
+        file.complete().await.map(drop)
+    }
+
+    /// Closes the backups in a directory to other accounts. The directory is the operator's, and keeps its mode.
+    async fn close_earlier(&self) -> Result<()> {
+        let Some(dir) = &self.directory else { return Ok(()) };
+        for end in [".state", ".json"] {
+            for name in self.names_with(end).await? {
+                private_file::close(&dir.join(name + end));
+            }
+        }
+        Ok(())
     }
 
     /// Reads a backup and compares it with its manifest.

@@ -1,11 +1,12 @@
 //! Code that the MetaServer and the DataServer share: logging ([`logging`]), the record of who did what ([`record`]),
-//! durable files ([`durable`]), the parsing of settings ([`values`]), and monitoring: an HTTP server ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC
-//! calls ([`calls`]).
+//! durable files ([`durable`]) and their modes ([`private`]), the parsing of settings ([`values`]), and monitoring: an HTTP server
+//! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
 pub mod calls;
 pub mod durable;
 pub mod logging;
 pub mod metrics;
 pub mod monitoring;
+pub mod private;
 pub mod record;
 pub mod values;

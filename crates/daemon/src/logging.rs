@@ -13,6 +13,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -251,14 +252,21 @@ impl Write for LogFile {
     }
 }
 
-/// Opens a file for appending. Creates the file and its directory if they are missing.
+/// Opens a file for appending. Creates the file and its directory if they are missing. Only its owner can read it.
 fn open(path: &Path) -> Result<File, LoggingError> {
+    crate::private::close_file(path);
     let directory = path
         .parent()
         .filter(|directory| !directory.as_os_str().is_empty());
     directory
         .map_or(Ok(()), std::fs::create_dir_all)
-        .and_then(|()| OpenOptions::new().create(true).append(true).open(path))
+        .and_then(|()| {
+            OpenOptions::new()
+                .create(true)
+                .append(true)
+                .mode(0o600)
+                .open(path)
+        })
         .map_err(|source| LoggingError::File {
             path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
             source,

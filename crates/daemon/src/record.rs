@@ -187,6 +187,9 @@ struct Writer {
 
 impl Writer {
     fn open(path: &Path, keep: u64) -> Result<Writer, LoggingError> {
+        for number in 1..FILES {
+            crate::private::close_file(&path.with_added_extension(number.to_string()));
+        }
         Ok(Writer {
             path: path.to_owned(),
             file: LogFile::open(path)?,

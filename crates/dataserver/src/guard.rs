@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 use minfs_daemon::record::{Author, Recorder};
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
+use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::tickets::{Operation, TicketKeys};
 use tonic::{Code, Status};
 
@@ -33,7 +34,12 @@ impl Guard {
         id: u64,
     ) -> Result<BlockId, Status> {
         let block = block_id(id)?;
-        match self.tickets.check(ticket, operation, id) {
+        let checked = match account_of(caller) {
+            Account::Owner => Ok(()),
+            Account::Other if ticket.is_empty() => Err(Status::unauthenticated(NEEDS_TOKEN)),
+            Account::Other | Account::Any => self.tickets.check(ticket, operation, id),
+        };
+        match checked {
             Ok(()) => Ok(block),
             Err(status) if status.code() == Code::Unavailable => Err(status),
             Err(status) => Err(self.refuse(caller, operation, block, status)),
@@ -50,7 +56,7 @@ impl Guard {
     ) -> Result<WriteOnce<'w>, Status> {
         let block = self.check(caller, ticket, Operation::Write, id)?;
         let mut stored = None;
-        if self.tickets.are_needed() && store.has(block) {
+        if self.needs_ticket(caller) && store.has(block) {
             let store = store.clone();
             match blocking(move || store.read(block)).await? {
                 Ok(reader) => stored = Some(reader),
@@ -69,6 +75,27 @@ impl Guard {
         })
     }
 
+    /// Checks that this DataServer may connect to `peers` for the caller. Its connections count as those of its owner, so
+    /// another account must not choose where they go.
+    pub fn check_peers(
+        &self,
+        caller: Option<&Caller>,
+        block: BlockId,
+        peers: &[String],
+    ) -> Result<(), Status> {
+        match peers.first() {
+            Some(peer) if account_of(caller) == Account::Other => {
+                let why = format!("`minfs server` connects to {peer:?} only for its owner");
+                Err(self.refuse(caller, Operation::Write, block, Status::permission_denied(why)))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn needs_ticket(&self, caller: Option<&Caller>) -> bool {
+        self.tickets.are_needed() && account_of(caller) != Account::Owner
+    }
+
     fn refuse(
         &self,
         caller: Option<&Caller>,
@@ -83,6 +110,10 @@ impl Guard {
             .turned_away(&author, &operation, &about, status.message());
         status
     }
+}
+
+fn account_of(caller: Option<&Caller>) -> Account {
+    caller.map_or(Account::Any, |caller| caller.account)
 }
 
 /// Compares a write with the block that is there already, if there is one.
@@ -125,7 +156,7 @@ impl WriteOnce<'_> {
     pub fn finish(self) -> Result<(), Status> {
         match &self.stored {
             Some(stored) if stored.length() != self.length => Err(self.differs()),
-            None if self.guard.tickets.are_needed() && self.store.has(self.block) => {
+            None if self.guard.needs_ticket(self.caller) && self.store.has(self.block) => {
                 let why = format!(
                     "another call has written block {} meanwhile: try again",
                     self.block

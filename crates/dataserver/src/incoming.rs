@@ -92,7 +92,7 @@ async fn hand_over(
     let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut begun)).await;
     if !matches!(read, Ok(Ok(_))) {
         log::debug!("a connection was closed: its client sent no request");
-    } else if begun == PREFACE && !caller.must_encrypt {
+    } else if begun == PREFACE && !caller.is_refused() {
         let served = tokio::select! {
             () = ready.closed() => return,
             served = direct_reads.serve(stream, &caller) => served,

@@ -54,6 +54,7 @@ use minfs_proto::DESCRIPTORS;
 use minfs_proto::blocks::blocks_server::BlocksServer;
 use minfs_proto::channel::MAX_FRAME;
 use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
+use minfs_security::accounts::Owner;
 use minfs_security::old_clients::{OldClients, address_for_old_clients, port_for_old_clients};
 use minfs_security::tickets::TicketKeys;
 use minfs_security::{Mode, Role, Tls, TlsError};
@@ -149,6 +150,14 @@ impl DataServer {
     /// # Errors
     /// See [`StartError`].
     pub async fn start(settings: Settings) -> Result<DataServer, StartError> {
+        DataServer::start_for(settings, None).await
+    }
+
+    /// The same. With an `owner`, all accounts but this one and root need tickets.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub async fn start_for(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
             (false, _) => Source::Servers(settings.metaservers.clone()),
             (true, false) => Source::Etcd(settings.etcd.clone()),
@@ -156,7 +165,7 @@ impl DataServer {
         };
         let tls = Tls::open_server(&settings.security, Role::DataServer, settings.id.as_deref())?;
         let record = Recorder::open(settings.record.as_deref(), record::KEEP)?;
-        let tls = tls.on_refusal(record.of_connections());
+        let tls = tls.owned_by(owner).on_refusal(record.of_connections());
         // The cluster knows this DataServer by the name in its certificate.
         let given = tls
             .identity()
@@ -205,6 +214,11 @@ impl DataServer {
             tickets.clone(),
             &mut tasks,
         );
+        // The orders come from the owner's MetaServer, which may have no secret for tickets.
+        let tickets = match owner {
+            Some(_) if !tickets.are_needed() => TicketKeys::needed(),
+            Some(_) | None => tickets,
+        };
         let service = Service::new(
             store.clone(),
             peers,

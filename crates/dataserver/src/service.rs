@@ -158,6 +158,8 @@ impl DataServerService for Service {
             .await?;
         let block = once.block;
         let mut check = DeclarationCheck::new(block, &metadata)?;
+        let others = self.others(block, &metadata.replica_locations)?;
+        self.guard.check_peers(caller.as_ref(), block, &others)?;
         let mut pipeline = self.pipeline(block, &metadata).await?;
         let mut accepted = true;
         // Every early return drops the pipeline, which removes all partial copies.
@@ -230,6 +232,8 @@ impl DataServerService for Service {
             },
         ) = split(request);
         let block = self.guard.check(caller.as_ref(), &ticket, Operation::Write, id)?;
+        self.guard
+            .check_peers(caller.as_ref(), block, std::slice::from_ref(&source_address))?;
         let copied = fetch::copy(
             &self.store,
             &self.peers,

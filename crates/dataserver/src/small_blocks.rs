@@ -137,13 +137,15 @@ impl SmallBlocks {
             let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
             return Err(Status::invalid_argument(why));
         }
+        let others = self.0.others(id, &replicas)?;
+        self.0.guard.check_peers(caller, id, &others)?;
         match crc32c::crc32c(&data) {
             same if same == declared => Ok(Accepted {
                 id,
                 data,
                 crc32c: declared,
                 ticket,
-                others: self.0.others(id, &replicas)?,
+                others,
                 outcomes: Vec::new(),
             }),
             other => Err(wrong_checksum(id, declared, other)),

@@ -15,7 +15,9 @@ use rcgen::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::certificates::{CA, CERTIFICATE, CRL, KEY, TlsError, read, read_chain};
+use crate::certificates::{
+    CA, CERTIFICATE, CRL, KEY, TlsError, read, read_certificates, read_chain, read_key,
+};
 use crate::tickets::{SECRET, SECRET_BYTES};
 use crate::{Identity, Role};
 
@@ -118,16 +120,16 @@ impl Authority {
     /// # Errors
     /// There is none, or its files cannot be used.
     pub fn open(dir: &Path) -> Result<Authority, IssueError> {
-        let read = |name| {
-            let path = dir.join(name);
-            fs::read_to_string(&path).map_err(|source| match source.kind() {
-                io::ErrorKind::NotFound => IssueError::NoAuthority(path),
-                _ => IssueError::File { path, source },
-            })
+        let failed = |error| match error {
+            TlsError::Read { path, source } if source.kind() == io::ErrorKind::NotFound => {
+                IssueError::NoAuthority(path)
+            }
+            error => error.into(),
         };
-        let (key, certificate) = (read(CA_KEY)?, read(CA)?);
+        let key = read_key(&dir.join(CA_KEY)).map_err(failed)?;
+        let certificates = read_certificates(&dir.join(CA)).map_err(failed)?;
         let key = KeyPair::from_pem(&key).map_err(|error| authority_error(&dir.join(CA_KEY), error))?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key);
+        let issuer = Issuer::from_ca_cert_der(&certificates[0], key);
         Ok(Authority {
             dir: dir.to_owned(),
             issuer: issuer.map_err(|error| authority_error(&dir.join(CA), error))?,

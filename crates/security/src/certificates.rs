@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use minfs_proto::pem::{self, Block, Content};
 use rustls::client::Resumption;
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{CryptoProvider, ring};
@@ -97,8 +98,8 @@ impl Certificates {
             });
         };
         let key_path = dir.join(KEY);
-        let key =
-            PrivateKeyDer::from_pem_slice(&read(&key_path)?).map_err(|error| invalid(&key_path, error))?;
+        let key = PrivateKeyDer::from_pem_slice(read_key(&key_path)?.as_bytes())
+            .map_err(|error| invalid(&key_path, error))?;
         let identity =
             Identity::of(certificate).ok_or_else(|| invalid(&path, "the certificate names no owner"))?;
         let expires =
@@ -156,14 +157,28 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// The certificates in a file, at least one.
+/// The blocks of a PEM file, at least one.
+pub(crate) fn read_blocks(path: &Path, content: Content) -> Result<Vec<Block>, TlsError> {
+    pem::parse(&read(path)?, content).map_err(|what| invalid(path, what))
+}
+
+/// The certificates in a file that may have their key, too.
 pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
-    let chain = chain.map_err(|error| invalid(path, error))?;
-    match chain.is_empty() {
-        true => Err(invalid(path, "has no certificate")),
-        false => Ok(chain),
-    }
+    read_blocks(path, Content::Chain).map(certificates)
+}
+
+/// The certificates in a file that has nothing else.
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    read_blocks(path, Content::Certificates).map(certificates)
+}
+
+fn certificates(blocks: Vec<Block>) -> Vec<CertificateDer<'static>> {
+    blocks.into_iter().map(|block| block.der.into()).collect()
+}
+
+/// The private key in a file, as PEM.
+pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
+    Ok(read_blocks(path, Content::Key)?.swap_remove(0).to_pem())
 }
 
 fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {

@@ -6,6 +6,7 @@
 //!
 //! `docs/security.md` is for operators.
 
+pub mod accounts;
 mod authority;
 mod certificates;
 mod channel;

@@ -5,21 +5,21 @@ use std::io::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
+use minfs_proto::pem::{Block, Content};
+use minfs_proto::text_file;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::authority::{CA_VALIDITY, PUBLIC_MODE, authority_error, replace};
-use crate::certificates::{CA, CERTIFICATE, CRL, TlsError, invalid, read, read_chain};
+use crate::certificates::{
+    CA, CERTIFICATE, CRL, TlsError, invalid, read, read_blocks, read_certificates, read_chain,
+};
 use crate::trust::{issuer_of, parse_lists};
 use crate::{Authority, Identity, IssueError};
 
 /// The certificate of the CA, and all that it has made. If the first one is missing, the CA is older than this record.
 const ISSUED: &str = "issued.pem";
-
-/// The last line of a list.
-const END_OF_LIST: &str = "-----END X509 CRL-----";
 
 /// What was revoked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Authority {
         let own = self.certificate()?;
         let record = self.dir.join(ISSUED);
         let mut issued = match record.exists() {
-            true => read_chain(&record)?,
+            true => read_certificates(&record)?,
             false => Vec::new(),
         };
         let may_have_more = issued.first() != Some(&own);
@@ -87,6 +87,13 @@ impl Authority {
     /// Remembers a certificate, so that it can be revoked.
     pub(crate) fn remember(&self, certificate: &rcgen::Certificate) -> Result<(), IssueError> {
         let path = self.dir.join(ISSUED);
+        // An editor may have saved it in another encoding, or without the end of its last line.
+        if let Ok(old) = read(&path) {
+            let text = text_file::decode(&old).map_err(|what| invalid(&path, what))?;
+            if text.as_bytes() != old || text.ends_with(|last| last != '\n') {
+                replace(&path, format!("{}\n", text.trim_end()).as_bytes(), PUBLIC_MODE)?;
+            }
+        }
         let append = || {
             let mut file = OpenOptions::new().append(true).create(true).open(&path)?;
             file.write_all(certificate.pem().as_bytes())?;
@@ -99,7 +106,7 @@ impl Authority {
     }
 
     fn certificate(&self) -> Result<CertificateDer<'static>, TlsError> {
-        Ok(read_chain(&self.dir.join(CA))?.swap_remove(0))
+        Ok(read_certificates(&self.dir.join(CA))?.swap_remove(0))
     }
 
     /// Adds serial numbers to the CA's list. The lists of other CAs stay as they are.
@@ -107,7 +114,7 @@ impl Authority {
         let path = self.dir.join(CRL);
         let failed = |error| authority_error(&path, error);
         let old = match path.exists() {
-            true => read(&path)?,
+            true => read_blocks(&path, Content::Lists)?,
             false => Vec::new(),
         };
         let (mut revoked, others) = split(&old, own).map_err(|what| invalid(&path, what))?;
@@ -133,7 +140,7 @@ impl Authority {
         let list = list.signed_by(&self.issuer).and_then(|list| list.pem());
         let lists = list.map_err(failed)? + &others;
         // What the servers would refuse must not replace what they have.
-        parse_lists(&path, lists.as_bytes(), &read_chain(&self.dir.join(CA))?)?;
+        parse_lists(&path, lists.as_bytes(), &read_certificates(&self.dir.join(CA))?)?;
         self.publish(lists.as_bytes())
     }
 
@@ -163,22 +170,14 @@ fn serial(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> O
 }
 
 /// What the lists in a file say: the entries of this CA, and the text of the other lists.
-fn split(lists: &[u8], own: &CertificateDer<'_>) -> Result<(Vec<RevokedCertParams>, String), String> {
+fn split(lists: &[Block], own: &CertificateDer<'_>) -> Result<(Vec<RevokedCertParams>, String), String> {
     let (mut revoked, mut others) = (Vec::new(), String::new());
-    for text in str::from_utf8(lists)
-        .map_err(|error| error.to_string())?
-        .split_inclusive(END_OF_LIST)
-    {
-        let list = match CertificateRevocationListDer::from_pem_slice(text.as_bytes()) {
-            Err(pem::Error::NoItemsFound) => continue,
-            list => list.map_err(|error| error.to_string())?,
-        };
-        if issuer_of(&list, std::slice::from_ref(own)).is_err() {
-            others += text.trim();
-            others += "\n";
+    for list in lists {
+        if issuer_of(&list.der, std::slice::from_ref(own)).is_err() {
+            others += &list.to_pem();
             continue;
         }
-        let (_, list) = CertificateRevocationList::from_der(&list).map_err(|error| error.to_string())?;
+        let (_, list) = CertificateRevocationList::from_der(&list.der).map_err(|error| error.to_string())?;
         let entries = list.iter_revoked_certificates();
         revoked.extend(entries.map(|old| entry(old.raw_serial(), old.revocation_date)));
     }

@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tonic::Status;
 use tonic::codegen::http::Extensions;
 
+use crate::accounts::{Account, OWNER_ONLY, Owner};
 use crate::certificates::{CERTIFICATE, CRL, Certificates, FileVersions, TlsError};
 use crate::old_clients::{FromOldClient, OldClients};
 use crate::stream::Encrypted;
@@ -43,6 +44,8 @@ pub struct Tls {
     shared: Option<Arc<Shared>>,
     /// Whom a port for old clients serves.
     old_clients: Option<Arc<OldClients>>,
+    /// `None`: all accounts of this machine are treated alike.
+    owner: Option<Owner>,
     on_refusal: Option<Arc<dyn OnRefusal>>,
 }
 
@@ -102,19 +105,32 @@ pub struct Caller {
     /// Whether it must be refused, because only encrypted connections are taken. A client learns that from the status of
     /// its calls, and not from a connection that breaks.
     pub must_encrypt: bool,
+    /// Which account of this machine it is.
+    pub account: Account,
 }
 
 impl Caller {
-    /// Puts the identity into the extensions of a request.
+    /// Whether all its requests are refused.
+    pub fn is_refused(&self) -> bool {
+        self.must_encrypt || self.is_old && self.account == Account::Other
+    }
+
+    /// Puts the identity and the account into the extensions of a request.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: the connection is not encrypted, and must be.
+    /// `UNAUTHENTICATED`: the connection is not encrypted, and must be. Or another account uses the port for old clients.
     pub fn introduce(&self, extensions: &mut Extensions) -> Result<(), Status> {
         if self.must_encrypt {
             return Err(Status::unauthenticated(
                 "only encrypted connections are served here: name the directory with your certificate \
                  (--security-dir or MINFS_SECURITY_DIR)",
             ));
+        }
+        if self.is_refused() {
+            return Err(Status::unauthenticated(OWNER_ONLY));
+        }
+        if self.account == Account::Other {
+            extensions.insert(self.account);
         }
         if let Some(identity) = &self.identity {
             extensions.insert(identity.clone());
@@ -136,9 +152,16 @@ impl Tls {
     pub fn for_old_clients(&self, old_clients: OldClients) -> Tls {
         Tls {
             old_clients: Some(Arc::new(old_clients)),
+            owner: self.owner,
             on_refusal: self.on_refusal.clone(),
             ..Tls::default()
         }
+    }
+
+    /// With an `owner`, this server finds out the [`Account`] of each connection that it accepts.
+    #[must_use]
+    pub fn owned_by(self, owner: Option<Owner>) -> Tls {
+        Tls { owner, ..self }
     }
 
     /// Calls `report` with the client's address and the reason for each connection that this server refuses.
@@ -310,6 +333,7 @@ impl Tls {
         let accepted = self.identify(socket, address).await;
         match &accepted {
             Ok((_, caller)) if caller.must_encrypt => self.report(address, &refused(MUST_ENCRYPT)),
+            Ok((_, caller)) if caller.is_refused() => self.report(address, &refused(OWNER_ONLY)),
             Ok(_) => {}
             Err(error) => self.report(address, error),
         }
@@ -326,12 +350,14 @@ impl Tls {
     }
 
     async fn identify(&self, socket: TcpStream, address: IpAddr) -> io::Result<(Stream, Caller)> {
+        let account = self.owner.map_or(Account::Any, |owner| owner.account_of(&socket));
         let plain = |socket, must_encrypt| {
             let caller = Caller {
                 address,
                 identity: None,
                 is_old: false,
                 must_encrypt,
+                account,
             };
             (Stream::Plain(socket), caller)
         };
@@ -347,6 +373,7 @@ impl Tls {
                 }),
                 is_old: true,
                 must_encrypt: false,
+                account,
             };
             return Ok((Stream::Plain(socket), caller));
         }
@@ -371,6 +398,7 @@ impl Tls {
             identity,
             is_old: false,
             must_encrypt: false,
+            account,
         };
         Ok((Stream::Tls(Box::new(stream)), caller))
     }

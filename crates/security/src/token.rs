@@ -190,7 +190,12 @@ impl Token {
     pub fn from_environment() -> Result<Option<Token>, TokenError> {
         let read = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         match (read("MINFS_TOKEN"), read("MINFS_TOKEN_FILE")) {
-            (Some(token), _) => token.parse().map(Some).map_err(TokenError::Variable),
+            // The shell may have read it from a file with a byte order mark.
+            (Some(token), _) => token
+                .trim_start_matches('\u{feff}')
+                .parse()
+                .map(Some)
+                .map_err(TokenError::Variable),
             (None, Some(path)) => Token::from_file(Path::new(&path)).map(Some),
             (None, None) => Ok(None),
         }
@@ -198,7 +203,7 @@ impl Token {
 
     fn from_file(path: &Path) -> Result<Token, TokenError> {
         let path = path.to_owned();
-        match std::fs::read_to_string(&path) {
+        match minfs_proto::text_file::read(&path) {
             Ok(text) => text.parse().map_err(|error| TokenError::Content { path, error }),
             Err(source) => Err(TokenError::File { path, source }),
         }
@@ -274,6 +279,21 @@ mod tests {
             .narrow(TokenLimit::Below("/a b/ü:%".to_owned()))
             .narrow(TokenLimit::ReadOnly)
             .narrow(TokenLimit::Until(1_700_000_000_000))
+    }
+
+    #[test]
+    fn a_token_is_read_from_a_file_of_windows() {
+        let (file, text) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            format!("\u{feff}{}\r\n", narrowed()),
+        );
+        let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [utf16, text.clone().into_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Token::from_file(file.path()).unwrap(), narrowed());
+        }
+        std::fs::write(&file, text.repeat(2)).unwrap();
+        assert!(Token::from_file(file.path()).is_err(), "two tokens");
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
+use minfs_proto::pem::{self, Content};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-use crate::certificates::{CA, CRL, TlsError, invalid, read, read_chain};
+use crate::certificates::{CA, CRL, TlsError, invalid, read, read_certificates};
 
 /// The revocation list of each CA that has one, by the encoded name of the CA.
 pub(crate) type Lists = HashMap<Vec<u8>, CertificateRevocationListDer<'static>>;
@@ -40,7 +40,7 @@ impl Trust {
         provider: &Arc<CryptoProvider>,
     ) -> Result<Trust, TlsError> {
         let path = dir.join(CA);
-        let mut authorities = read_chain(&path)?;
+        let mut authorities = read_certificates(&path)?;
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
             let added = roots.add(authority.clone());
@@ -50,7 +50,12 @@ impl Trust {
         authorities.extend(own.iter().skip(1).cloned());
         let path = dir.join(CRL);
         let lists = match read(&path) {
-            Err(TlsError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => Lists::new(),
+            // A link that leads nowhere is a list that is lost.
+            Err(TlsError::Read { source, .. })
+                if source.kind() == io::ErrorKind::NotFound && !path.is_symlink() =>
+            {
+                Lists::new()
+            }
             text => parse_lists(&path, &text?, &authorities)?,
         };
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -109,18 +114,15 @@ pub(crate) fn parse_lists(
     authorities: &[CertificateDer<'_>],
 ) -> Result<Lists, TlsError> {
     let mut lists = Lists::new();
-    for list in CertificateRevocationListDer::pem_slice_iter(text) {
-        let list = list.map_err(|error| invalid(path, error))?;
+    for block in pem::parse(text, Content::Lists).map_err(|what| invalid(path, what))? {
+        let list = CertificateRevocationListDer::from(block.der);
         let issuer = issuer_of(&list, authorities).map_err(|what| invalid(path, what))?;
         // Only one would count.
         if lists.insert(issuer, list).is_some() {
             return Err(invalid(path, "has two lists of one CA: keep the newer one"));
         }
     }
-    match lists.is_empty() {
-        true => Err(invalid(path, "has no revocation list")),
-        false => Ok(lists),
-    }
+    Ok(lists)
 }
 
 /// The encoded name of the CA that has signed a list.

@@ -3,7 +3,7 @@
 //! What needs a right at a path goes on to the state: see [`rights`](super::rights).
 //!
 //! Without an identity everything is allowed as long as the cluster does not require one. Then the guard looks at nothing but
-//! the headers.
+//! the headers. `minfs server` requires one of all accounts but its owner and root.
 //!
 //! Invariant: only a server's certificate lets a request name the user for whom it acts.
 
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use futures::future::Either;
 use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
+use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
 use tonic::Status;
@@ -117,6 +118,8 @@ fn needs_root(rule: Rule) -> bool {
 enum Claim {
     /// Nothing.
     Nothing,
+    /// Nothing, and it comes from an account that does not own this server.
+    OtherAccount,
     /// The certificate of a user, or of a server that acts for this user.
     User(String),
     /// The same, of a gateway.
@@ -138,6 +141,7 @@ impl Claim {
         match self {
             Claim::Old(_) | Claim::User(_) | Claim::Token(..) => true,
             Claim::Nothing
+            | Claim::OtherAccount
             | Claim::UserOfGateway(_)
             | Claim::MetaServer
             | Claim::DataServer(_)
@@ -149,10 +153,11 @@ impl Claim {
 /// Reads who asks. Removes what only a MetaServer may say. Unless identities are `required`, a MetaServer may have none.
 fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
     let is_old = request.extensions().get::<FromOldClient>().is_some();
+    let is_other = request.extensions().get() == Some(&Account::Other);
     let identity = identity_of(request);
     let headers = request.headers_mut();
     let role = identity.as_ref().map(|identity| identity.role);
-    if role.map_or(required, |role| role != Role::MetaServer) {
+    if role.map_or(required || is_other, |role| role != Role::MetaServer) {
         headers.remove(metadata::FORWARDED);
         headers.remove(metadata::PEER);
     }
@@ -163,11 +168,15 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
         );
     }
     let acts_for = text(headers, metadata::USER).map(str::to_owned);
-    if text(headers, metadata::PROCESS).is_some_and(is_this_process) {
+    if !is_other && text(headers, metadata::PROCESS).is_some_and(is_this_process) {
         return acts_for.map_or(Claim::ThisProcess, Claim::UserOfGateway);
     }
     let Some(Identity { role, name }) = identity else {
-        return Claim::Nothing;
+        return if is_other {
+            Claim::OtherAccount
+        } else {
+            Claim::Nothing
+        };
     };
     match role {
         Role::User if is_old => Claim::Old(name),
@@ -222,7 +231,8 @@ impl Backend {
     fn admit(&self, rule: Rule, claim: Claim) -> Result<Asker, Failure> {
         let mut asker = Asker::new(rule);
         match claim {
-            Claim::Nothing if rule == Rule::Anybody => {}
+            Claim::Nothing | Claim::OtherAccount if rule == Rule::Anybody => {}
+            Claim::OtherAccount => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
             Claim::Nothing if self.settings.security.required => {
                 let why = "this cluster needs to know who asks: show a certificate or a token";
                 return Err(Failure::Unauthenticated(why));

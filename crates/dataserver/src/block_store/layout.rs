@@ -23,6 +23,9 @@ pub(super) enum Kind {
 /// as missing, and copy them again. At a start they remove all files in `tmp/`. They fail at a directory, and name it.
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
+/// What a data directory has.
+pub(super) const ENTRIES: [&str; 6] = ["lock", "id", "cluster", "blocks", "packs", "tmp"];
+
 /// The subdirectories of a data directory.
 #[derive(Debug)]
 pub(super) struct Layout {

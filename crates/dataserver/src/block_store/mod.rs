@@ -116,6 +116,7 @@ impl BlockStore {
         let layout = Layout::new(dir);
         durable::create_dir_all(dir)?;
         let process_lock = durable::lock_directory(dir)?;
+        minfs_daemon::private::close_data_directory(dir, &layout::ENTRIES);
         durable::create_dir_all(&layout.blocks)?;
         durable::create_dir_all(&layout.temporary)?;
         files::clear(&layout.temporary)?;

@@ -212,3 +212,56 @@ fn only_known_certificates_are_revoked_and_by_their_ca() {
     let revoked = cluster.authority.revoke(&ann).unwrap();
     assert_eq!((revoked.certificates, revoked.may_have_more), (1, true));
 }
+
+#[tokio::test]
+async fn files_count_whole_however_an_editor_saved_them() {
+    type Save = fn(&str) -> Vec<u8>;
+    let saves: [Save; 3] = [
+        |text| text.replace("-----BEGIN", "\u{feff}-----BEGIN").trim_end().into(),
+        |text| format!("  {}", text.replace('\n', "\r\n  ")).into(),
+        |text| {
+            format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect()
+        },
+    ];
+    for save in saves {
+        let (ours, theirs) = (Cluster::new(), Cluster::new());
+        let (dir, other) = (&ours.authority.dir, &theirs.authority.dir);
+        let server_dir = ours.issue(Role::MetaServer, "meta-1");
+        let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| {
+            let own = ours.issue(Role::User, name);
+            // Without `node.pem` in the CA's directory, only `issued.pem` knows the certificate.
+            let moved = tempfile::tempdir().unwrap();
+            fs::rename(own, moved.path()).unwrap();
+            (open(Mode::Required, moved.path().to_owned()), moved)
+        });
+        theirs.issue(Role::User, "dan");
+        ours.authority.revoke(&identity(Role::User, "ann")).unwrap();
+        theirs.authority.revoke(&identity(Role::User, "dan")).unwrap();
+        for name in ["ca.pem", "crl.pem"] {
+            let both = save(&(text(dir, name) + &text(other, name)));
+            fs::write(dir.join(name), &both).unwrap();
+            fs::write(server_dir.join(name), both).unwrap();
+        }
+        for (dir, name) in [
+            (dir, "ca.key"),
+            (dir, "issued.pem"),
+            (&server_dir, "node.pem"),
+            (&server_dir, "node.key"),
+        ] {
+            fs::write(dir.join(name), save(&text(dir, name))).unwrap();
+        }
+        let server = open(Mode::Required, server_dir);
+        assert!(!is_accepted(&ann.0, &server).await && is_accepted(&bob.0, &server).await);
+
+        let authority = Authority::open(dir).unwrap();
+        authority.issue(&identity(Role::User, "bob"), &[], YEAR).unwrap();
+        let revoked = authority.revoke(&identity(Role::User, "bob")).unwrap();
+        assert_eq!((revoked.certificates, revoked.may_have_more), (2, false));
+        assert!(text(dir, "crl.pem").contains(&text(other, "crl.pem")));
+        assert!(!is_accepted(&ann.0, &server).await && !is_accepted(&bob.0, &server).await);
+        assert!(is_accepted(&cy.0, &server).await);
+    }
+}

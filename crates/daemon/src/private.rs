@@ -1,0 +1,175 @@
+//! Keeps the files of a server from the other accounts of its machine.
+//!
+//! Invariant: only what MinFS has made changes its mode. A directory that has other things, too, stays as it is.
+
+use std::fs::{self, Metadata, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use rustix::fs::Mode;
+
+/// The permission bits of the group and of all others.
+const OTHERS: u32 = 0o077;
+
+/// The sticky bit. It marks a directory that many accounts share, such as `/tmp`.
+const SHARED: u32 = 0o1000;
+
+/// From now on, only the owner can use the files and directories that this process creates. A server calls it first.
+pub fn set_umask() {
+    rustix::process::umask(Mode::from_raw_mode(OTHERS));
+}
+
+/// Closes the entries of a data directory with these `names` to other accounts, with everything below them. Also closes the
+/// directory itself, if it belongs to this account and has nothing else. A failure is a warning: some file systems have no modes.
+pub fn close_data_directory(dir: &Path, names: &[&str]) {
+    if is_ours(dir, names).unwrap_or(false) {
+        warn_if_open(dir, fs::metadata(dir).and_then(|found| close(dir, &found)));
+    }
+    for path in names.iter().map(|name| dir.join(name)) {
+        warn_if_open(&path, close_entry(&path));
+    }
+}
+
+/// Closes a regular file to other accounts, if it exists. Leaves links and devices alone, such as `/dev/stdout`.
+pub fn close_file(path: &Path) {
+    if let Ok(found) = fs::symlink_metadata(path)
+        && found.is_file()
+    {
+        warn_if_open(path, close(path, &found));
+    }
+}
+
+fn is_ours(dir: &Path, names: &[&str]) -> io::Result<bool> {
+    let found = fs::metadata(dir)?;
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        // The root of a file system has `lost+found`.
+        if name != "lost+found" && !names.iter().any(|ours| name == *ours) {
+            return Ok(false);
+        }
+    }
+    Ok(found.uid() == rustix::process::geteuid().as_raw() && found.mode() & SHARED == 0)
+}
+
+fn close_entry(path: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(path)?;
+    if !found.is_symlink() {
+        return close_tree(path, &found);
+    }
+    // An operator has moved this part to another disk. A link of another account could lead anywhere.
+    let target = fs::metadata(path)?;
+    let is_trusted = [0, rustix::process::geteuid().as_raw()].contains(&found.uid());
+    match is_trusted && target.is_dir() && target.mode() & SHARED == 0 {
+        true => close(path, &target),
+        false => Ok(()),
+    }
+}
+
+/// Follows no link. A closed directory protects all that is below it, so only the first start reads the whole tree.
+fn close_tree(path: &Path, found: &Metadata) -> io::Result<()> {
+    if found.mode() & OTHERS == 0 || !(found.is_dir() || found.is_file()) {
+        return Ok(());
+    }
+    close(path, found)?;
+    if found.is_dir() {
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            // The directory above is closed, so a failure here opens nothing.
+            let _ = entry
+                .metadata()
+                .and_then(|found| close_tree(&entry.path(), &found));
+        }
+    }
+    Ok(())
+}
+
+fn close(path: &Path, found: &Metadata) -> io::Result<()> {
+    match found.mode() & OTHERS {
+        0 => Ok(()),
+        _ => fs::set_permissions(path, Permissions::from_mode(found.mode() & 0o7777 & !OTHERS)),
+    }
+}
+
+fn warn_if_open(path: &Path, closed: io::Result<()>) {
+    if let Err(error) = closed
+        && error.kind() != ErrorKind::NotFound
+    {
+        log::warn!(
+            "other accounts may read {}: its mode cannot be changed: {error}",
+            path.display()
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn set_mode(path: &Path, mode: u32) {
+        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// Makes the directories (with a slash at the end) and files, open to all.
+    fn tree(paths: &[&str]) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for name in paths {
+            let path = root.path().join(name);
+            match name.ends_with('/') {
+                true => fs::create_dir(&path).unwrap(),
+                false => fs::write(&path, "").unwrap(),
+            }
+            set_mode(&path, 0o755);
+        }
+        root
+    }
+
+    fn still_open<'p>(root: &Path, paths: &[&'p str]) -> Vec<&'p str> {
+        let is_open = |name: &&str| fs::metadata(root.join(name)).unwrap().mode() & 0o777 != 0o700;
+        paths.iter().copied().filter(is_open).collect()
+    }
+
+    #[test]
+    fn a_data_directory_is_closed_with_all_its_content() {
+        let paths = [
+            "d/",
+            "d/id",
+            "d/lost+found/",
+            "d/blocks/",
+            "d/blocks/a/",
+            "d/blocks/a/1",
+            "moved/",
+            "foreign/",
+        ];
+        let root = tree(&paths);
+        let root = root.path();
+        symlink(root.join("moved"), root.join("d/packs")).unwrap();
+        symlink(root.join("foreign"), root.join("d/blocks/link")).unwrap();
+        close_data_directory(&root.join("d"), &["id", "blocks", "packs", "missing"]);
+        assert_eq!(still_open(root, &paths), ["d/lost+found/", "foreign/"]);
+    }
+
+    #[test]
+    fn a_directory_that_others_use_keeps_its_mode() {
+        let paths = ["home/", "home/notes", "home/blocks/", "tmp/", "tmp/blocks/"];
+        let root = tree(&paths);
+        set_mode(&root.path().join("tmp"), 0o1777);
+        for dir in ["home", "tmp"] {
+            close_data_directory(&root.path().join(dir), &["blocks"]);
+        }
+        assert_eq!(still_open(root.path(), &paths), ["home/", "home/notes", "tmp/"]);
+    }
+
+    #[test]
+    fn a_file_is_not_closed_through_a_link() {
+        let paths = ["log", "terminal"];
+        let root = tree(&paths);
+        symlink("terminal", root.path().join("stdout")).unwrap();
+        for name in ["log", "stdout", "missing"] {
+            close_file(&root.path().join(name));
+        }
+        assert_eq!(still_open(root.path(), &paths), ["terminal"]);
+    }
+}
