@@ -12,6 +12,9 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The most threads that wait for the disk. Each has a stack of 2 MiB.
+const DISK_THREADS: usize = 64;
+
 fn main() -> ExitCode {
     let matches = Arguments::command().get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -30,7 +33,10 @@ fn main() -> ExitCode {
     for warning in Arguments::warnings(&matches) {
         log::warn!("{warning}");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .max_blocking_threads(DISK_THREADS)
+        .enable_all()
+        .build();
     match runtime {
         Ok(runtime) => runtime.block_on(serve(settings)),
         Err(error) => {

@@ -5,6 +5,7 @@
 //!
 //! - Garbage that a DataServer reports is deleted there. A garbage record is released when no DataServer reports any of
 //!   its blocks, and every DataServer that may hold one has reported since the blocks became garbage.
+//! - The blocks of abandoned writes do not wait for a pass: see [`DueGarbage`].
 //! - An *orphan* is a block that is reported and that no record names. After a grace time, a replicated command turns
 //!   it into garbage.
 //! - A *foreign* block has a number that this cluster never allocated. It may belong to another cluster. It is never
@@ -23,6 +24,7 @@ use super::command::Orphan;
 use super::fsck::Replica;
 use super::replica_map::{Held, ReplicaMap, Sweep};
 use super::slices::{GarbagePart, Named, NamedSlice};
+use super::state::{Garbage, GarbageReason};
 
 #[cfg(test)]
 mod tests;
@@ -41,7 +43,8 @@ const MAX_TRACKED: usize = 1_000_000;
 #[derive(Clone, Copy, Debug)]
 pub struct GcSettings {
     /// A report proves that a DataServer has no block of a garbage record only if it came so long after the blocks
-    /// became garbage. Blocks that were being written at that moment have arrived by then.
+    /// became garbage. Blocks that were being written at that moment have arrived by then, and no ticket to write one is valid
+    /// any more. So a client cannot make orphans.
     pub report_margin: Duration,
     /// How long a block must be an orphan before it becomes garbage.
     pub orphan_grace: Duration,
@@ -371,6 +374,62 @@ impl<'c> Gc<'c> {
             orphans > MASS_DELETE_MIN && orphans as f64 > share
         });
         too_many.collect()
+    }
+}
+
+/// Finds the replicas to delete between two passes, from the garbage records alone.
+///
+/// Blocks that were never part of a file are due at once. The others are due from the next pass on, so that a reader of a file
+/// that was just replaced can finish.
+pub struct DueGarbage<'c> {
+    sweep: Sweep<'c>,
+    planned_ms: i64,
+    most: usize,
+    /// The replicas of blocks that were never part of a file, and those of the other due blocks.
+    abandoned: Vec<Replica>,
+    planned: Vec<Replica>,
+}
+
+impl<'c> DueGarbage<'c> {
+    /// `planned_ms`: when the last pass began, in Unix milliseconds. Finds at most `most` replicas of each kind.
+    pub fn new(replica_map: &'c ReplicaMap, planned_ms: i64, most: usize) -> Self {
+        DueGarbage {
+            sweep: replica_map.sweep(1..u64::MAX),
+            planned_ms,
+            most,
+            abandoned: Vec::new(),
+            planned: Vec::new(),
+        }
+    }
+
+    /// Checks the next record, in the order of their blocks.
+    pub fn check(&mut self, garbage: &Garbage) {
+        let found = match garbage.reason {
+            GarbageReason::Abandoned | GarbageReason::Truncated => &mut self.abandoned,
+            GarbageReason::Expired | GarbageReason::Orphaned if garbage.since_ms <= self.planned_ms => {
+                &mut self.planned
+            }
+            GarbageReason::Expired | GarbageReason::Orphaned => return,
+        };
+        self.sweep.pass_over(garbage.run.first);
+        let end = BlockId(garbage.run.first.0 + garbage.run.count);
+        while found.len() < self.most
+            && let Some(Held { block, good, corrupt }) = self.sweep.next_below(end)
+        {
+            found.extend(
+                good.iter()
+                    .chain(corrupt)
+                    .map(|&server| Replica { server, block }),
+            );
+        }
+    }
+
+    /// All due replicas, the abandoned ones first. None if there is no abandoned one: the orders of the last pass stand.
+    pub fn finish(mut self) -> Vec<Replica> {
+        if !self.abandoned.is_empty() {
+            self.abandoned.append(&mut self.planned);
+        }
+        self.abandoned
     }
 }
 

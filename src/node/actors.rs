@@ -194,6 +194,11 @@ fn start_scheduler(
         fsck_interval: config.scheduler.fsck_interval,
         gc_interval: config.scheduler.gc_interval,
         write_lease: config.scheduler.write_lease,
+        // As long again for a slow upload, and for the clocks of the DataServers.
+        late_writes: core
+            .tickets
+            .period()
+            .map_or(Duration::ZERO, |_| 2 * minfs_security::tickets::LIFETIME),
         orphan_grace: config.scheduler.orphan_grace,
         mass_delete_share: config.scheduler.mass_delete_share,
         balances: config.scheduler.balance_rate > 0,

@@ -79,6 +79,9 @@ pub mod raft {
 pub mod admin {
     //! `admin.proto`, package `minfs.admin`.
     tonic::include_proto!("minfs.admin");
+
+    /// The most blocks of a [`GetBlockSizesRequest`].
+    pub const MAX_BLOCK_SIZES: usize = 4096;
 }
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));

@@ -9,6 +9,7 @@ mod all_killed;
 mod back_through_a_snapshot;
 mod before_the_cluster;
 mod big_delete;
+mod block_tickets;
 mod compatibility;
 mod copies;
 mod crowd;

@@ -7,10 +7,10 @@ use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::read_state_response::Content as StateContent;
 use minfs_proto::admin::{
-    AdmitDataServerRequest, AllowMassDeleteRequest, ChangeDataServerRequest, ChangeMembersRequest,
-    CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, GetNodeStatusRequest,
-    GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, ReadStateRequest, StateSummary,
-    VerifyStateRequest, VerifyStateResponse,
+    AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
+    CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, GetBlockSizesRequest,
+    GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, ReadStateRequest,
+    StateSummary, VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
@@ -220,6 +220,19 @@ impl Client {
             Box::pin(async move { server.admin().get_upkeep(request).await })
         })
         .await
+    }
+
+    /// How many bytes of each block belong to a file. For DataServers and administrators.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`], [`Error::InvalidArgument`] (more than 4,096 blocks).
+    pub async fn block_sizes(&self, block_ids: Vec<u64>) -> Result<Vec<BlockSize>> {
+        let answer = self.call(
+            OperationKind::Read,
+            GetBlockSizesRequest { block_ids },
+            |server, request| Box::pin(async move { server.admin().get_block_sizes(request).await }),
+        );
+        Ok(answer.await?.sizes)
     }
 
     /// Allows the deletes that upkeep holds back now. Returns their number.

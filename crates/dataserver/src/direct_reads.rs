@@ -17,11 +17,11 @@ use rustix::fs::sendfile;
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking, permit};
+use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking};
+use super::shares::{Party, Share, Shares};
 
 /// How long a connection stays open without a request. Clients close theirs earlier.
 const IDLE: Duration = Duration::from_secs(60);
@@ -45,12 +45,17 @@ struct Block {
     file: File,
     length: u64,
     checksums: Vec<u32>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Share,
 }
 
 impl DirectReads {
     pub fn new(service: Service, calls: Calls) -> DirectReads {
         DirectReads { service, calls }
+    }
+
+    /// The memory that all connections and calls share.
+    pub fn memory(&self) -> &Shares {
+        &self.service.memory
     }
 
     /// Answers the requests of one connection. Ends when the client closes it, sends nothing for [`IDLE`], or takes no data.
@@ -87,12 +92,12 @@ impl DirectReads {
 
     /// Opens a block that may be read. `None`: gRPC says why not, or it is in a pack.
     async fn open(&self, caller: &Caller, id: u64, ticket: &[u8]) -> Option<Block> {
-        let _permit = permit(&self.service.reads, "blocks are being read").ok()?;
         let block = self
             .service
             .guard
             .check(Some(caller), ticket, Operation::Read, id)
             .ok()?;
+        let _permit = self.service.reads.take(Party::of(Some(caller)), 1).ok()?;
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
         let length = reader.length();

@@ -34,16 +34,20 @@ pub(super) enum CopyError {
         code: Code,
         what: String,
     },
+    #[error("block {block} has more than the {most} bytes that it may have")]
+    TooLarge { block: BlockId, most: u64 },
     #[error("block {block} cannot be stored: {source}")]
     Disk { block: BlockId, source: io::Error },
 }
 
 /// Copies `block` from the DataServer at `source_addr`, which the ticket shows that it may. Does nothing if the block exists here.
+/// `most`: the bytes that it may have.
 pub(super) async fn copy(
     store: &BlockStore,
     peers: &Peers,
     block: BlockId,
     (source_addr, ticket): (&str, Bytes),
+    most: u64,
     stall_timeout: Duration,
 ) -> Result<(), CopyError> {
     if store.has(block) {
@@ -68,7 +72,7 @@ pub(super) async fn copy(
     };
 
     let disk = |source| CopyError::Disk { block, source };
-    let mut writer = store.write(block, DEFAULT_BLOCK_SIZE).map_err(disk)?;
+    let mut writer = store.write(block, DEFAULT_BLOCK_SIZE.min(most)).map_err(disk)?;
     let answer = timeout(stall_timeout, peer.read_block(request)).await;
     let mut data = answer.map_err(stalled)?.map_err(refused)?.into_inner();
     loop {
@@ -84,6 +88,9 @@ pub(super) async fn copy(
                 }
                 None => ended = true,
             }
+        }
+        if writer.length() + bytes as u64 > most {
+            return Err(CopyError::TooLarge { block, most });
         }
         writer = writer.append(batch).await.map_err(disk)?;
         if ended {

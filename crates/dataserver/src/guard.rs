@@ -2,23 +2,39 @@
 //!
 //! Invariant: a ticket never changes the content of a block. A ticket to write is still valid when its file is finalized, or when
 //! its user has lost the right. So whoever writes a block again must send the same bytes.
+//!
+//! Invariant: a ticket stores no more than its limit, however often it is used. A block that is here is not stored again, and few
+//! calls write one block at once.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, Bytes};
 use minfs_daemon::record::{Author, Recorder};
+use minfs_proto::direct_reads::MAX_TICKET;
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
 use minfs_security::accounts::{Account, NEEDS_TOKEN};
-use minfs_security::tickets::{Operation, TicketKeys};
+use minfs_security::tickets::{Operation, TicketKeys, WriteLimit};
 use tonic::{Code, Status};
 
 use super::block_store::{BlockReader, BlockStore, CHUNK, ReadError};
 use super::service::{block_id, blocking, read_status};
+use super::surplus::Surplus;
+
+/// The most calls that write the same block at once. A client may try again before its last call has ended here.
+pub(super) const MAX_WRITES_OF_A_BLOCK: usize = 4;
+
+/// The number of calls that write each block.
+type Writing = Arc<Mutex<HashMap<BlockId, usize>>>;
 
 /// Checks the requests on one port.
 #[derive(Clone, Default)]
 pub(super) struct Guard {
     pub tickets: TicketKeys,
     pub record: Recorder,
+    pub writing: Writing,
+    pub surplus: Surplus,
 }
 
 impl Guard {
@@ -33,20 +49,33 @@ impl Guard {
         operation: Operation,
         id: u64,
     ) -> Result<BlockId, Status> {
+        self.permit(caller, ticket, operation, id).map(|(block, _)| block)
+    }
+
+    fn permit(
+        &self,
+        caller: Option<&Caller>,
+        ticket: &[u8],
+        operation: Operation,
+        id: u64,
+    ) -> Result<(BlockId, Option<WriteLimit>), Status> {
         let block = block_id(id)?;
-        let checked = match account_of(caller) {
-            Account::Owner => Ok(()),
-            Account::Other if ticket.is_empty() => Err(Status::unauthenticated(NEEDS_TOKEN)),
-            Account::Other | Account::Any => self.tickets.check(ticket, operation, id),
+        let checked = match (account_of(caller), operation) {
+            (Account::Owner, _) => Ok(None),
+            (Account::Other, _) if ticket.is_empty() => Err(Status::unauthenticated(NEEDS_TOKEN)),
+            (Account::Other | Account::Any, Operation::Write) => self.tickets.check_write(ticket, id),
+            (Account::Other | Account::Any, Operation::Read | Operation::Delete) => {
+                self.tickets.check(ticket, operation, id).map(|()| None)
+            }
         };
         match checked {
-            Ok(()) => Ok(block),
+            Ok(limit) => Ok((block, limit)),
             Err(status) if status.code() == Code::Unavailable => Err(status),
             Err(status) => Err(self.refuse(caller, operation, block, status)),
         }
     }
 
-    /// The same for a write. All its data must pass the result before they are stored.
+    /// The same for a write. All its data must pass the result before they are stored, and it must be kept until then.
     pub async fn check_write<'w>(
         &'w self,
         caller: Option<&'w Caller>,
@@ -54,7 +83,19 @@ impl Guard {
         id: u64,
         store: &'w BlockStore,
     ) -> Result<WriteOnce<'w>, Status> {
-        let block = self.check(caller, ticket, Operation::Write, id)?;
+        // It is sent to each replica.
+        if ticket.len() > MAX_TICKET {
+            let why = format!(
+                "the ticket has {} bytes, at most {MAX_TICKET} are possible",
+                ticket.len()
+            );
+            return Err(Status::invalid_argument(why));
+        }
+        let (block, limit) = self.permit(caller, ticket, Operation::Write, id)?;
+        let _claim = self
+            .needs_ticket(caller)
+            .then(|| Claim::new(&self.writing, block))
+            .transpose()?;
         let mut stored = None;
         if self.needs_ticket(caller) && store.has(block) {
             let store = store.clone();
@@ -69,6 +110,8 @@ impl Guard {
             caller,
             store,
             block,
+            limit,
+            _claim,
             stored,
             expected: Bytes::new(),
             length: 0,
@@ -116,12 +159,39 @@ fn account_of(caller: Option<&Caller>) -> Account {
     caller.map_or(Account::Any, |caller| caller.account)
 }
 
-/// Compares a write with the block that is there already, if there is one.
+/// One of the calls that write a block.
+struct Claim<'w>(&'w Writing, BlockId);
+
+impl<'w> Claim<'w> {
+    fn new(writing: &'w Writing, block: BlockId) -> Result<Self, Status> {
+        let mut all = writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let calls = all.entry(block).or_default();
+        if *calls >= MAX_WRITES_OF_A_BLOCK {
+            let why = format!("block {block} is being written {calls} times already");
+            return Err(Status::resource_exhausted(why));
+        }
+        *calls += 1;
+        Ok(Claim(writing, block))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(calls @ 2..) = all.remove(&self.1) {
+            all.insert(self.1, calls - 1);
+        }
+    }
+}
+
+/// Compares a write with the limit of its ticket, and with the block that is there already, if there is one.
 pub(super) struct WriteOnce<'w> {
     guard: &'w Guard,
     caller: Option<&'w Caller>,
     store: &'w BlockStore,
     pub block: BlockId,
+    pub limit: Option<WriteLimit>,
+    _claim: Option<Claim<'w>>,
     stored: Option<BlockReader>,
     /// What was read of it and not compared yet.
     expected: Bytes,
@@ -130,9 +200,34 @@ pub(super) struct WriteOnce<'w> {
 }
 
 impl WriteOnce<'_> {
+    /// Whether the block is here already. It must not be stored again then.
+    pub fn is_stored(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    /// Checks that the block may have `length` bytes. One that is here is compared instead.
+    pub fn check_length(&self, length: u64) -> Result<(), Status> {
+        match self.limit {
+            Some(WriteLimit { bytes, .. }) if length > bytes.into() && !self.is_stored() => {
+                let why = format!(
+                    "block {} was allocated for {bytes} bytes, and has {length} or more",
+                    self.block
+                );
+                Err(self.guard.refuse(
+                    self.caller,
+                    Operation::Write,
+                    self.block,
+                    Status::permission_denied(why),
+                ))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Checks the next bytes.
     pub async fn add(&mut self, mut data: &[u8]) -> Result<(), Status> {
         self.length += data.len() as u64;
+        self.check_length(self.length)?;
         while let Some(mut reader) = self.stored.take_if(|_| !data.is_empty()) {
             if self.expected.is_empty() {
                 let read;
@@ -153,7 +248,7 @@ impl WriteOnce<'_> {
     }
 
     /// Checks that the block may end here.
-    pub fn finish(self) -> Result<(), Status> {
+    pub fn finish(&self) -> Result<(), Status> {
         match &self.stored {
             Some(stored) if stored.length() != self.length => Err(self.differs()),
             None if self.guard.needs_ticket(self.caller) && self.store.has(self.block) => {
@@ -163,7 +258,18 @@ impl WriteOnce<'_> {
                 );
                 Err(Status::aborted(why))
             }
-            Some(_) | None => Ok(()),
+            Some(_) | None => {
+                self.will_store(self.length);
+                Ok(())
+            }
+        }
+    }
+
+    /// The block is about to be stored, with at most `length` bytes. Its file may get fewer. Afterwards would be too late: a client
+    /// can cancel its call while the disk writes.
+    pub fn will_store(&self, length: u64) {
+        if self.limit.is_some() && !self.is_stored() {
+            self.guard.surplus.add(self.block, length);
         }
     }
 

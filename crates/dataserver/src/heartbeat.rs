@@ -18,9 +18,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::block_store::BlockStore;
+use super::members::Members;
 use super::orders::Orders;
 use super::owning_cluster::{ClusterCheck, OwningCluster};
 use super::rewrite::Rewriter;
+use super::surplus::Surplus;
 
 /// Limits for one heartbeat with all its attempts, and for one attempt.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -74,6 +76,8 @@ pub(super) struct HeartbeatSender {
     pub tls: Tls,
     /// The answers to heartbeats have the keys.
     pub tickets: TicketKeys,
+    pub members: Members,
+    pub surplus: Surplus,
     pub store: BlockStore,
     pub orders: Orders,
     pub rewriter: Rewriter,
@@ -92,6 +96,8 @@ impl HeartbeatSender {
             _ = leave.wait_for(|leave| *leave) => return,
         };
         tokio::select! {
+            never = self.members.clone().follow(&client) => match never {},
+            never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
             never = self.send_regularly(&client, outage) => match never {},
             _ = leave.wait_for(|leave| *leave) => (),
         }
@@ -192,6 +198,7 @@ impl HeartbeatSender {
                 let keys = answer.ticket_keys.into_iter();
                 self.tickets.replace(keys.map(|key| (key.period, key.key)));
                 self.tls.allow_old_data_servers(&answer.old_locations);
+                self.members.set_old_data_servers(&answer.old_locations);
                 self.rewriter.write_anew(client, answer.rewrite_path);
                 self.orders.enqueue(answer.commands);
             }

@@ -1,11 +1,11 @@
 //! The connections that this DataServer accepts, encrypted or not.
 //!
 //! Invariant: a client that never finishes its handshake costs one of [`MAX_HANDSHAKES`] places for [`HANDSHAKE_TIMEOUT`],
-//! and no other client waits for it.
+//! and no other client waits for it. Afterwards a connection counts against the memory of its client.
 
+use std::collections::VecDeque;
 use std::io::{self, Cursor};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,19 +14,23 @@ use minfs_proto::direct_reads::PREFACE;
 use minfs_security::{Caller, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Request, Status};
 
 use super::direct_reads::DirectReads;
+use super::shares::{Party, Share};
 
 /// How long a client may take until the server knows who it is.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many clients may be in this phase at once. Further ones are disconnected.
+/// How many clients may be in this phase at once. Then the one that has waited longest is disconnected.
 const MAX_HANDSHAKES: usize = 1024;
+
+/// What a connection is charged for its buffers, in bytes.
+const CONNECTION: usize = 192 << 10;
 
 /// Pause after a failed accept. The usual reason is that no file descriptor is left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -37,6 +41,7 @@ pub(super) struct Connection {
     begun: Cursor<[u8; PREFACE.len()]>,
     stream: minfs_security::Stream,
     caller: Caller,
+    _memory: Share,
 }
 
 type Ready = mpsc::Sender<io::Result<Connection>>;
@@ -59,19 +64,29 @@ pub(super) fn incoming(
 }
 
 async fn accept(listener: &TcpListener, tls: &Tls, direct_reads: &DirectReads, ready: &Ready) {
-    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    // Dropping one ends its handshake.
+    let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let (Ok(place), Ok(())) = (handshakes.clone().try_acquire_owned(), socket.set_nodelay(true)) else {
+        if socket.set_nodelay(true).is_err() {
             continue;
-        };
+        }
+        handshakes.retain(|handshake| !handshake.is_closed());
+        if handshakes.len() >= MAX_HANDSHAKES {
+            handshakes.pop_front();
+        }
+        let (place, displaced) = oneshot::channel();
+        handshakes.push_back(place);
         let (tls, direct_reads, ready) = (tls.clone(), direct_reads.clone(), ready.clone());
         tokio::spawn(async move {
-            let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await;
-            drop(place);
+            let accepted = tokio::select! {
+                biased;
+                accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)) => accepted,
+                _ = displaced => return log::debug!("a connection was closed: too many handshakes are under way"),
+            };
             match accepted {
                 Ok(Ok((stream, caller))) => hand_over(stream, caller, &direct_reads, &ready).await,
                 Ok(Err(error)) => log::debug!("a connection was refused: {error}"),
@@ -88,6 +103,10 @@ async fn hand_over(
     direct_reads: &DirectReads,
     ready: &Ready,
 ) {
+    let _memory = match direct_reads.memory().take(Party::of(Some(&caller)), CONNECTION) {
+        Ok(memory) => memory,
+        Err(status) => return log::debug!("a connection was closed: {}", status.message()),
+    };
     let mut begun = [0; PREFACE.len()];
     let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut begun)).await;
     if !matches!(read, Ok(Ok(_))) {
@@ -109,6 +128,7 @@ async fn hand_over(
                     begun,
                     stream,
                     caller,
+                    _memory,
                 }))
                 .await,
         );

@@ -4,16 +4,18 @@
 //!
 //! 1. [`settings`]: the command line
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
-//! 3. `peers`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
-//! 4. `incoming`, `guard`, `service`, `small_blocks`: the connections, the check of tickets, and the gRPC services
+//! 3. `members`, `peers`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
+//! 4. `incoming`, `shares`, `admission`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
+//!    check of tickets, and the gRPC services
 //! 5. `identity`, `owning_cluster`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
-//! 7. `scrubber`: finds silent damage
+//! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
 //! 8. `monitoring`: metrics, and whether this DataServer can serve
 //!
 //! [`DataServer`] starts and connects these parts. `src/bin/dataserver.rs` runs one; tests run several in one
 //! process.
 
+mod admission;
 pub mod block_store;
 mod direct_reads;
 mod fetch;
@@ -21,6 +23,7 @@ mod guard;
 mod heartbeat;
 mod identity;
 mod incoming;
+mod members;
 mod monitoring;
 mod orders;
 mod owning_cluster;
@@ -31,12 +34,15 @@ mod rewrite;
 mod scrubber;
 mod service;
 pub mod settings;
+mod shares;
 mod small_blocks;
+mod surplus;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, clippy::new_without_default, clippy::unwrap_used)]
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod upload;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -67,11 +73,13 @@ use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 use tonic_reflection::server::Builder as Reflection;
 
+use self::admission::Admission;
 use self::block_store::BlockStore;
 use self::direct_reads::DirectReads;
 use self::guard::Guard;
 use self::heartbeat::{HeartbeatSchedule, HeartbeatSender};
 use self::incoming::Connection;
+use self::members::Members;
 use self::monitoring::Monitor;
 use self::orders::Orders;
 use self::owning_cluster::OwningCluster;
@@ -79,12 +87,15 @@ use self::peers::{CONNECTION_WINDOW, OwnAddress, Peers, STREAM_WINDOW};
 use self::registration::Registration;
 use self::rewrite::Rewriter;
 use self::scrubber::Pace;
-use self::service::Service;
+use self::service::{CLIENT_TIMEOUT_FACTOR, Service};
 pub use self::settings::{Arguments, Settings};
 use self::small_blocks::SmallBlocks;
 
 /// Interval and timeout of keep-alive pings to clients.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
+
+/// The most calls at once on one connection. Further ones wait in the client.
+const MAX_CALLS: u32 = 1024;
 
 /// How often the DataServer looks for packs with deleted blocks, and how many bytes per second it moves then.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -197,12 +208,12 @@ impl DataServer {
             advertised: addr.clone(),
             listening: local_addr,
         };
-        let peers = Peers::new(own_address, tls.clone());
         // While a cluster is switched over, old clients come without tickets.
-        let tickets = match tls.mode() {
-            Mode::Required => TicketKeys::needed(),
-            Mode::Off | Mode::Optional => TicketKeys::not_needed(),
+        let (tickets, members) = match tls.mode() {
+            Mode::Required => (TicketKeys::needed(), Members::of_secured_cluster()),
+            Mode::Off | Mode::Optional => (TicketKeys::not_needed(), Members::default()),
         };
+        let peers = Peers::new(own_address, tls.clone(), members.clone());
         let copies = Arc::new(Semaphore::new(settings.max_copies));
         let mut tasks = JoinSet::new();
         let orders = Orders::start(
@@ -228,8 +239,10 @@ impl DataServer {
             Guard {
                 tickets: tickets.clone(),
                 record: record.clone(),
+                ..Guard::default()
             },
         );
+        let surplus = service.guard.surplus.clone();
         let (stop_serving, stopped) = oneshot::channel();
         let services = [
             DataServerServiceServer::<Service>::NAME,
@@ -272,9 +285,11 @@ impl DataServer {
             source,
             tls: tls.clone(),
             tickets,
+            members,
+            surplus,
             store: store.clone(),
             orders,
-            rewriter: Rewriter::new(),
+            rewriter: Rewriter::start(&mut tasks),
             owning_cluster,
             schedule: HeartbeatSchedule::new(settings.heartbeat_interval),
             problem,
@@ -418,17 +433,22 @@ fn serve(
 ) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static, StartError> {
     let grpc_error = |e: tonic_reflection::server::Error| StartError::Grpc(e.to_string());
     let (_, health) = tonic_health::server::health_reporter();
+    let admission = Admission::new(
+        service.memory.clone(),
+        service.stall_timeout * CLIENT_TIMEOUT_FACTOR,
+    );
     let service = Arc::new(service);
     let small_blocks = BlocksServer::new(SmallBlocks(service.clone()));
     let router = Server::builder()
         .max_frame_size(MAX_FRAME)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(u32::MAX)
+        .max_concurrent_streams(MAX_CALLS)
         // Detects clients that disappeared without closing the connection.
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .layer(InterceptorLayer::new(incoming::identify))
+        .layer(admission)
         .add_service(Measured::new(DataServerServiceServer::from_arc(service), calls))
         .add_service(Measured::new(small_blocks, calls))
         .add_service(health)
@@ -460,7 +480,8 @@ async fn serve_old_clients(
         advertised: address_for_old_clients(advertised),
         listening,
     };
-    let service = service.for_old_clients(Peers::new(own_address, Tls::off()));
+    let members = service.peers.members.for_old_clients();
+    let service = service.for_old_clients(Peers::new(own_address, Tls::off(), members));
     let direct_reads = DirectReads::new(service.clone(), calls.clone());
     let incoming = incoming::incoming(listener, tls, direct_reads);
     let (never, stopped) = oneshot::channel();

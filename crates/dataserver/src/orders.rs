@@ -21,7 +21,7 @@ use minfs_security::tickets::{Operation, TicketKeys};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
-use super::block_store::BlockStore;
+use super::block_store::{BlockStore, MAX_BLOCK};
 use super::fetch;
 use super::peers::Peers;
 
@@ -322,6 +322,7 @@ impl Shared {
             &self.peers,
             block,
             (source, ticket),
+            MAX_BLOCK,
             self.stall_timeout,
         );
         copied.await.map_err(|e| e.to_string())

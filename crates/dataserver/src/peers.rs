@@ -14,6 +14,8 @@ use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Channels, Role, Tls};
 
+use super::members::Members;
+
 /// The client of another DataServer.
 pub(super) type Peer = DataServerServiceClient<Channel>;
 
@@ -62,13 +64,16 @@ pub(super) struct Peers {
     channels: Channels,
     /// These do not know the service for small blocks.
     pub old: OldServers,
+    /// An address that a client names must be one of these.
+    pub members: Members,
 }
 
 impl Peers {
-    pub fn new(own_address: OwnAddress, tls: Tls) -> Peers {
+    pub fn new(own_address: OwnAddress, tls: Tls, members: Members) -> Peers {
         Peers {
             own_address: Arc::new(own_address),
             old: OldServers::default(),
+            members,
             channels: Channels::new(tls, Role::DataServer, |endpoint| {
                 endpoint
                     .connect_timeout(CONNECT_TIMEOUT)
@@ -168,7 +173,7 @@ mod tests {
 
     #[test]
     fn others_excludes_this_server_and_duplicates() {
-        let peers = Peers::new(at("localhost:1", "127.0.0.1:1"), Tls::off());
+        let peers = Peers::new(at("localhost:1", "127.0.0.1:1"), Tls::off(), Members::default());
         let list = ["a:1", "127.0.0.1:1", "b:1", "a:1", "localhost:1"].map(str::to_owned);
         assert_eq!(peers.others(&list).unwrap(), ["a:1", "b:1"]);
         assert_eq!(peers.others(&[]).unwrap(), [""; 0]);

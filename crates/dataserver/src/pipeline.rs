@@ -6,8 +6,7 @@
 //!
 //! Memory: a sink holds up to [`QUEUE`] pieces in its queue (the same ones for all sinks), plus [`BATCH`]
 //! bytes on the way to the disk, or a whole block that is small enough for a pack, or up to 1 MiB in hyper's buffers on the
-//! way to another server. With the contract's pieces of 64 KiB that is about 1 MiB per destination for a block of any size. The largest piece
-//! that tonic accepts has 4 MiB.
+//! way to another server. Pieces have at most 64 KiB, so that is about 1 MiB per destination for a block of any size.
 //!
 //! Invariant: a destination considers the block complete only after [`Pipeline::finish`]. If the pipeline is
 //! dropped earlier, the local file is removed, and the calls to other servers are cancelled. They must not
@@ -48,6 +47,8 @@ pub(super) enum Failure {
     Disk(String),
     #[error("{0}")]
     Replica(String),
+    #[error("no DataServer of this cluster is there")]
+    NoMember,
     #[error("no progress for {0:?}")]
     Stalled(Duration),
     #[error("cancelled")]
@@ -122,6 +123,19 @@ impl Pipeline {
             ..metadata.clone()
         };
         self.add(addr, |feed| forward(peer, metadata, feed));
+    }
+
+    /// Adds a destination that has the block already.
+    pub fn add_stored(&mut self, addr: &str) {
+        self.add(addr, |mut feed| async move {
+            loop {
+                match feed.recv().await {
+                    Some(Part::Data(_)) => (),
+                    Some(Part::End) => return Ok(()),
+                    None => return Err(Failure::Cancelled),
+                }
+            }
+        });
     }
 
     /// Adds a destination that has failed already.

@@ -1,45 +1,72 @@
 //! Writes files anew, as the leader orders: those that old clients cannot read, and those of many pieces.
-
-use std::sync::Arc;
+//!
+//! Invariant: one small and one large file are written at a time, one block of each. So no small file waits for a large one.
 
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
+use tokio::sync::mpsc;
+use tokio::task::{JoinSet, spawn_blocking};
 
-/// Writes one file at a time, and one block of it.
-#[derive(Clone)]
+/// The largest small file, and the largest file, in bytes. The leader orders no larger one, but a file may change meanwhile.
+const SMALL: u64 = 256 << 20;
+const LARGEST: u64 = 1 << 40;
+
+/// The most files that wait, of each kind. Further orders are dropped: the leader repeats them.
+const MAX_WAITING: usize = 1024;
+
+type Order = (Client, String);
+
+/// Takes the orders.
 pub(super) struct Rewriter {
-    idle: Arc<Semaphore>,
+    orders: mpsc::Sender<Order>,
 }
 
 impl Rewriter {
-    pub fn new() -> Self {
-        Rewriter {
-            idle: Arc::new(Semaphore::new(1)),
-        }
+    /// Starts the workers in `tasks`.
+    pub fn start(tasks: &mut JoinSet<()>) -> Self {
+        let (orders, all) = mpsc::channel(MAX_WAITING);
+        let (larger, large) = mpsc::channel(MAX_WAITING);
+        tasks.spawn(work(all, SMALL, move |order| drop(larger.try_send(order))));
+        tasks.spawn(work(large, LARGEST, |(_, path)| {
+            log::info!("did not write {path} anew: it has more than {LARGEST} bytes");
+        }));
+        Rewriter { orders }
     }
 
-    /// Writes the file at `path` anew; nothing if `path` is empty. An order that comes while another file is being written
-    /// is dropped: the leader repeats it.
+    /// Writes the file at `path` anew, later; nothing if `path` is empty.
     pub fn write_anew(&self, client: &Client, path: String) {
-        let (false, Ok(permit)) = (path.is_empty(), self.idle.clone().try_acquire_owned()) else {
-            return;
-        };
-        let options = TransferOptions {
-            jobs: 1,
-            ..TransferOptions::default()
-        };
-        let (files, runtime) = (Files::new(client.clone(), options), Handle::current());
-        // The future of a transfer must stay on one thread.
-        spawn_blocking(move || {
-            match runtime.block_on(files.rewrite(&path)) {
-                Ok(true) => log::info!("wrote {path} anew, in one piece"),
-                Ok(false) => (),
-                Err(error) => log::info!("did not write {path} anew: {error}"),
-            }
-            drop(permit);
-        });
+        if !path.is_empty() {
+            drop(self.orders.try_send((client.clone(), path)));
+        }
+    }
+}
+
+/// Carries out the orders for files of up to `most` bytes, and gives the others to `too_large`.
+async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(Order)) {
+    while let Some((client, path)) = orders.recv().await {
+        let located = client.locate(path.as_str()).await;
+        match located.map(|located| located.node.map_or(0, |file| file.size)) {
+            Ok(size) if size > most => too_large((client, path)),
+            Ok(_) => rewrite(client, path).await,
+            Err(error) => log::info!("did not write {path} anew: {error}"),
+        }
+    }
+}
+
+async fn rewrite(client: Client, path: String) {
+    let options = TransferOptions {
+        jobs: 1,
+        ..TransferOptions::default()
+    };
+    let (files, runtime) = (Files::new(client, options), Handle::current());
+    // The future of a transfer must stay on one thread.
+    let rewritten = spawn_blocking(move || match runtime.block_on(files.rewrite(&path)) {
+        Ok(true) => log::info!("wrote {path} anew, in one piece"),
+        Ok(false) => (),
+        Err(error) => log::info!("did not write {path} anew: {error}"),
+    });
+    if let Err(ended) = rewritten.await {
+        log::error!("a rewrite has failed: {ended}");
     }
 }

@@ -23,16 +23,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::admission::Charge;
 use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
-use super::guard::Guard;
+use super::guard::{Guard, WriteOnce};
 use super::peers::Peers;
 use super::pipeline::{BATCH, Failure, Outcome, Pipeline, disk_failure};
+use super::shares::{Party, Share, Shares};
+use super::upload::Upload;
 
+/// The memory for all connections and calls, in bytes. With many concurrent writes it is [`MEMORY_PER_WRITE`] for each.
+const MEMORY: usize = 768 << 20;
+const MEMORY_PER_WRITE: usize = 3 << 20;
+/// What the data of one block may take on their way to the disk, or from there to a slow client, in bytes.
+pub(super) const BLOCK_BUFFERS: usize = 1280 << 10;
+/// The same on their way to one other DataServer.
+const REPLICA_BUFFERS: usize = 512 << 10;
 /// The maximum number of concurrent reads. Further ones are refused.
 const MAX_READS: usize = 1024;
 /// The maximum number of replicas of one block.
 const MAX_REPLICAS: usize = 32;
+/// The longest address, in bytes: a host name and a port.
+const MAX_ADDRESS: usize = 255 + 6;
 /// The maximum number of concurrent delete requests. Further ones are refused.
 const MAX_DELETES: usize = 256;
 /// The timeout for a client that sends or takes no data, as a multiple of the stall timeout. It is longer
@@ -44,8 +56,9 @@ pub(super) const CLIENT_TIMEOUT_FACTOR: u32 = 3;
 pub(super) struct Service {
     pub(super) store: BlockStore,
     pub(super) peers: Peers,
-    pub(super) writes: Arc<Semaphore>,
-    pub(super) reads: Arc<Semaphore>,
+    pub(super) memory: Shares,
+    pub(super) writes: Shares,
+    pub(super) reads: Shares,
     deletes: Arc<Semaphore>,
     /// Shared with the leader's orders.
     copies: Arc<Semaphore>,
@@ -62,11 +75,16 @@ impl Service {
         stall_timeout: Duration,
         guard: Guard,
     ) -> Service {
+        let shares = |total, refusal| Shares::new(total, guard.tickets.are_needed(), refusal);
         Service {
             store,
             peers,
-            writes: Arc::new(Semaphore::new(max_writes)),
-            reads: Arc::new(Semaphore::new(MAX_READS)),
+            memory: shares(
+                MEMORY.max(max_writes * MEMORY_PER_WRITE),
+                "too much memory is in use",
+            ),
+            writes: shares(max_writes, "too many blocks are being written"),
+            reads: shares(MAX_READS, "too many blocks are being read"),
             deletes: Arc::new(Semaphore::new(MAX_DELETES)),
             copies,
             stall_timeout,
@@ -88,28 +106,38 @@ impl Service {
 
     /// The DataServers among `replicas` that are not this one.
     pub(super) fn others(&self, block: BlockId, replicas: &[String]) -> Result<Vec<String>, Status> {
+        // The list may have this server, too.
+        if replicas.len() > MAX_REPLICAS + 1 {
+            return Err(too_many_replicas(block, replicas.len()));
+        }
+        replicas.iter().try_for_each(|addr| check_address_length(addr))?;
         let others = self.peers.others(replicas);
         let others = others.map_err(|what| Status::invalid_argument(format!("replica_locations: {what}")))?;
         match others.len() > MAX_REPLICAS {
-            true => Err(Status::invalid_argument(format!(
-                "block {block} has {} replicas, {MAX_REPLICAS} are possible",
-                others.len()
-            ))),
+            true => Err(too_many_replicas(block, others.len())),
             false => Ok(others),
         }
     }
 
     /// Creates the pipeline for one block: the local disk and the other DataServers.
-    async fn pipeline(&self, block: BlockId, metadata: &WriteBlockMetadata) -> Result<Pipeline, Status> {
-        let others = self.others(block, &metadata.replica_locations)?;
-        let writer = self
-            .store
-            .write(block, metadata.length.unwrap_or(DEFAULT_BLOCK_SIZE));
+    async fn pipeline(
+        &self,
+        once: &WriteOnce<'_>,
+        metadata: WriteBlockMetadata,
+        others: Vec<String>,
+        charge: &Charge,
+    ) -> Result<Pipeline, Status> {
+        let block = once.block;
+        charge.add(BLOCK_BUFFERS + others.len() * REPLICA_BUFFERS)?;
+        self.peers.members.look_up(&others).await;
+        let allowed = once.limit.map(|limit| limit.bytes.into());
+        let expected = metadata.length.or(allowed).unwrap_or(DEFAULT_BLOCK_SIZE);
         let own_address = &self.peers.own_address().advertised;
         let mut pipeline = Pipeline::new(self.stall_timeout);
-        match writer {
-            Ok(writer) => pipeline.add_local(own_address, writer),
-            Err(e) => match disk_failure(&e) {
+        match (!once.is_stored()).then(|| self.store.write(block, expected)) {
+            None => pipeline.add_stored(own_address),
+            Some(Ok(writer)) => pipeline.add_local(own_address, writer),
+            Some(Err(e)) => match disk_failure(&e) {
                 // Refuse before the client sends data, so that it can choose another DataServer.
                 Failure::DiskFull(what) => {
                     return Err(Status::resource_exhausted(format!("block {block}: {what}")));
@@ -118,25 +146,17 @@ impl Service {
             },
         }
         for addr in &others {
+            if !self.peers.members.contains(addr) {
+                pipeline.add_failed(addr, Failure::NoMember);
+                continue;
+            }
             let peer = self
                 .peers
                 .get(addr)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            pipeline.add_replica(addr, peer, metadata);
+            pipeline.add_replica(addr, peer, &metadata);
         }
         Ok(pipeline)
-    }
-
-    /// Receives the next message of a client.
-    async fn next(
-        &self,
-        stream: &mut Streaming<WriteBlockRequest>,
-    ) -> Result<Option<WriteBlockRequest>, Status> {
-        let limit = self.stall_timeout * CLIENT_TIMEOUT_FACTOR;
-        match timeout(limit, stream.message()).await {
-            Ok(message) => message,
-            Err(_) => Err(Status::cancelled(format!("nothing was sent for {limit:?}"))),
-        }
     }
 }
 
@@ -146,45 +166,50 @@ impl DataServerService for Service {
         &self,
         request: Request<Streaming<WriteBlockRequest>>,
     ) -> Result<Response<WriteBlockResponse>, Status> {
-        let _permit = permit(&self.writes, "blocks are being written")?;
-        let (caller, mut stream) = split(request);
-        let first = self.next(&mut stream).await?.and_then(|first| first.content);
-        let Some(Content::Metadata(metadata)) = first else {
+        let charge = Charge::of(&request);
+        let (caller, stream) = split(request);
+        let place = self.writes.take(Party::of(caller.as_ref()), 1)?;
+        let mut upload = Upload::new(stream, charge.clone(), self.stall_timeout * CLIENT_TIMEOUT_FACTOR);
+        let Some(Content::Metadata(metadata)) = upload.message().await?.and_then(|first| first.content)
+        else {
             return Err(Status::invalid_argument("the first message must be the metadata"));
         };
         let mut once = self
             .guard
             .check_write(caller.as_ref(), &metadata.ticket, metadata.block_id, &self.store)
             .await?;
+        let _place = match once.limit {
+            Some(limit) => place.pass_to(Party::Named(limit.writer))?,
+            None => place,
+        };
         let block = once.block;
+        once.check_length(metadata.length.unwrap_or(0))?;
         let mut check = DeclarationCheck::new(block, &metadata)?;
         let others = self.others(block, &metadata.replica_locations)?;
         self.guard.check_peers(caller.as_ref(), block, &others)?;
-        let mut pipeline = self.pipeline(block, &metadata).await?;
-        let mut accepted = true;
+        let mut pipeline = self.pipeline(&once, metadata, others, &charge).await?;
         // Every early return drops the pipeline, which removes all partial copies.
-        while let Some(message) = self.next(&mut stream).await? {
-            let Some(Content::ChunkData(data)) = message.content else {
+        while let Some(message) = upload.message().await? {
+            let Some(Content::ChunkData(mut data)) = message.content else {
                 return Err(Status::invalid_argument(format!(
                     "block {block}: a message without data"
                 )));
             };
             check.add(&data)?;
             once.add(&data).await?;
-            if !data.is_empty() && !pipeline.feed(&data).await {
-                accepted = false;
-                break;
+            while let Some(chunk) = upload.chunk(&mut data) {
+                if !pipeline.feed(&chunk).await {
+                    return write_response(block, pipeline.cancel().await);
+                }
             }
         }
-        let outcomes = match accepted {
-            true => {
-                check.finish()?;
-                once.finish()?;
-                pipeline.finish().await
-            }
-            false => pipeline.cancel().await,
-        };
-        write_response(block, outcomes)
+        check.finish()?;
+        once.finish()?;
+        let rest = upload.rest();
+        if !rest.is_empty() {
+            pipeline.feed(&rest).await;
+        }
+        write_response(block, pipeline.finish().await)
     }
 
     type ReadBlockStream = BoxStream<'static, Result<ReadBlockResponse, Status>>;
@@ -193,12 +218,17 @@ impl DataServerService for Service {
         &self,
         request: Request<ReadBlockRequest>,
     ) -> Result<Response<Self::ReadBlockStream>, Status> {
-        let permit = permit(&self.reads, "blocks are being read")?;
+        let charge = Charge::of(&request);
         let (caller, ReadBlockRequest { block_id: id, ticket }) = split(request);
         let block = self.guard.check(caller.as_ref(), &ticket, Operation::Read, id)?;
+        let permit = self.reads.take(Party::of(caller.as_ref()), 1)?;
         let store = self.store.clone();
         let reader = blocking(move || store.read(block)).await?;
         let reader = reader.map_err(|e| read_status(&e))?;
+        // A small block is in memory twice: as it was read, and as messages.
+        charge.add(
+            usize::try_from(2 * reader.length()).map_or(BLOCK_BUFFERS, |bytes| bytes.min(BLOCK_BUFFERS)),
+        )?;
         let limit = self.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         Ok(Response::new(block_messages(reader, permit, limit)))
     }
@@ -207,11 +237,11 @@ impl DataServerService for Service {
         &self,
         request: Request<DeleteBlockRequest>,
     ) -> Result<Response<DeleteBlockResponse>, Status> {
-        let _permit = permit(&self.deletes, "blocks are being deleted")?;
         let (caller, DeleteBlockRequest { block_id: id, ticket }) = split(request);
         let block = self
             .guard
             .check(caller.as_ref(), &ticket, Operation::Delete, id)?;
+        let _permit = permit(&self.deletes, "blocks are being deleted")?;
         // Deleting a missing block succeeds.
         let deleted = self.store.delete(block).await;
         deleted.map_err(|e| Status::internal(format!("block {block} cannot be deleted: {e}")))?;
@@ -222,7 +252,6 @@ impl DataServerService for Service {
         &self,
         request: Request<CopyBlockRequest>,
     ) -> Result<Response<CopyBlockResponse>, Status> {
-        let _permit = permit(&self.copies, "blocks are being copied")?;
         let (
             caller,
             CopyBlockRequest {
@@ -231,14 +260,27 @@ impl DataServerService for Service {
                 ticket,
             },
         ) = split(request);
-        let block = self.guard.check(caller.as_ref(), &ticket, Operation::Write, id)?;
+        let once = self
+            .guard
+            .check_write(caller.as_ref(), &ticket, id, &self.store)
+            .await?;
+        check_address_length(&source_address)?;
         self.guard
-            .check_peers(caller.as_ref(), block, std::slice::from_ref(&source_address))?;
+            .check_peers(caller.as_ref(), once.block, std::slice::from_ref(&source_address))?;
+        self.peers.members.look_up(&[&source_address]).await;
+        if !self.peers.members.contains(&source_address) {
+            let why = format!("source_address {source_address:?}: {}", Failure::NoMember);
+            return Err(Status::permission_denied(why));
+        }
+        let _permit = permit(&self.copies, "blocks are being copied")?;
+        let most = once.limit.map_or(MAX_BLOCK, |limit| limit.bytes.into());
+        once.will_store(most);
         let copied = fetch::copy(
             &self.store,
             &self.peers,
-            block,
+            once.block,
             (&source_address, ticket),
+            most,
             self.stall_timeout,
         );
         copied.await.map_err(|e| copy_status(&e))?;
@@ -312,6 +354,21 @@ pub(super) fn wrong_checksum(block: BlockId, declared: u32, received: u32) -> St
     ))
 }
 
+fn too_many_replicas(block: BlockId, replicas: usize) -> Status {
+    Status::invalid_argument(format!(
+        "block {block} has {replicas} replicas, {MAX_REPLICAS} others are possible"
+    ))
+}
+
+fn check_address_length(addr: &str) -> Result<(), Status> {
+    match addr.len() {
+        0..=MAX_ADDRESS => Ok(()),
+        length => Err(Status::invalid_argument(format!(
+            "an address has {length} bytes, at most {MAX_ADDRESS} are possible"
+        ))),
+    }
+}
+
 fn too_large(block: BlockId, length: u64) -> Status {
     Status::invalid_argument(format!(
         "block {block} has {length} bytes, at most {MAX_BLOCK} are possible"
@@ -360,7 +417,7 @@ enum ReadAhead {
 /// an error, so that it cannot mistake the end of the stream for the end of the block.
 fn block_messages(
     reader: BlockReader,
-    permit: OwnedSemaphorePermit,
+    permit: Share,
     limit: Duration,
 ) -> BoxStream<'static, Result<ReadBlockResponse, Status>> {
     let (ahead, consumer) = mpsc::channel(1);
@@ -390,7 +447,7 @@ fn block_messages(
 /// occupied while the client is slow.
 async fn read_ahead(
     mut reader: BlockReader,
-    _permit: OwnedSemaphorePermit,
+    _permit: Share,
     ahead: mpsc::Sender<ReadAhead>,
     limit: Duration,
 ) {
@@ -425,7 +482,7 @@ pub(super) fn block_id(id: u64) -> Result<BlockId, Status> {
     }
 }
 
-pub(super) fn permit(semaphore: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePermit, Status> {
+fn permit(semaphore: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePermit, Status> {
     semaphore
         .clone()
         .try_acquire_owned()
@@ -453,6 +510,7 @@ fn copy_status(error: &CopyError) -> Status {
     let message = error.to_string();
     match error {
         CopyError::Address(_) | CopyError::SourceIsSelf { .. } => Status::invalid_argument(message),
+        CopyError::TooLarge { .. } => Status::permission_denied(message),
         CopyError::Source { code, .. } => match code {
             Code::NotFound => Status::not_found(message),
             Code::DataLoss => Status::data_loss(message),

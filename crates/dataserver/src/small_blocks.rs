@@ -25,17 +25,25 @@ use minfs_security::tickets::Operation;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::admission::Charge;
 use super::block_store::{BlockStore, CHUNK};
+use super::guard::WriteOnce;
 use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, describe, disk_failure};
 use super::service::{
-    CLIENT_TIMEOUT_FACTOR, Service, blocking, permit, read_status, split, write_response, wrong_checksum,
+    BLOCK_BUFFERS, CLIENT_TIMEOUT_FACTOR, Service, blocking, read_status, split, write_response,
+    wrong_checksum,
 };
+use super::shares::Party;
+
+/// The memory for a call to another DataServer without its data, in bytes.
+const FORWARDED_CALL: usize = 32 << 10;
 
 /// The service. It shares the disk and the limits of the other one.
 pub(super) struct SmallBlocks(pub Arc<Service>);
 
 /// A sound block of a call.
-struct Accepted {
+struct Accepted<'w> {
+    once: WriteOnce<'w>,
     id: BlockId,
     data: Bytes,
     crc32c: u32,
@@ -51,8 +59,9 @@ impl Blocks for SmallBlocks {
         &self,
         request: Request<Streaming<WriteRequest>>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let _permit = permit(&self.0.writes, "blocks are being written")?;
+        let charge = Charge::of(&request);
         let (caller, mut messages) = split(request);
+        let _place = self.0.writes.take(Party::of(caller.as_ref()), 1)?;
         let limit = self.0.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         let message = timeout(limit, messages.message()).await;
         let message = message.map_err(|_| Status::cancelled(format!("nothing was sent for {limit:?}")))??;
@@ -65,8 +74,8 @@ impl Blocks for SmallBlocks {
         }
         let accepted = stream::iter(blocks).then(|block| self.accept(caller.as_ref(), block));
         let mut blocks: Vec<_> = accepted.collect().await;
-        self.store_and_forward(blocks.iter_mut().flatten().collect())
-            .await;
+        self.store_and_forward(blocks.iter_mut().flatten().collect(), &charge)
+            .await?;
         let results = blocks.into_iter().map(|block| {
             let written = block.and_then(|block| write_response(block.id, block.outcomes));
             match written.map(Response::into_inner) {
@@ -82,7 +91,7 @@ impl Blocks for SmallBlocks {
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        let _permit = permit(&self.0.reads, "blocks are being read")?;
+        Charge::of(&request).add(BLOCK_BUFFERS)?;
         let (
             caller,
             ReadRequest {
@@ -91,9 +100,13 @@ impl Blocks for SmallBlocks {
             },
         ) = split(request);
         check_count(ids.len())?;
+        let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
         let (store, guard) = (self.0.store.clone(), self.0.guard.clone());
         let read = move || {
-            let mut room = MAX_BYTES;
+            let mut room = Room {
+                answer: MAX_BYTES,
+                wasted: 0,
+            };
             let tickets = tickets
                 .iter()
                 .map(Bytes::as_ref)
@@ -116,7 +129,11 @@ impl Blocks for SmallBlocks {
 }
 
 impl SmallBlocks {
-    async fn accept(&self, caller: Option<&Caller>, block: NewBlock) -> Result<Accepted, Status> {
+    async fn accept<'w>(
+        &'w self,
+        caller: Option<&'w Caller>,
+        block: NewBlock,
+    ) -> Result<Accepted<'w>, Status> {
         let NewBlock {
             id,
             replicas,
@@ -141,6 +158,7 @@ impl SmallBlocks {
         self.0.guard.check_peers(caller, id, &others)?;
         match crc32c::crc32c(&data) {
             same if same == declared => Ok(Accepted {
+                once,
                 id,
                 data,
                 crc32c: declared,
@@ -153,16 +171,30 @@ impl SmallBlocks {
     }
 
     /// Stores blocks here and on the others at the same time. Adds the outcome at each place.
-    async fn store_and_forward(&self, mut blocks: Vec<&mut Accepted>) {
+    async fn store_and_forward(
+        &self,
+        mut blocks: Vec<&mut Accepted<'_>>,
+        charge: &Charge,
+    ) -> Result<(), Status> {
         let mut for_others: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for (index, block) in blocks.iter().enumerate() {
             for addr in &block.others {
                 for_others.entry(addr).or_default().push(index);
             }
         }
+        let copies = blocks
+            .iter()
+            .map(|block| block.others.len() * (block.data.len() + block.ticket.len()));
+        charge.add(copies.sum::<usize>() + for_others.len() * FORWARDED_CALL)?;
+        let addresses: Vec<&str> = for_others.keys().copied().collect();
+        self.0.peers.members.look_up(&addresses).await;
+        let (stored, new): (Vec<usize>, Vec<usize>) =
+            (0..blocks.len()).partition(|index| blocks[*index].once.is_stored());
         let limit = self.0.stall_timeout * FINISH_TIMEOUT_FACTOR;
         let own_address = &self.0.peers.own_address().advertised;
-        let data = blocks.iter().map(|block| (block.id, vec![block.data.clone()]));
+        let data = new
+            .iter()
+            .map(|index| (blocks[*index].id, vec![blocks[*index].data.clone()]));
         let own = timeout(limit, self.0.store.put_all(data.collect()));
         let forwarded = for_others.iter().map(async |(addr, indices)| {
             let copies = indices.iter().map(|index| copy_of(blocks[*index])).collect();
@@ -178,21 +210,28 @@ impl SmallBlocks {
                 .into_iter()
                 .map(|stored| stored.map_err(|e| disk_failure(&e)))
                 .collect(),
-            Err(_) => vec![Err(Failure::Stalled(limit)); blocks.len()],
+            Err(_) => vec![Err(Failure::Stalled(limit)); new.len()],
         };
-        let everywhere =
-            std::iter::once((own_address.clone(), (0..blocks.len()).collect(), own)).chain(forwarded);
-        for (addr, indices, results) in everywhere {
+        let kept = vec![Ok(()); stored.len()];
+        let here = [
+            (own_address.clone(), new, own),
+            (own_address.clone(), stored, kept),
+        ];
+        for (addr, indices, results) in here.into_iter().chain(forwarded) {
             for (index, result) in indices.into_iter().zip(results) {
                 let addr = addr.clone();
                 blocks[index].outcomes.push(Outcome { addr, result });
             }
         }
+        Ok(())
     }
 
     /// Sends blocks to another DataServer. Returns a result for each.
     async fn forward(&self, addr: &str, blocks: Vec<NewBlock>, limit: Duration) -> Vec<Result<(), Failure>> {
         let count = blocks.len();
+        if !self.0.peers.members.contains(addr) {
+            return vec![Err(Failure::NoMember); count];
+        }
         if !self.0.peers.old.contains(addr) {
             let mut peer = match self.0.peers.small_blocks(addr) {
                 Ok(peer) => peer,
@@ -240,7 +279,7 @@ fn check_count(blocks: usize) -> Result<(), Status> {
 }
 
 /// The block for another DataServer, which does not forward it.
-fn copy_of(block: &Accepted) -> NewBlock {
+fn copy_of(block: &Accepted<'_>) -> NewBlock {
     NewBlock {
         id: block.id.0,
         replicas: Vec::new(),
@@ -262,19 +301,34 @@ fn results_of(answer: WriteResponse, count: usize) -> Vec<Result<(), Failure>> {
         .collect()
 }
 
-/// Reads a whole block. `room`: the bytes that fit into the answer.
-fn read(store: &BlockStore, id: BlockId, room: &mut usize) -> Result<Bytes, Status> {
+/// What the blocks of a call have left, and have cost in vain, in bytes.
+struct Room {
+    answer: usize,
+    /// A packed block is read before its length is known.
+    wasted: usize,
+}
+
+/// Reads a whole block.
+fn read(store: &BlockStore, id: BlockId, room: &mut Room) -> Result<Bytes, Status> {
+    let no_room = || {
+        Status::out_of_range(format!(
+            "block {id} does not fit into the answer: {MAX_BYTES} bytes"
+        ))
+    };
+    if room.wasted >= MAX_BYTES {
+        return Err(no_room());
+    }
     let mut reader = store.read(id).map_err(|e| read_status(&e))?;
     let length = usize::try_from(reader.length()).unwrap_or(usize::MAX);
     if length > MAX_BLOCK_BYTES {
         let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
         return Err(Status::out_of_range(why));
     }
-    *room = room.checked_sub(length).ok_or_else(|| {
-        Status::out_of_range(format!(
-            "block {id} does not fit into the answer: {MAX_BYTES} bytes"
-        ))
-    })?;
+    if length > room.answer {
+        room.wasted += length;
+        return Err(no_room());
+    }
+    room.answer -= length;
     let mut pieces = reader.next(MAX_BLOCK_BYTES).map_err(|e| read_status(&e))?;
     Ok(match pieces.len() {
         0 | 1 => pieces.pop().unwrap_or_default(),

@@ -263,6 +263,10 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn get_block_sizes(&self, _: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
+        unsupported()
+    }
+
     async fn check_files(&self, _: Request<CheckFilesRequest>) -> Answer<CheckFilesResponse> {
         unsupported()
     }

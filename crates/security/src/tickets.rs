@@ -13,15 +13,27 @@
 //! | 4 | the period, big-endian |
 //! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations and block number) |
 //!
-//! It is valid until the end of the period after its own.
+//! A client's ticket to write has a [`WriteLimit`], too. One more bit among its operations says so, and this follows:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations, block number and the next two fields) |
+//! | 4 | the most bytes of the block, big-endian |
+//! | 8 | the writer, big-endian |
+//!
+//! Servers that know no limits verify the first HMACs, and ignore the bit and the rest. The bit is signed, so nobody can remove the
+//! limit.
+//!
+//! A ticket is valid until the end of the period after its own.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use ring::digest::{SHA256, digest};
 use ring::hmac::{self, HMAC_SHA256};
 use tonic::Status;
 
@@ -34,11 +46,54 @@ pub(crate) const SECRET_BYTES: usize = 32;
 /// Seconds of one period.
 const PERIOD: u64 = 15 * 60;
 
+/// No ticket is valid for longer.
+pub const LIFETIME: Duration = Duration::from_secs(2 * PERIOD);
+
 /// Bytes of one HMAC in a ticket. Half of a SHA-256 is as hard to guess as a key of 128 bits.
 const TAG: usize = 16;
 
 /// The bytes before the HMACs.
 const HEAD: usize = 5;
+
+/// The bit among the operations of a ticket with a [`WriteLimit`].
+const LIMITED: Operations = 8;
+
+/// The bytes of a [`WriteLimit`]. With fewer than [`TAG`], nobody takes it for an HMAC.
+const LIMIT: usize = 12;
+
+/// How much a ticket allows to write, and for whom.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteLimit {
+    /// The most bytes of the block.
+    pub bytes: u32,
+    /// The [`fingerprint`] of the user. A DataServer shares its capacity between users, also if a write comes through a gateway or
+    /// another DataServer.
+    pub writer: u64,
+}
+
+impl WriteLimit {
+    fn encode(self) -> [u8; LIMIT] {
+        let mut encoded = [0; LIMIT];
+        encoded[..4].copy_from_slice(&self.bytes.to_be_bytes());
+        encoded[4..].copy_from_slice(&self.writer.to_be_bytes());
+        encoded
+    }
+
+    fn decode([a, b, c, d, writer @ ..]: [u8; LIMIT]) -> WriteLimit {
+        WriteLimit {
+            bytes: u32::from_be_bytes([a, b, c, d]),
+            writer: u64::from_be_bytes(writer),
+        }
+    }
+}
+
+/// A number that stands for the name of a user.
+pub fn fingerprint(name: &str) -> u64 {
+    let hash = digest(&SHA256, name.as_bytes());
+    hash.as_ref()
+        .first_chunk()
+        .map_or(0, |first| u64::from_be_bytes(*first))
+}
 
 /// What a ticket allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +114,11 @@ fn message(operations: Operations, block: u64) -> [u8; 9] {
     let mut message = [operations; 9];
     message[1..].copy_from_slice(&block.to_be_bytes());
     message
+}
+
+/// The same with a limit.
+fn limited_message(operations: Operations, block: u64, limit: WriteLimit) -> Vec<u8> {
+    [&message(operations, block)[..], &limit.encode()].concat()
 }
 
 fn period_at(time: SystemTime) -> u32 {
@@ -165,7 +225,9 @@ impl TicketOffice {
         block: u64,
         data_servers: impl IntoIterator<Item = &'s str>,
     ) -> Option<Vec<Operation>> {
-        let (operations, period, _) = parts(ticket)?;
+        let Parts {
+            operations, period, ..
+        } = parts(ticket)?;
         // A transfer asks soon after its ticket has expired.
         if period.saturating_add(RENEWABLE) < self.period()? {
             return None;
@@ -184,7 +246,7 @@ impl TicketOffice {
 /// How many periods after its own a ticket can still be exchanged for a new one.
 const RENEWABLE: u32 = 8;
 
-/// A ticket for a block at the DataServers with these keys.
+/// A ticket for a block at the DataServers with these keys. It has no limit, so only servers may get one to write.
 pub fn ticket<'k>(
     operations: &[Operation],
     block: u64,
@@ -192,31 +254,75 @@ pub fn ticket<'k>(
     keys: impl IntoIterator<Item = &'k TicketKey>,
 ) -> Vec<u8> {
     let operations = operations.iter().fold(0, |all, one| all | *one as u8);
-    let mut ticket = Vec::with_capacity(HEAD + 3 * TAG);
-    ticket.push(operations);
-    ticket.extend(period.to_be_bytes());
-    let message = message(operations, block);
-    for TicketKey(key) in keys {
-        ticket.extend(&hmac::sign(key, &message).as_ref()[..TAG]);
-    }
+    let mut ticket = head(operations, period, 3 * TAG);
+    sign(&mut ticket, &message(operations, block), keys);
     ticket
 }
 
-/// The operations, the period and the HMACs of a ticket.
-fn parts(ticket: &[u8]) -> Option<(Operations, u32, &[u8])> {
-    let (head, tags) = ticket.split_first_chunk::<HEAD>()?;
+/// A client's ticket to write a block at the DataServers with these keys, and to read it back.
+pub fn ticket_to_write<'k>(
+    limit: WriteLimit,
+    block: u64,
+    period: u32,
+    keys: impl IntoIterator<Item = &'k TicketKey> + Clone,
+) -> Vec<u8> {
+    let operations = Operation::Read as u8 | Operation::Write as u8 | LIMITED;
+    let mut ticket = head(operations, period, 6 * TAG + LIMIT);
+    sign(&mut ticket, &message(operations, block), keys.clone());
+    sign(&mut ticket, &limited_message(operations, block, limit), keys);
+    ticket.extend(limit.encode());
+    ticket
+}
+
+/// The beginning of a ticket, with `room` for more bytes.
+fn head(operations: Operations, period: u32, room: usize) -> Vec<u8> {
+    let mut ticket = Vec::with_capacity(HEAD + room);
+    ticket.push(operations);
+    ticket.extend(period.to_be_bytes());
+    ticket
+}
+
+fn sign<'k>(ticket: &mut Vec<u8>, message: &[u8], keys: impl IntoIterator<Item = &'k TicketKey>) {
+    for TicketKey(key) in keys {
+        ticket.extend(&hmac::sign(key, message).as_ref()[..TAG]);
+    }
+}
+
+/// What a ticket claims, and its HMACs.
+struct Parts<'t> {
+    operations: Operations,
+    period: u32,
+    limit: Option<WriteLimit>,
+    tags: &'t [u8],
+}
+
+fn parts(ticket: &[u8]) -> Option<Parts<'_>> {
+    let (head, rest) = ticket.split_first_chunk::<HEAD>()?;
     let [operations, period @ ..] = *head;
-    Some((operations, u32::from_be_bytes(period), tags))
+    let (tags, limit) = match (operations & LIMITED, rest.split_last_chunk()) {
+        (0, _) => (rest, None),
+        (_, Some((tags, limit))) => (tags, Some(WriteLimit::decode(*limit))),
+        (_, None) => (&[][..], None),
+    };
+    Some(Parts {
+        operations,
+        period: u32::from_be_bytes(period),
+        limit,
+        tags,
+    })
 }
 
 fn is_signed(key: &hmac::Key, ticket: &[u8], block: u64) -> bool {
-    let Some((operations, _, tags)) = parts(ticket) else {
+    let Some(parts) = parts(ticket) else {
         return false;
     };
-    let expected = hmac::sign(key, &message(operations, block));
+    let expected = match parts.limit {
+        Some(limit) => hmac::sign(key, &limited_message(parts.operations, block, limit)),
+        None => hmac::sign(key, &message(parts.operations, block)),
+    };
     let expected = &expected.as_ref()[..TAG];
-    tags.chunks_exact(TAG)
-        .fold(false, |found, tag| found | is_same(tag, expected))
+    let tags = parts.tags.chunks_exact(TAG);
+    tags.fold(false, |found, tag| found | is_same(tag, expected))
 }
 
 /// Compares in a time that does not depend on which bytes differ.
@@ -275,6 +381,18 @@ impl TicketKeys {
         *keys.write().unwrap_or_else(PoisonError::into_inner) = told.collect();
     }
 
+    /// Checks that a ticket allows to write a block here. Returns its limit. `None`: no tickets are needed, or it is for a server, or
+    /// of a MetaServer that knows no limits.
+    ///
+    /// # Errors
+    /// Those of [`Self::check`].
+    pub fn check_write(&self, ticket: &[u8], block: u64) -> Result<Option<WriteLimit>, Status> {
+        self.check(ticket, Operation::Write, block)?;
+        Ok(parts(ticket)
+            .filter(|_| self.are_needed())
+            .and_then(|parts| parts.limit))
+    }
+
     /// Checks that a ticket allows an operation on a block here.
     ///
     /// # Errors
@@ -291,7 +409,10 @@ impl TicketKeys {
         if keys.is_empty() {
             return Err(Status::unavailable("this DataServer has no keys for tickets yet"));
         }
-        let Some((operations, period, _)) = parts(ticket) else {
+        let Some(Parts {
+            operations, period, ..
+        }) = parts(ticket)
+        else {
             return Err(Status::unauthenticated(format!(
                 "block {block} needs a ticket of a MetaServer"
             )));
@@ -318,126 +439,4 @@ impl TicketKeys {
 }
 
 #[cfg(test)]
-mod tests {
-    use tonic::Code;
-
-    use super::*;
-
-    fn office(secret: u8) -> TicketOffice {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(SECRET), [secret; SECRET_BYTES]).unwrap();
-        TicketOffice::open(dir.path(), &[]).unwrap()
-    }
-
-    /// A ticket of `office` for two DataServers.
-    fn ticket_of(office: &TicketOffice, operations: &[Operation], block: u64, period: u32) -> Vec<u8> {
-        let keys = ["ds-1", "ds-2"].map(|id| office.key(id, period).unwrap());
-        ticket(operations, block, period, &keys)
-    }
-
-    fn keys_of(office: &TicketOffice, data_server: &str) -> TicketKeys {
-        let keys = TicketKeys::needed();
-        keys.replace(office.keys_for(data_server));
-        keys
-    }
-
-    #[test]
-    fn a_ticket_is_valid_for_its_block_operations_and_data_servers_only() {
-        let office = office(1);
-        let now = office.period().unwrap();
-        let ticket = ticket_of(&office, &[Operation::Read, Operation::Write], 7, now);
-        let refused = |id, ticket: &[u8], operation, block| {
-            keys_of(&office, id)
-                .check(ticket, operation, block)
-                .err()
-                .map(|status| status.code())
-        };
-        for id in ["ds-1", "ds-2"] {
-            assert_eq!(refused(id, &ticket, Operation::Read, 7), None);
-            assert_eq!(refused(id, &ticket, Operation::Write, 7), None);
-            assert_eq!(
-                refused(id, &ticket, Operation::Delete, 7),
-                Some(Code::PermissionDenied)
-            );
-            assert_eq!(
-                refused(id, &ticket, Operation::Read, 8),
-                Some(Code::PermissionDenied)
-            );
-        }
-        assert_eq!(
-            refused("ds-3", &ticket, Operation::Read, 7),
-            Some(Code::PermissionDenied)
-        );
-        for wrong in [&[][..], &ticket[..4]] {
-            assert_eq!(
-                refused("ds-1", wrong, Operation::Read, 7),
-                Some(Code::Unauthenticated)
-            );
-        }
-        for byte in 0..HEAD + TAG {
-            let mut altered = ticket.clone();
-            altered[byte] ^= 4;
-            assert!(
-                refused("ds-1", &altered, Operation::Read, 7).is_some(),
-                "byte {byte}"
-            );
-        }
-        assert!(refused("ds-1", &ticket[..HEAD + TAG - 1], Operation::Read, 7).is_some());
-    }
-
-    #[test]
-    fn a_ticket_expires_and_another_cluster_has_other_keys() {
-        let office = office(1);
-        let now = office.period().unwrap();
-        let read = [Operation::Read];
-        let keys = keys_of(&office, "ds-1");
-        for (made, refused) in [
-            (now, None),
-            (now - 1, None),
-            (now - 2, Some(Code::Unauthenticated)),
-        ] {
-            let status = keys
-                .check(&ticket_of(&office, &read, 7, made), Operation::Read, 7)
-                .err();
-            assert_eq!(
-                status.map(|status| status.code()),
-                refused,
-                "{} periods ago",
-                now - made
-            );
-        }
-        let foreign = ticket_of(&self::office(2), &read, 7, now);
-        assert_eq!(
-            keys.check(&foreign, Operation::Read, 7).unwrap_err().code(),
-            Code::PermissionDenied
-        );
-        let none_yet = TicketKeys::needed().check(&foreign, Operation::Read, 7);
-        assert_eq!(none_yet.unwrap_err().code(), Code::Unavailable);
-        assert!(TicketKeys::not_needed().check(&[], Operation::Delete, 7).is_ok());
-    }
-
-    #[test]
-    fn a_ticket_also_expires_at_a_data_server_that_gets_no_new_keys() {
-        let office = office(1);
-        let then = office.period().unwrap() - 2;
-        let keys = TicketKeys::needed();
-        keys.replace([(then, office.key_bytes("ds-1", then).unwrap().as_ref().to_vec())]);
-        let ticket = ticket_of(&office, &[Operation::Read], 7, then);
-        let refused = keys.check(&ticket, Operation::Read, 7).unwrap_err();
-        assert_eq!(refused.code(), Code::Unauthenticated);
-    }
-
-    #[test]
-    fn only_a_recent_ticket_for_the_same_block_is_recognized() {
-        let office = office(1);
-        let now = office.period().unwrap();
-        let all = [Operation::Read, Operation::Write];
-        let old = ticket_of(&office, &all, 7, now - RENEWABLE);
-        assert_eq!(office.recognize(&old, 7, ["ds-9", "ds-2"]), Some(all.to_vec()));
-        assert_eq!(office.recognize(&old, 7, ["ds-9"]), None);
-        assert_eq!(office.recognize(&old, 8, ["ds-1"]), None);
-        let older = ticket_of(&office, &all, 7, now - RENEWABLE - 1);
-        assert_eq!(office.recognize(&older, 7, ["ds-1"]), None);
-        assert_eq!(office.recognize(&[], 7, ["ds-1"]), None);
-    }
-}
+mod tests;

@@ -103,7 +103,7 @@ impl LeaderView {
             contacts,
             reports: BTreeMap::new(),
             orders,
-            rewrites: Rewrites::new(),
+            rewrites: Rewrites::default(),
             conflicts: Conflicts::default(),
         }
     }

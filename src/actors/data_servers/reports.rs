@@ -1,5 +1,7 @@
 //! Answers what the DataServers reported, for the upkeep and for operators.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
@@ -10,7 +12,43 @@ use super::leader_view::{LastReport, LeaderView};
 use super::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use crate::domain::state::{DataServer, ServerMode, ServerStatus};
 
+/// What the DataServers that are alive have together.
+pub(super) struct Stock {
+    /// The blocks of each, sorted.
+    pub reports: Vec<Arc<[u64]>>,
+    /// In bytes. A DataServer that does not say how much it has counts as without a limit.
+    pub free_space: u64,
+}
+
+impl Stock {
+    /// How many replicas of these blocks are reported.
+    pub fn replicas_of(&self, blocks: &Range<u64>) -> u64 {
+        let below = |report: &[u64], end| report.partition_point(|&block| block < end) as u64;
+        let reports = self.reports.iter();
+        reports
+            .map(|report| below(report, blocks.end) - below(report, blocks.start))
+            .sum()
+    }
+}
+
 impl DataServersActor {
+    /// `None`: this node does not lead, or cannot read its state.
+    pub(super) fn stock(&self, now: Instant) -> Option<Stock> {
+        let (view, servers) = (self.view.as_ref()?, self.servers().ok()?);
+        let reports = servers.into_iter().map(|known| self.report_of(known, view, now));
+        let alive: Vec<_> = reports
+            .filter(|report| report.alive && report.reported_ms.is_some())
+            .collect();
+        let free = alive.iter().map(|report| match report.total_capacity {
+            0 => u64::MAX,
+            _ => report.free_space,
+        });
+        Some(Stock {
+            free_space: free.fold(0, u64::saturating_add),
+            reports: alive.into_iter().map(|report| report.blocks).collect(),
+        })
+    }
+
     fn report_of(&self, known: DataServer, view: &LeaderView, now: Instant) -> DataServerReport {
         let timeouts = self.settings.timeouts();
         let (last, space) = (view.last_heartbeat(known.server), view.space(known.server));

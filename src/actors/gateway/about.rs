@@ -75,4 +75,5 @@ about! {
     admin::ListUsersRequest: _it => String::new();
     admin::AddKeyRequest: it => it.user.clone();
     admin::GetKeyRequest: it => it.id.clone();
+    admin::GetBlockSizesRequest: _it => String::new();
 }

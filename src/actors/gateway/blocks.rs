@@ -25,7 +25,7 @@ use crate::domain::access::Demand;
 use crate::domain::command::{ClientOp, Outcome, Refusal};
 use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::ReplicaMap;
-use crate::domain::state::{BlockRun, EntryKind, Stamp, UsedRun};
+use crate::domain::state::{BlockRun, EntryKind, Stamp, UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, find};
 use crate::encoding::{digest_by, operation_from_proto};
@@ -61,6 +61,7 @@ pub(super) async fn locate_or_allocate(
                 backend,
                 call,
                 first.answer(digest_by(&call.asker.subject, &allocation.into()))?,
+                size,
             )
             .await;
         }
@@ -71,7 +72,7 @@ pub(super) async fn locate_or_allocate(
         return Ok(blocks);
     }
     let outcome = backend.propose(call, allocation).await?;
-    allocated(backend, call, outcome).await
+    allocated(backend, call, outcome, size).await
 }
 
 /// Ends a write: the allocated blocks become the file's content.
@@ -189,28 +190,30 @@ fn blocks_of_size(
     }))
 }
 
-/// The answer to an allocation that is applied.
+/// The answer to an allocation of `size` bytes that is applied.
 async fn allocated(
     backend: &Backend,
     call: &Call,
     outcome: Outcome,
+    size: u64,
 ) -> Result<GetBlockLocationsResponse, Failure> {
     match outcome {
         Outcome::Allocated { inode, blocks } => Ok(GetBlockLocationsResponse {
             inode: inode.0,
             replication: blocks.replication,
-            block_locations: locate_allocated(backend, call, blocks).await?,
+            block_locations: locate_allocated(backend, call, blocks, size).await?,
         }),
         other => Err(Failure::reused_request_id(&other)),
     }
 }
 
-/// Where the new blocks of an allocation go. This node may be a follower whose state does not have the newest DataServers
+/// Where the new blocks of an allocation of `size` bytes go. This node may be a follower whose state does not have the newest DataServers
 /// yet; then it waits until it has them.
 pub(super) async fn locate_allocated(
     backend: &Backend,
     call: &Call,
     run: BlockRun,
+    size: u64,
 ) -> Result<Vec<BlockLocations>, Failure> {
     // The allocation is applied: a failure from here on must not say that nothing has changed.
     let unknown = |failure: Failure| {
@@ -226,13 +229,20 @@ pub(super) async fn locate_allocated(
         let raft_node = &backend.neighbours.raft_node;
         raft_node.await_read(call).await.map_err(unknown)?;
     }
-    let office = backend.settings.tickets.clone();
+    let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
     let located = backend.scanner.scan(call, move |view, limit| {
-        // Who writes a block may also read it back.
-        let operations = [Operation::Read, Operation::Write];
-        Locator::new(view)
-            .with_tickets(&office, &operations)
-            .blocks(&run, limit)
+        // A repeated request gets its first answer, also when the write has ended. Then nothing may be written any more.
+        let open = match view.run(run.first)?.map(|used| used.write) {
+            Some(WriteState::Open(open)) => Some(open.size),
+            Some(WriteState::Written { .. }) => None,
+            // A follower may not have applied the allocation yet.
+            None => (run.first.0 >= view.counters()?.next_block).then_some(size),
+        };
+        let mut locator = match open {
+            Some(size) => Locator::new(view).with_tickets_to_write(&office, size, &writer),
+            None => Locator::new(view).with_tickets(&office, &[Operation::Read]),
+        };
+        locator.blocks(&run, limit)
     });
     located.await.map_err(unknown)
 }

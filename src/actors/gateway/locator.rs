@@ -5,9 +5,12 @@ use std::collections::HashMap;
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_security::tickets::{Operation, TicketKey, TicketOffice, ticket};
+use minfs_security::tickets::{
+    Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
+};
 
 use super::scanner::ScanError;
+use crate::domain::command::Subject;
 use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::ReplicaMap;
 use crate::domain::replicas::replicas_of;
@@ -28,6 +31,8 @@ pub(crate) struct Locator<'v, 'e> {
 struct Tickets<'v> {
     office: &'v TicketOffice,
     operations: &'v [Operation],
+    /// Of an open write: the bytes that were allocated, and the fingerprint of the writer.
+    write: Option<(u64, u64)>,
     period: u32,
     keys: HashMap<ServerId, TicketKey>,
 }
@@ -47,10 +52,24 @@ impl<'v, 'e> Locator<'v, 'e> {
         self.tickets = office.period().map(|period| Tickets {
             office,
             operations,
+            write: None,
             period,
             keys: HashMap::new(),
         });
         self
+    }
+
+    /// Gives each located block a ticket with which `writer` stores its part of an allocation of `size` bytes, and reads it back.
+    pub(super) fn with_tickets_to_write(self, office: &'v TicketOffice, size: u64, writer: &Subject) -> Self {
+        let mut locator = self.with_tickets(office, &[]);
+        if let Some(tickets) = &mut locator.tickets {
+            let name = match writer {
+                Subject::User(credential) => credential.user.as_str(),
+                Subject::Anyone | Subject::DataServer => "",
+            };
+            tickets.write = Some((size, fingerprint(name)));
+        }
+        locator
     }
 
     /// A locator that puts the reported replicas first.
@@ -103,12 +122,17 @@ impl<'v, 'e> Locator<'v, 'e> {
             block_id: block.0,
             locations,
             old_locations,
-            ticket: self.ticket(block, &replicas)?.into(),
+            ticket: self.ticket(run, block, &replicas)?.into(),
         })
     }
 
     /// A ticket for a block on these DataServers. Empty if there are no tickets.
-    fn ticket(&mut self, block: BlockId, replicas: &[ServerId]) -> Result<Vec<u8>, StorageError> {
+    fn ticket(
+        &mut self,
+        run: &BlockRun,
+        block: BlockId,
+        replicas: &[ServerId],
+    ) -> Result<Vec<u8>, StorageError> {
         let Some(mut tickets) = self.tickets.take() else {
             return Ok(Vec::new());
         };
@@ -121,7 +145,13 @@ impl<'v, 'e> Locator<'v, 'e> {
             }
         }
         let keys = replicas.iter().filter_map(|replica| tickets.keys.get(replica));
-        let made = ticket(tickets.operations, block.0, tickets.period, keys);
+        let made = match tickets.write {
+            Some((size, writer)) => {
+                let bytes = u32::try_from(allocated_bytes(run, size, block)).unwrap_or(u32::MAX);
+                ticket_to_write(WriteLimit { bytes, writer }, block.0, tickets.period, keys)
+            }
+            None => ticket(tickets.operations, block.0, tickets.period, keys),
+        };
         self.tickets = Some(tickets);
         Ok(made)
     }
@@ -161,4 +191,10 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
         Ok(self.servers.get(&number).and_then(Option::as_ref))
     }
+}
+
+/// The bytes that `block` has of an allocation of `size` bytes.
+pub(super) fn allocated_bytes(run: &BlockRun, size: u64, block: BlockId) -> u64 {
+    let before = (block.0 - run.first.0).saturating_mul(run.block_size);
+    size.saturating_sub(before).min(run.block_size)
 }

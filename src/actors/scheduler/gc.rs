@@ -17,6 +17,7 @@ use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each
 use super::proposals::{discard_orphans, release_garbage};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
 use crate::actors::unix_ms;
+use crate::domain::fsck::Replica;
 use crate::domain::gc::{Gc, GcPlan, GcSettings, KnownOrphans, Now, UnrecordedBlocks};
 use crate::domain::replica_map::ReplicaMap;
 use crate::domain::slices::read_named;
@@ -24,8 +25,8 @@ use crate::domain::tables::ReadTables;
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.
-const MAX_REMOVALS: usize = 500_000;
-const MAX_RELEASES: usize = 16_384;
+pub(super) const MAX_REMOVALS: usize = 500_000;
+const MAX_RELEASES: usize = 262_144;
 const MAX_ORPHANS: usize = 16_384;
 
 /// What the actor keeps between passes of garbage collection.
@@ -39,6 +40,8 @@ pub(super) struct GcState {
     allowed: BTreeSet<BlockId>,
     /// The result of the last complete pass.
     pub summary: Option<GcSummary>,
+    /// When the last complete pass began, in Unix milliseconds.
+    pub planned_ms: i64,
     /// Whether the next pass must begin early.
     begin_early: bool,
     /// When the last complete pass ended, and how long it took.
@@ -144,6 +147,17 @@ fn compare_all(
     Ok((summary, plan))
 }
 
+/// The orders to delete replicas of garbage.
+pub(super) fn orders_to_remove(term: u64, replicas: Vec<Replica>) -> RemoveGarbage {
+    let replicas = replicas
+        .into_iter()
+        .map(|Replica { server, block }| Removal { server, block });
+    RemoveGarbage {
+        term,
+        replicas: replicas.collect(),
+    }
+}
+
 impl SchedulerActor {
     /// Begins a pass if this node leads and no pass is under way.
     pub(super) fn begin_gc(&mut self, ctx: &mut Context<Self>) {
@@ -154,7 +168,7 @@ impl SchedulerActor {
         self.gc.running = Some(running);
         let early = std::mem::take(&mut self.gc.begin_early);
         let settings = GcSettings {
-            report_margin: self.settings.heartbeat_timeout,
+            report_margin: self.settings.heartbeat_timeout + self.settings.late_writes,
             orphan_grace: self.settings.orphan_grace,
             mass_delete_share: self.settings.mass_delete_share,
             epoch_from: BlockId(0),
@@ -200,6 +214,7 @@ impl SchedulerActor {
                 // Drops the permission for blocks that are no orphans any more.
                 gc.allowed.retain(|block| gc.unknown.contains(*block));
                 gc.ended = Some((found.summary.finished, found.summary.took));
+                gc.planned_ms = unix_ms() - i64::try_from(found.summary.took.as_millis()).unwrap_or(0);
                 gc.summary = Some(found.summary.clone());
                 self.check_free_space(&found.reports);
                 self.log_gc(&found);
@@ -218,15 +233,7 @@ impl SchedulerActor {
                 orphans,
                 ..
             } = found.plan;
-            let replicas = removals.into_iter().map(|replica| Removal {
-                server: replica.server,
-                block: replica.block,
-            });
-            let orders = RemoveGarbage {
-                term,
-                replicas: replicas.collect(),
-            };
-            super::send_orders(remove, orders).await;
+            super::send_orders(remove, orders_to_remove(term, removals)).await;
             release_garbage(&proposer, &cancel, &releases).await;
             discard_orphans(&proposer, &cancel, &orphans).await
         };

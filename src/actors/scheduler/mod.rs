@@ -5,6 +5,7 @@
 //! | this file | tells `data_servers` to check the health of the DataServers |
 //! | `reclaim` | lets the past expire, and frees its records |
 //! | `fsck`, `gc` | run the passes of FSCK and of garbage collection |
+//! | `abandoned` | deletes the blocks of abandoned writes between these passes |
 //!
 //! A pass compares the replicated state with the block reports (`passes`). It makes a plan by the rules in `domain`,
 //! on a thread of its own. The plan goes to `data_servers` as orders, and into the log as commands (`proposals`). No
@@ -17,6 +18,7 @@
 //! - Nothing is copied or deleted before the reports are complete, and this node has applied everything that was
 //!   committed when they were taken.
 
+mod abandoned;
 mod fsck;
 mod gc;
 pub mod messages;
@@ -32,6 +34,7 @@ use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::prelude::SendError;
 use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, Recipient};
 
+use self::abandoned::AbandonedState;
 use self::fsck::FsckState;
 use self::gc::GcState;
 use self::messages::{
@@ -65,6 +68,8 @@ pub struct SchedulerSettings {
     pub gc_interval: Duration,
     /// `scheduler.write_lease`: how long a write may stay open without progress.
     pub write_lease: Duration,
+    /// For how long after the end of its write a client can still store a block with its ticket. 0: there are no tickets.
+    pub late_writes: Duration,
     /// `scheduler.orphan_grace`: how long a block may be reported without a record.
     pub orphan_grace: Duration,
     /// `scheduler.mass_delete_share`: see [`crate::domain::gc`].
@@ -105,6 +110,7 @@ pub struct SchedulerActor {
     reclaiming: ReclaimState,
     fsck: FsckState,
     gc: GcState,
+    abandoned: AbandonedState,
     /// Whether a question for the reports is under way, to see if FSCK must begin early.
     checking_reports: bool,
 }
@@ -127,6 +133,7 @@ impl SchedulerActor {
             reclaiming: ReclaimState::default(),
             fsck: FsckState::default(),
             gc: GcState::default(),
+            abandoned: AbandonedState::default(),
             checking_reports: false,
         }
     }
@@ -233,6 +240,7 @@ impl Handler<EarlyPassCheckDue> for SchedulerActor {
         if self.gc.must_begin_early(self.settings.poll_interval) {
             self.begin_gc(ctx);
         }
+        self.delete_abandoned(ctx);
         self.begin_fsck_if_reports_changed(ctx);
     }
 }

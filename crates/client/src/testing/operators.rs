@@ -65,6 +65,10 @@ impl AdminService for Handler {
             .ok_or_else(|| Status::not_found(format!("there is no key {id}")))
     }
 
+    async fn get_block_sizes(&self, _: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
+        Err(Status::unimplemented("not faked"))
+    }
+
     async fn check_files(&self, request: Request<CheckFilesRequest>) -> Answer<CheckFilesResponse> {
         let asked = request.get_ref();
         self.enter("CheckFiles", &asked.path, request.metadata()).await?;

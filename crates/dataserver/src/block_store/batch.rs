@@ -11,10 +11,13 @@ use super::footer::Checksums;
 use super::index::State;
 use super::packs::{Change, Content};
 use super::write::check_room;
-use super::{BlockStore, Inner, copy, on_thread};
+use super::{BlockStore, Inner, ReadError, copy, on_thread};
 
 /// The number of small blocks that are stored together. More than this have several flushes.
 const GROUP: usize = 256;
+
+/// The bytes that are copied at a time when a block is truncated. A small block fits into one step.
+const TRUNCATE_STEP: usize = super::PACKED_BELOW as usize;
 
 impl BlockStore {
     /// Stores whole blocks. Small ones share a flush. Returns one result for each block, in the same order. A block whose
@@ -58,6 +61,45 @@ impl BlockStore {
             writer.finish().await
         };
         (at, put.await)
+    }
+
+    /// Removes the bytes of a block behind the first `length`. Does nothing if it has no more, or is missing or damaged. A full disk
+    /// does not prevent it: it uses the reserve.
+    ///
+    /// # Errors
+    /// Those of the operating system.
+    pub async fn truncate(&self, block: BlockId, length: u64) -> io::Result<()> {
+        let store = self.clone();
+        let mut reader = match on_thread(move || Ok(store.read(block))).await? {
+            Ok(reader) if reader.length() > length => reader,
+            Err(ReadError::Io { source, .. }) => return Err(source),
+            Ok(_) | Err(ReadError::Missing(_) | ReadError::Corrupt(_) | ReadError::Damaged { .. }) => {
+                return Ok(());
+            }
+        };
+        let mut writer = self.write(block, 0)?;
+        loop {
+            let mut left = usize::try_from(length - writer.length()).unwrap_or(usize::MAX);
+            let mut pieces;
+            (pieces, reader) =
+                on_thread(move || Ok((reader.next(TRUNCATE_STEP).map_err(io::Error::other)?, reader)))
+                    .await?;
+            for piece in &mut pieces {
+                piece.truncate(left);
+                left -= piece.len();
+            }
+            pieces.retain(|piece| !piece.is_empty());
+            if length < self.inner.packed_below {
+                return self
+                    .inner
+                    .commit(vec![(block, Change::Put(Content::new(pieces)))])
+                    .await;
+            }
+            writer = writer.append(pieces).await?;
+            if left == 0 {
+                return writer.finish().await;
+            }
+        }
     }
 
     /// Deletes blocks, damaged or not. Returns for each one whether it existed, in the same order. Needs a tokio runtime.

@@ -1,8 +1,9 @@
 //! Several DataServers in one process, with real connections. `leader` tests heartbeats and orders,
-//! `small_blocks` calls with several blocks, `direct_reads` reads without gRPC.
+//! `small_blocks` calls with several blocks, `direct_reads` reads without gRPC, `limits` what one client can take.
 
 mod direct_reads;
 mod leader;
+mod limits;
 mod small_blocks;
 
 use std::time::Duration;

@@ -127,7 +127,7 @@ async fn old_server(dir: &Path) -> (String, BlockStore) {
     let stall = Duration::from_secs(10);
     let service = Service::new(
         store.clone(),
-        Peers::new(own_address, Tls::off()),
+        Peers::new(own_address, Tls::off(), Members::default()),
         256,
         copies,
         stall,

@@ -25,7 +25,7 @@ impl Harness {
 
     /// The file that a DataServer is told to write anew.
     async fn rewrite_of(&self, n: u32) -> Option<String> {
-        let mut orders = self.receive(heartbeat(n, vec![])).await.unwrap();
+        let mut orders = self.receive(heartbeat(n, vec![1])).await.unwrap();
         assert!(orders.len() <= 1, "{orders:?}");
         orders.pop().map(|order| match order {
             DataServerCommand::Rewrite { path } => path,

@@ -1,5 +1,6 @@
 //! Change: one command for all operations of a request.
 
+use minfs_proto::ids::BlockId;
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
 
@@ -8,6 +9,7 @@ use crate::actors::gateway::blocks::{check_size, locate_allocated};
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::reads::block;
 use crate::actors::gateway::files::refused;
+use crate::actors::gateway::locator::allocated_bytes;
 use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::command::{ClientOp, Group, Op, Outcome, Part, Refusal};
@@ -43,6 +45,7 @@ pub(super) async fn change(
         let why = format!("the files of a request can have {MAX_OPERATIONS} parts, not {parts}");
         return Err(Refusal::invalid_argument(why).into());
     }
+    let sizes: Vec<u64> = ops.iter().map(allocated_size).collect();
     let op = match ops.len() {
         1 => Op::Client(ops.remove(0)),
         _ => Op::Group(Group {
@@ -55,9 +58,9 @@ pub(super) async fn change(
         single => vec![Ok(single)],
     };
     let mut results = Vec::with_capacity(outcomes.len());
-    for outcome in outcomes {
+    for (outcome, size) in outcomes.into_iter().zip(sizes) {
         let result = match outcome {
-            Ok(outcome) => result_of(backend, call, outcome).await?,
+            Ok(outcome) => result_of(backend, call, outcome, size).await?,
             Err(refusal) => P::Refusal(refused(refusal)),
         };
         results.push(v1::OperationResult { result: Some(result) });
@@ -140,7 +143,16 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
     }
 }
 
-async fn result_of(backend: &Backend, call: &Call, outcome: Outcome) -> Result<P, Failure> {
+/// The bytes that an operation allocates.
+fn allocated_size(op: &ClientOp) -> u64 {
+    match op {
+        ClientOp::Allocate { size, .. } => *size,
+        _ => 0,
+    }
+}
+
+/// `size`: see [`allocated_size`].
+async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: u64) -> Result<P, Failure> {
     Ok(match outcome {
         Outcome::Created { inode } => P::Created(v1::Created { inode: inode.0 }),
         Outcome::Deleted | Outcome::Changed | Outcome::SnapshotDeleted => P::Done(v1::Done {}),
@@ -153,12 +165,19 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome) -> Result<P
         }),
         Outcome::Finalized { since } => P::Finalized(v1::Finalized { version: since.0 }),
         Outcome::Allocated { inode, blocks } => {
-            let (replication, room) = (blocks.replication, blocks.block_size);
-            let located = locate_allocated(backend, call, blocks).await?.into_iter();
+            let located = locate_allocated(backend, call, blocks.clone(), size).await?;
+            let located = located.into_iter().map(|located| {
+                // Clients fill the room of a block, so it must not be more than the ticket allows.
+                let room = match located.ticket.is_empty() {
+                    true => blocks.block_size,
+                    false => allocated_bytes(&blocks, size, BlockId(located.block_id)),
+                };
+                block(located, room)
+            });
             P::Allocated(v1::Allocated {
                 inode: inode.0,
-                blocks: located.map(|located| block(located, room)).collect(),
-                replication,
+                blocks: located.collect(),
+                replication: blocks.replication,
             })
         }
         other @ (Outcome::WritesAbandoned { .. }

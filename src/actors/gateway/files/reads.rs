@@ -243,16 +243,19 @@ fn renewed(
         holders.extend(view.server(replica)?.map(|server| server.id));
     }
     let ids = holders.iter().map(String::as_str);
-    let Some(mut operations) = office.recognize(&block.ticket, block.id, ids) else {
+    let Some(operations) = office.recognize(&block.ticket, block.id, ids) else {
         return Ok(None);
     };
     let look = reader.look(view)?;
-    match &used.write {
-        WriteState::Open(OpenWrite { parent, name, .. }) => {
+    let may_write = match &used.write {
+        WriteState::Open(OpenWrite {
+            parent, name, size, ..
+        }) => {
             let demand = look.access.to(Right::Write);
             if !demand.is_met(view, *parent, name, None)? {
                 return Err(demand.refusal(name).into());
             }
+            operations.contains(&Operation::Write).then_some(*size)
         }
         WriteState::Written { .. } => {
             let Some(target) = file else {
@@ -267,10 +270,13 @@ fn renewed(
                 return Ok(None);
             }
             // What a file has is never written again.
-            operations.retain(|operation| *operation == Operation::Read);
+            None
         }
-    }
-    let mut locator = Locator::new(view).with_tickets(office, &operations);
+    };
+    let mut locator = match may_write {
+        Some(size) => Locator::new(view).with_tickets_to_write(office, size, &reader.subject),
+        None => Locator::new(view).with_tickets(office, &[Operation::Read]),
+    };
     Ok(Some(locator.block(&used.run, id)?))
 }
 

@@ -27,6 +27,7 @@ use crate::actors::raft_node::messages::{MemberStatus, Role};
 use crate::domain::command::Refusal;
 use crate::domain::tables::ReadTables;
 
+mod block_sizes;
 mod check_files;
 mod check_stop;
 mod data_servers;
@@ -94,6 +95,15 @@ impl AdminService for OperatorService {
         let (call, message) = self.0.accept(request);
         self.0
             .respond(&call, users::get_key(&self.0, &call, message).await)
+    }
+
+    async fn get_block_sizes(
+        &self,
+        request: Request<admin::GetBlockSizesRequest>,
+    ) -> Result<Response<admin::GetBlockSizesResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, block_sizes::block_sizes(&self.0, message).await)
     }
 
     async fn check_files(

@@ -229,6 +229,9 @@ impl Secured {
                 secret: SECRET.into(),
             })),
             Rpc::GetKey => ask!(admin.get_key(GetKeyRequest { id: "K1".into() })),
+            Rpc::GetBlockSizes => {
+                ask!(admin.get_block_sizes(minfs_proto::admin::GetBlockSizesRequest::default()))
+            }
             Rpc::CheckFiles => ask!(admin.check_files(CheckFilesRequest {
                 path,
                 ..Default::default()

@@ -273,3 +273,66 @@ async fn gc_begins_early_after_an_election_and_for_new_garbage() {
         "the next pass begins at once"
     );
 }
+
+#[actix::test]
+async fn a_garbage_record_stays_while_a_ticket_can_store_its_blocks() {
+    let late_writes = Duration::from_secs(3600);
+    let mut harness = Harness::leading(
+        SchedulerSettings {
+            late_writes,
+            ..soon()
+        },
+        1,
+    )
+    .await;
+    harness.allocate("/f", 100, &[1]);
+    harness.delete("/f");
+    harness.change(1, |report| report.reported_ms = Some(1_700_003_600_000));
+    harness.gc().await;
+    assert_eq!(harness.proposed().await, []);
+
+    // So many orphans would be held back.
+    let late: Vec<u64> = (1..=100).collect();
+    harness.reports(1, &late);
+    harness.gc().await;
+    assert_eq!(harness.remove.so_far().await.pop().unwrap().replicas.len(), 100);
+    assert_eq!(summary(&harness).await.unrecorded, [].into());
+
+    harness.reports(1, &[]);
+    harness.change(1, |report| report.reported_ms = Some(1_700_003_602_000));
+    harness.gc().await;
+    let runs = vec![BlockId(1)];
+    assert_eq!(
+        harness.proposed().await,
+        [Op::Upkeep(UpkeepOp::ReleaseGarbage { runs })]
+    );
+}
+
+#[actix::test]
+async fn the_blocks_of_an_abandoned_write_do_not_wait_for_a_pass() {
+    let poll_interval = Duration::from_millis(1);
+    let mut harness = Harness::leading(
+        SchedulerSettings {
+            poll_interval,
+            ..soon()
+        },
+        1,
+    )
+    .await;
+    assert_eq!(
+        harness.remove.next().await,
+        removals(&[]),
+        "the pass of a new leader"
+    );
+    harness.write("/kept", 1, &[1]);
+    harness.allocate("/open", 1, &[1]);
+    let runs = (0..3)
+        .map(|n| harness.allocate(&format!("/{n}"), 1, &[1]).first)
+        .collect();
+    harness
+        .state
+        .apply(Op::Upkeep(UpkeepOp::AbandonWrites { runs }))
+        .unwrap();
+    harness.reports(1, &[1, 2, 3, 5]);
+    assert_eq!(harness.remove.next().await, removals(&[(1, 3), (1, 5)]));
+}

@@ -36,6 +36,7 @@ fn settings() -> SchedulerSettings {
         fsck_interval: slow,
         gc_interval: slow,
         write_lease: slow,
+        late_writes: Duration::ZERO,
         orphan_grace: slow * 2,
         mass_delete_share: 0.2,
         balances: true,

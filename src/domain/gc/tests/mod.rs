@@ -425,3 +425,31 @@ fn plans_have_limits() {
     let plan = leader.pass(due, &[holds(1, &[], &[])], entries.collect());
     assert_eq!(plan.releases, [BlockId(1), BlockId(2)]);
 }
+
+#[test]
+fn between_passes_abandoned_blocks_are_due_with_those_of_the_last_pass() {
+    let replica_map = ReplicaMap::new(vec![holds(1, &[1, 2, 3, 4, 5], &[6]), silent(2, &[4])]);
+    let due = |records: &[(u64, GarbageReason, i64)]| {
+        let mut due = DueGarbage::new(&replica_map, 100, 10);
+        for &(first, reason, since_ms) in records {
+            let run = run(first, 1, 1, &[1]);
+            due.check(&Garbage {
+                run,
+                reason,
+                since_ms,
+            });
+        }
+        due.finish()
+    };
+    let expired = [(1, GarbageReason::Expired, 100), (2, GarbageReason::Expired, 101)];
+    let abandoned = [
+        (4, GarbageReason::Abandoned, 200),
+        (6, GarbageReason::Truncated, 200),
+    ];
+    assert_eq!(
+        due(&[expired, abandoned].concat()),
+        [replica(1, 4), replica(1, 6), replica(1, 1)]
+    );
+    let unreported = (9, GarbageReason::Abandoned, 0);
+    assert_eq!(due(&[expired[0], unreported]), []);
+}

@@ -1,0 +1,263 @@
+//! Bounds the memory of gRPC calls before their messages are read. It wraps all services of a port.
+//!
+//! A message begins with its length, and tonic reserves that much at once. So the length is checked and charged here, when it
+//! arrives. The services charge what they need for their answers.
+//!
+//! Invariant: a call keeps its [`Charge`] until the last byte of its answer has left, also if the client never reads it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame};
+use minfs_proto::blocks::MAX_BYTES;
+use tokio::time::{Sleep, sleep};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tower::Layer;
+
+use super::shares::{Party, Share, Shares};
+
+/// What every call is charged, in bytes: its headers, its task and its first buffers.
+const CALL: usize = 32 << 10;
+
+/// What a stream of reflection is charged: its requests and answers pile up if the client does not read.
+const REFLECTION: usize = 1 << 20;
+
+/// The largest message of `WriteBlock`, in bytes.
+pub(super) const MAX_PIECE: usize = 4 << 20;
+
+/// The largest message of `Blocks.Write`: the data, and the tickets and addresses of all blocks.
+pub(super) const MAX_BATCH: usize = MAX_BYTES + (512 << 10);
+
+/// The largest message of all other calls. `Blocks.Read` has a ticket for each block.
+pub(super) const MAX_REQUEST: usize = 128 << 10;
+
+/// The bytes before a message: a flag, and its length.
+const PREFIX: usize = 5;
+
+/// The memory that is reserved for one call. It is in the extensions of the request. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Charge(Option<Arc<Charged>>);
+
+#[derive(Debug)]
+struct Charged {
+    share: Share,
+    largest_message: AtomicUsize,
+}
+
+impl Charge {
+    pub fn of<T>(request: &tonic::Request<T>) -> Charge {
+        request.extensions().get().cloned().unwrap_or_default()
+    }
+
+    /// Reserves more bytes.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED`.
+    pub fn add(&self, bytes: usize) -> Result<(), Status> {
+        self.0
+            .as_ref()
+            .map_or(Ok(()), |charged| charged.share.grow(bytes))
+    }
+
+    /// The length of the largest message that has begun to arrive.
+    pub fn largest_message(&self) -> usize {
+        let charged = self.0.as_ref();
+        charged.map_or(0, |charged| charged.largest_message.load(Ordering::Relaxed))
+    }
+
+    fn add_message(&self, length: usize) -> Result<(), Status> {
+        let Some(charged) = &self.0 else { return Ok(()) };
+        match length.saturating_sub(charged.largest_message.fetch_max(length, Ordering::Relaxed)) {
+            0 => Ok(()),
+            // A buffer that grows doubles.
+            more => self.add(2 * more),
+        }
+    }
+}
+
+/// The layer, and with `S` the service that it makes.
+#[derive(Debug, Clone)]
+pub(super) struct Admission<S = ()> {
+    inner: S,
+    memory: Shares,
+    timeout: Duration,
+}
+
+impl Admission {
+    /// `timeout`: how long a request without blocks may take to arrive.
+    pub fn new(memory: Shares, timeout: Duration) -> Admission {
+        Admission {
+            inner: (),
+            memory,
+            timeout,
+        }
+    }
+}
+
+impl<S> Layer<S> for Admission {
+    type Service = Admission<S>;
+
+    fn layer(&self, inner: S) -> Admission<S> {
+        Admission {
+            inner,
+            memory: self.memory.clone(),
+            timeout: self.timeout,
+        }
+    }
+}
+
+impl<S> Service<http::Request<Body>> for Admission<S>
+where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Send + 'static>,
+    S::Error: 'static,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<S::Response, S::Error>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        // The services time the calls with blocks themselves.
+        let (bytes, max_message, timeout) = match request.uri().path() {
+            "/dfs_project.DataServerService/WriteBlock" => (CALL, MAX_PIECE, None),
+            "/minfs.blocks.Blocks/Write" => (CALL, MAX_BATCH, None),
+            path if path.starts_with("/grpc.reflection.") => (REFLECTION, MAX_REQUEST, Some(self.timeout)),
+            _ => (CALL, MAX_REQUEST, Some(self.timeout)),
+        };
+        let charge = match self.memory.take(Party::of(request.extensions().get()), bytes) {
+            Ok(share) => Charge(Some(Arc::new(Charged {
+                share,
+                largest_message: AtomicUsize::new(0),
+            }))),
+            Err(status) => return Box::pin(async { Ok(status.into_http()) }),
+        };
+        request.extensions_mut().insert(charge.clone());
+        let answer = self.inner.call(request.map(|body| {
+            Body::new(Messages {
+                body,
+                charge: charge.clone(),
+                max_message,
+                timeout,
+                timer: None,
+                prefix: Vec::with_capacity(PREFIX),
+                left: 0,
+            })
+        }));
+        Box::pin(async move { Ok(answer.await?.map(|body| Body::new(Answer { body, charge }))) })
+    }
+}
+
+/// The body of a request.
+struct Messages {
+    body: Body,
+    charge: Charge,
+    max_message: usize,
+    timeout: Option<Duration>,
+    /// Starts when the body has to wait for the first time.
+    timer: Option<Pin<Box<Sleep>>>,
+    /// What has arrived of the next message's prefix.
+    prefix: Vec<u8>,
+    /// The bytes that the present message still lacks.
+    left: usize,
+}
+
+impl Messages {
+    /// Checks and charges the messages that begin in `data`.
+    fn admit(&mut self, mut data: &[u8]) -> Result<(), Status> {
+        loop {
+            let skipped = self.left.min(data.len());
+            self.left -= skipped;
+            data = &data[skipped..];
+            let (prefix, rest) = data.split_at((PREFIX - self.prefix.len()).min(data.len()));
+            self.prefix.extend(prefix);
+            data = rest;
+            let [_, a, b, c, d] = self.prefix[..] else {
+                return Ok(());
+            };
+            self.prefix.clear();
+            self.left = u32::from_be_bytes([a, b, c, d]) as usize;
+            if self.left > self.max_message {
+                return Err(Status::invalid_argument(format!(
+                    "a message has {} bytes, at most {} are possible",
+                    self.left, self.max_message
+                )));
+            }
+            self.charge.add_message(self.left)?;
+        }
+    }
+}
+
+impl HttpBody for Messages {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match (Pin::new(&mut self.body).poll_frame(cx), self.timeout) {
+            (Poll::Ready(Some(Ok(frame))), _) => {
+                let admitted = frame.data_ref().map_or(Ok(()), |data| self.admit(data));
+                Poll::Ready(Some(admitted.map(|()| frame)))
+            }
+            (Poll::Pending, Some(timeout)) => {
+                let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
+                ready!(timer.as_mut().poll(cx));
+                // Not `CANCELLED`: tonic takes that for the end of the request.
+                let late = format!("the request was not complete after {timeout:?}");
+                Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
+            }
+            (other, _) => other,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+/// The body of an answer.
+struct Answer {
+    body: Body,
+    charge: Charge,
+}
+
+/// Bytes of an answer. They wait in the connection's buffers after the body has ended.
+struct Unsent {
+    data: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl HttpBody for Answer {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let _charge = self.charge.clone();
+        let charged = |data| Bytes::from_owner(Unsent { data, _charge });
+        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(charged))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,55 @@
+//! GetBlockSizes: how many bytes of a block belong to a file. DataServers remove the others.
+
+use minfs_proto::admin::block_size::State;
+use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse, MAX_BLOCK_SIZES};
+use minfs_proto::ids::BlockId;
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::status::Failure;
+use crate::domain::command::Refusal;
+use crate::domain::state::{UsedRun, WriteState};
+use crate::domain::tables::ReadTables;
+use crate::storage::StorageError;
+use crate::storage::tables::StateView;
+
+/// Blocks that are looked up before everything else on this thread gets its turn.
+const BLOCKS_A_TURN: usize = 256;
+
+/// Answers from this node's state. If that is behind, a block counts as open, and the DataServer asks again.
+pub(super) async fn block_sizes(
+    backend: &Backend,
+    request: GetBlockSizesRequest,
+) -> Result<GetBlockSizesResponse, Failure> {
+    let count = request.block_ids.len();
+    if count > MAX_BLOCK_SIZES {
+        let why = format!("a request can have {MAX_BLOCK_SIZES} blocks, has {count}");
+        return Err(Refusal::invalid_argument(why).into());
+    }
+    let mut sizes = Vec::with_capacity(count);
+    for blocks in request.block_ids.chunks(BLOCKS_A_TURN) {
+        sizes.extend(backend.scanner.state.read(|view| sizes_of(view, blocks))?);
+        tokio::task::yield_now().await;
+    }
+    Ok(GetBlockSizesResponse { sizes })
+}
+
+fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
+    let next_block = view.counters()?.next_block;
+    let size_of = |&block: &u64| {
+        let (state, bytes) = match view.run_of(BlockId(block))? {
+            Some(
+                used @ UsedRun {
+                    write: WriteState::Written { .. },
+                    ..
+                },
+            ) => (State::Written, used.bytes_of(BlockId(block))),
+            None if block < next_block => (State::Unused, 0),
+            Some(_) | None => (State::Open, 0),
+        };
+        Ok(BlockSize {
+            state: state.into(),
+            bytes,
+        })
+    };
+    blocks.iter().map(size_of).collect()
+}

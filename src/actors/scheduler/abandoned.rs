@@ -1,0 +1,86 @@
+//! Deletes the blocks of refused and abandoned writes within seconds. They count against no quota, so they must not wait for the
+//! next pass of garbage collection.
+//!
+//! A check reads only the garbage records, not those of files. It changes no record.
+//!
+//! Invariant: new orders replace those of the last pass, so they include them.
+
+use std::time::{Duration, Instant};
+
+use actix::fut::{ActorFutureExt, WrapFuture};
+use actix::{AsyncContext, Context};
+use minfs_proto::ids::BlockId;
+
+use super::SchedulerActor;
+use super::gc::{MAX_REMOVALS, orders_to_remove};
+use super::passes::{self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SLICE, for_each_slice};
+use crate::domain::fsck::Replica;
+use crate::domain::gc::DueGarbage;
+use crate::domain::replica_map::ReplicaMap;
+use crate::domain::tables::ReadTables;
+
+/// Checks take at most one part in so many of the time.
+const TIME_SHARE: u32 = 10;
+
+/// What the actor keeps between checks.
+#[derive(Default)]
+pub(super) struct AbandonedState {
+    running: Option<RunningPass>,
+    /// When the last check ended, and how long it took.
+    ended: Option<(Instant, Duration)>,
+}
+
+/// The replicas to delete. None, unless a DataServer reports a block of an abandoned write.
+async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<Vec<Replica>, PassError> {
+    // A garbage record is committed, and its numbers are never used again. So it holds even if this node is behind.
+    let reports = passes::reports(sources.reports).await?;
+    if !reports.complete {
+        return Err(PassError::MissingReports);
+    }
+    let replica_map = ReplicaMap::from(&reports);
+    let checked = tokio::task::spawn_blocking(move || {
+        let mut due = DueGarbage::new(&replica_map, planned_ms, MAX_REMOVALS);
+        for_each_slice(&cancel, |from| {
+            let records = sources
+                .state
+                .read(|view| view.garbage_from(from, SLICE.records))?;
+            records.iter().for_each(|garbage| due.check(garbage));
+            let last = records.last().filter(|_| records.len() == SLICE.records);
+            Ok(last.map(|last| BlockId(last.run.first.0 + 1)))
+        })?;
+        Ok(due.finish())
+    });
+    checked.await?
+}
+
+impl SchedulerActor {
+    /// Begins a check if there is garbage, and the last check is long enough ago.
+    pub(super) fn delete_abandoned(&mut self, ctx: &mut Context<Self>) {
+        let AbandonedState { running, ended } = &self.abandoned;
+        let has_rested = ended.is_none_or(|(at, took)| at.elapsed() >= took * TIME_SHARE);
+        let first = || self.state.read(|view| view.garbage_from(FIRST_BLOCK, 1));
+        if running.is_some() || !has_rested || first().is_ok_and(|first| first.is_empty()) {
+            return;
+        }
+        let (term, planned_ms, began) = (self.leadership.term, self.gc.planned_ms, Instant::now());
+        let (running, cancel) = RunningPass::new(term);
+        self.abandoned.running = Some(running);
+        let found = check(self.pass_sources(), planned_ms, cancel).into_actor(self);
+        ctx.spawn(found.map(move |found, actor, ctx| {
+            actor.abandoned = AbandonedState {
+                running: None,
+                ended: Some((Instant::now(), began.elapsed())),
+            };
+            match found {
+                // `data_servers` drops the orders of another term.
+                Ok(replicas) if !replicas.is_empty() && actor.gc.planned_ms == planned_ms => {
+                    let sent =
+                        super::send_orders(actor.neighbours.remove.clone(), orders_to_remove(term, replicas));
+                    ctx.spawn(sent.into_actor(actor));
+                }
+                Ok(_) => {}
+                Err(error) => error.log("the check for abandoned blocks"),
+            }
+        }));
+    }
+}
