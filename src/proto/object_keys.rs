@@ -36,6 +36,16 @@ pub const FOLDER: &str = "%";
 /// The extended attribute of a bucket's directory that says whether its objects have versions: `Enabled` or `Suspended`.
 pub const VERSIONING: &str = "s3.versioning";
 
+/// The extended attribute of a bucket's directory with its lifecycle rules, as JSON.
+pub const LIFECYCLE: &str = "s3.lifecycle";
+
+/// Whether a value of [`LIFECYCLE`] has a rule for noncurrent versions. To set, change or remove such a value needs the right
+/// to administer. Gateways apply no such rule from any other value, however its JSON is written.
+pub fn expires_versions(lifecycle: &[u8]) -> bool {
+    const FIELD: &[u8] = b"\"noncurrent_days\"";
+    lifecycle.windows(FIELD.len()).any(|part| part == FIELD)
+}
+
 /// The extended attribute with the headers, metadata and tags of an object, as JSON. Gateways of the release 0.3.0 put the
 /// version id there, too.
 pub const ATTRIBUTES: &str = "s3";

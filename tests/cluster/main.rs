@@ -50,6 +50,7 @@ mod revocation;
 mod rights;
 mod s3;
 mod s3_differential;
+mod s3_guards;
 mod s3_versions;
 mod security;
 mod stand_ins;

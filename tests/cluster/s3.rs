@@ -224,6 +224,13 @@ async fn a_secured_gateway_serves_the_keys_and_rights_of_users() {
         assert_eq!(record.matches(why).count(), 1, "{record}");
     }
     assert!(!record.contains(&key.secret));
+    for (why, author) in [
+        ("SignatureDoesNotMatch", r#""user":"anna","proven":false"#),
+        ("/photos/of/bertha/big", r#""user":"bert","proven":true"#),
+    ] {
+        let line = record.lines().find(|line| line.contains(why)).unwrap();
+        assert!(line.contains(author), "{line}");
+    }
 
     // A gateway applies the lifecycle rules when it starts.
     admin.stat("/photos/logs/old").await.unwrap();

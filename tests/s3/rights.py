@@ -10,6 +10,7 @@ import sys
 
 import boto3
 from behaviour import ENDPOINT, refused
+from botocore.exceptions import ClientError
 
 
 def client(user, more=""):
@@ -37,6 +38,31 @@ assert [bucket["Name"] for bucket in anna.list_buckets()["Buckets"]] == ["photos
 for bucket in ("secret", "missing"):
     denied(anna.put_object, Bucket=bucket, Key="a", Body=b"content")
     denied(anna.get_object, Bucket=bucket, Key="a")
+
+
+def answer(call, bucket, arguments):
+    try:
+        return getattr(anna, call)(**{"Bucket": bucket} | arguments(bucket)) and "done"
+    except ClientError as error:
+        return str(error).replace(f"/{bucket}", "")
+
+
+# A hidden bucket and a missing one cannot be told apart, also by a request that has another mistake.
+for call, arguments in [
+    ("delete_objects", lambda _: {"Delete": {"Objects": [{"Key": "a"}]}}),
+    ("delete_objects", lambda _: {"Delete": {"Objects": [{"Key": "a", "VersionId": ""}]}}),
+    ("put_object", lambda _: {"Key": "a", "Body": b"content", "ContentMD5": "wrong"}),
+    ("create_multipart_upload", lambda _: {"Key": "a", "ChecksumAlgorithm": "SHA1", "ChecksumType": "FULL_OBJECT"}),
+    ("copy_object", lambda _: {"Key": "a", "CopySource": "photos/missing"}),
+    ("copy_object", lambda bucket: {"Bucket": "photos", "Key": "b", "CopySource": f"{bucket}/a"}),
+    ("complete_multipart_upload", lambda _: {"Key": "a", "UploadId": "00", "MultipartUpload": {"Parts": [{"PartNumber": 1}]}}),
+    ("list_parts", lambda _: {"Key": "a", "UploadId": "no id"}),
+    *[(call, lambda _: {"Key": "a"}) for call in ("get_object", "delete_object", "get_object_tagging", "get_object_acl")],
+    *[(call, lambda _: {}) for call in ("create_bucket", "delete_bucket", "get_bucket_cors", "delete_bucket_lifecycle",
+                                        "list_objects", "list_object_versions", "list_multipart_uploads")],
+]:
+    hidden, missing = (answer(call, bucket, arguments) for bucket in ("secret", "missing"))
+    assert hidden == missing != "done", (call, hidden, missing)
 
 # The right to write is enough for uploads in parts, also below a prefix.
 for user, key in ((anna, "big"), (bert, "of/bert/2026/big")):
@@ -79,5 +105,12 @@ anna.put_bucket_cors(Bucket="photos", CORSConfiguration={"CORSRules": [rule]})
 browser = http.client.HTTPSConnection(address, context=ssl.create_default_context(cafile=os.environ["AWS_CA_BUNDLE"]))
 browser.request("OPTIONS", "/photos/a", headers={"Origin": "https://example.com", "Access-Control-Request-Method": "PUT"})
 assert browser.getresponse().status == 200
+denied(bert.delete_bucket_cors)
+denied(bert.put_bucket_tagging, Tagging={"TagSet": []})
+denied(anna.put_bucket_versioning, VersioningConfiguration={"Status": "Enabled"})
+rule = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+denied(anna.put_bucket_lifecycle_configuration, LifecycleConfiguration={"Rules": [rule]})
 rule = {"Status": "Enabled", "Filter": {"Prefix": "logs/"}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
 anna.put_bucket_lifecycle_configuration(Bucket="photos", LifecycleConfiguration={"Rules": [rule]})
+denied(bert.put_bucket_lifecycle_configuration, LifecycleConfiguration={"Rules": [rule]})
+denied(bert.delete_bucket_lifecycle)

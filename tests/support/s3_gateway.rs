@@ -84,6 +84,10 @@ impl Gateway {
             .env("AWS_DEFAULT_REGION", "us-east-1")
     }
 
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
     /// The processor time that it has used.
     pub fn processor_time(&self) -> Duration {
         super::process::processor_time(self.process.id())

@@ -8,14 +8,16 @@
 //! A module imports only modules before it in this list. Each floor has such a list of its own. A test holds both.
 //!
 //! 1. `settings`: what a gateway serves, and what it may take
-//! 2. `store`: buckets and objects as directories and files, without a type of s3s
-//! 3. `handlers`: one function for each operation of S3, by subject
-//! 4. `http`: connections, hosts, signatures and [`keys`]
+//! 2. `memory`: the budgets for the memory of requests
+//! 3. `store`: buckets and objects as directories and files, without a type of s3s
+//! 4. `handlers`: one function for each operation of S3, by subject
+//! 5. `http`: connections, hosts, signatures and [`keys`]
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
 
 mod handlers;
 mod http;
+mod memory;
 mod settings;
 mod store;
 #[cfg(test)]
@@ -53,12 +55,19 @@ pub async fn serve(
         ..TransferOptions::default()
     };
     let tls = client.options().tls.clone();
-    let store = Arc::new(Store::new(Files::new(client, options), settings.root.clone()));
+    // One user leaves an eighth of the memory for blocks to others.
+    let share = options.jobs - options.jobs / 8;
+    let store = Arc::new(Store::new(
+        Files::new(client, options),
+        share,
+        settings.root.clone(),
+    ));
     let lifecycle = tokio::spawn(store::lifecycle::run(store.own_session()));
     let gateway = Gateway {
         guard: Guard::new(settings.record.clone()),
         settings: Arc::new(settings),
-        users: keys::Users::new(keys),
+        keys,
+        memory: Arc::default(),
         store,
         tls,
     };

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::refusals;
 use minfs_proto::v1::{Block as BlockMessage, Kind, LocateResponse, Node};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::data_servers::{DataServers, ReadFailure};
@@ -64,7 +64,7 @@ impl Located {
 /// A block in memory.
 struct Block {
     data: BlockData,
-    permit: OwnedSemaphorePermit,
+    permit: super::Permit,
 }
 
 impl Files {

@@ -105,8 +105,17 @@ pub struct Files {
     data_servers: Arc<DataServers>,
     options: TransferOptions,
     permits: Arc<Semaphore>,
+    /// See [`Files::with_share`]: these permits, and their number.
+    share: Option<(Arc<Semaphore>, usize)>,
     /// See [`write::PART`].
     part: u64,
+}
+
+/// Lets a block be in memory.
+#[derive(Debug)]
+struct Permit {
+    _of_share: Option<OwnedSemaphorePermit>,
+    _of_all: OwnedSemaphorePermit,
 }
 
 impl Files {
@@ -118,6 +127,7 @@ impl Files {
             data_servers: Arc::new(DataServers::new(client.clone(), options.stall, jobs)),
             client,
             permits: Arc::new(Semaphore::new(jobs)),
+            share: None,
             options: TransferOptions { jobs, ..options },
             part: write::PART,
         }
@@ -143,25 +153,44 @@ impl Files {
     pub fn with_own_permits(&self) -> Self {
         Self {
             permits: Arc::new(Semaphore::new(self.options.jobs)),
+            share: None,
             ..self.clone()
         }
     }
 
-    /// Whether blocks take all memory that the options allow, so that further ones wait.
+    /// The same, but this value and its clones take only `jobs` of [`TransferOptions::jobs`]. So the rest is left for others.
+    pub fn with_share(&self, jobs: usize) -> Self {
+        let jobs = jobs.clamp(1, self.options.jobs);
+        Self {
+            share: Some((Arc::new(Semaphore::new(jobs)), jobs)),
+            ..self.clone()
+        }
+    }
+
+    /// Whether blocks take all memory that the options or the share allow, so that further ones wait.
     pub fn is_short_of_memory(&self) -> bool {
-        self.permits.available_permits() == 0
+        let mut share = self.share.iter();
+        self.permits.available_permits() == 0 || share.any(|(permits, _)| permits.available_permits() == 0)
     }
 
     /// Waits until one more block of `size` bytes may be in memory. The semaphore is fair, so the first block of
     /// a file never waits for later ones.
-    async fn permit(&self, size: u64) -> Result<OwnedSemaphorePermit, TransferError> {
-        let max_permits = u64::try_from(self.options.jobs).unwrap_or(u64::MAX);
-        let wanted = size.div_ceil(self.options.job_bytes.max(1)).clamp(1, max_permits);
-        let permits = self.permits.clone();
-        let permit = permits.acquire_many_owned(u32::try_from(wanted).unwrap_or(u32::MAX));
-        permit
-            .await
-            .map_err(|closed| TransferError::DataServers(closed.to_string()))
+    async fn permit(&self, size: u64) -> Result<Permit, TransferError> {
+        let acquire = |permits: Arc<Semaphore>, jobs: usize| async move {
+            let max_permits = u64::try_from(jobs).unwrap_or(u64::MAX);
+            let wanted = size.div_ceil(self.options.job_bytes.max(1)).clamp(1, max_permits);
+            let permit = permits.acquire_many_owned(u32::try_from(wanted).unwrap_or(u32::MAX));
+            permit
+                .await
+                .map_err(|closed| TransferError::DataServers(closed.to_string()))
+        };
+        Ok(Permit {
+            _of_share: match self.share.clone() {
+                Some((permits, jobs)) => Some(acquire(permits, jobs).await?),
+                None => None,
+            },
+            _of_all: acquire(self.permits.clone(), self.options.jobs).await?,
+        })
     }
 }
 

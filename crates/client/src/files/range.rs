@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::v1::{Block, Node};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::direct_reads::{DirectRead, NotRead};
 use super::get::{AbortOnDrop, Located, read_block};
@@ -146,7 +145,7 @@ enum Source {
     Direct(DirectRead, String),
     Memory {
         chunks: VecDeque<Bytes>,
-        _permit: Option<OwnedSemaphorePermit>,
+        _permit: Option<super::Permit>,
     },
 }
 

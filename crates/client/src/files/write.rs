@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use minfs_proto::blocks::{MAX_INLINE_BYTES, QUORUM};
 use minfs_proto::v1::{Allocated, Block, Part, Target, WritePart, part};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 
 use super::content::Source;
@@ -87,7 +86,7 @@ impl Written {
 }
 
 enum Step {
-    Block(usize, Payload, OwnedSemaphorePermit),
+    Block(usize, Payload, super::Permit),
     End(ContentReader),
 }
 

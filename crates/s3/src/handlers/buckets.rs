@@ -9,34 +9,35 @@ use crate::settings::DEFAULT_REGION;
 use crate::store::buckets::{self, is_bucket_name};
 use crate::store::settings::Versioning;
 
+/// The most buckets of one answer, as in AWS.
+const MAX_BUCKETS: i32 = 10_000;
+
 pub(crate) async fn list_buckets(
     call: &Call,
     request: S3Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
     let input = request.input;
-    let most = match input.max_buckets.unwrap_or(10_000) {
-        most @ 1.. => most.unsigned_abs() as usize,
+    let most = match input.max_buckets.unwrap_or(MAX_BUCKETS) {
+        most @ 1.. => most.min(MAX_BUCKETS).unsigned_abs() as usize,
         _ => return Err(s3_error!(InvalidArgument, "max-buckets must be more than 0")),
     };
     let is_here = input
         .bucket_region
         .is_none_or(|region| region == call.settings.region);
     let (prefix, after) = (input.prefix.clone().unwrap_or_default(), input.continuation_token);
-    let nodes = buckets::all_buckets(&call.session).await?;
-    let buckets = nodes.into_iter().filter(|node| {
+    let is_wanted = |name: &str| {
         is_here
-            && is_bucket_name(&node.name)
-            && node.name.starts_with(&prefix)
-            && after.as_ref().is_none_or(|after| node.name > *after)
+            && is_bucket_name(name)
+            && name.starts_with(&prefix)
+            && after.as_deref().is_none_or(|after| name > after)
+    };
+    let found = buckets::buckets(&call.session, is_wanted, most + 1).await?;
+    let buckets = found.into_iter().map(|(name, version)| Bucket {
+        creation_date: Some(time_of_change(version)),
+        name: Some(name),
+        bucket_region: None,
     });
-    let mut buckets: Vec<Bucket> = buckets
-        .take(most + 1)
-        .map(|node| Bucket {
-            creation_date: Some(time_of_change(node.version)),
-            name: Some(node.name),
-            bucket_region: None,
-        })
-        .collect();
+    let mut buckets: Vec<Bucket> = buckets.collect();
     let has_more = buckets.len() > most;
     buckets.truncate(most);
     let last = buckets.last().and_then(|last| last.name.clone());

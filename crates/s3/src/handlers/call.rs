@@ -5,18 +5,38 @@ use std::sync::Arc;
 use http::{HeaderMap, header};
 
 use crate::handlers::fields::url_encoded;
+use crate::memory::Reserved;
 use crate::settings::Settings;
+use crate::store::objects::Object;
 use crate::store::session::Session;
 
 /// Who calls, and which gateway.
 pub(crate) struct Call {
     pub(crate) session: Session,
     pub(crate) settings: Arc<Settings>,
+    /// For the work and the answer.
+    pub(crate) memory: Reserved,
     /// The host of the request names the bucket: `photos.localhost`.
     pub(crate) is_virtual_host: bool,
 }
 
+/// The memory for the addresses and the ticket of a block, in bytes.
+const BYTES_PER_BLOCK: usize = 1024;
+
+/// The memory of each request has room for so many blocks.
+const USUAL_BLOCKS: usize = 32;
+
 impl Call {
+    /// Reserves memory for the list of an object's blocks.
+    ///
+    /// # Errors
+    /// `SlowDown`
+    pub(crate) fn reserve_for(&self, object: &Object) -> s3s::S3Result<()> {
+        let blocks = object.opened.as_ref().map_or(0, |opened| opened.blocks().len());
+        self.memory
+            .grow(blocks.saturating_sub(USUAL_BLOCKS) * BYTES_PER_BLOCK)
+    }
+
     /// Where an object is, on the host of the request with these headers.
     pub(crate) fn url_of(&self, headers: &HeaderMap, bucket: &str, key: &str) -> Option<String> {
         let host = headers.get(header::HOST)?.to_str().ok()?;
@@ -32,3 +52,7 @@ impl Call {
 /// The answer to a form sends the browser to another page.
 #[derive(Clone)]
 pub(crate) struct Redirects;
+
+/// The content of a form.
+#[derive(Clone)]
+pub(crate) struct FormFile(pub(crate) bytes::Bytes);

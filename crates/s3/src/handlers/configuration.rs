@@ -161,7 +161,7 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             ));
         }
     }
-    buckets::set_lifecycle(&call.session, &input.bucket, &lifecycle).await?;
+    buckets::set_lifecycle(&call.session, &input.bucket, Some(&lifecycle)).await?;
     Ok(S3Response::new(PutBucketLifecycleConfigurationOutput::default()))
 }
 
@@ -169,13 +169,7 @@ pub(crate) async fn delete_bucket_lifecycle(
     call: &Call,
     request: S3Request<DeleteBucketLifecycleInput>,
 ) -> S3Result<S3Response<DeleteBucketLifecycleOutput>> {
-    buckets::set_bucket::<()>(
-        &call.session,
-        &request.input.bucket,
-        bucket_attributes::LIFECYCLE,
-        None,
-    )
-    .await?;
+    buckets::set_lifecycle(&call.session, &request.input.bucket, None).await?;
     Ok(S3Response::with_status(
         DeleteBucketLifecycleOutput {},
         http::StatusCode::NO_CONTENT,

@@ -15,7 +15,7 @@ use minfs_client::files::Files;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, TrailingHeaders, s3_error};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{algorithm_of, checksums_in};
@@ -70,6 +70,16 @@ impl Announced {
         }
     }
 
+    /// Verifies the checksums of a body that is not content.
+    pub(crate) fn verify_whole(mut self, body: &[u8]) -> S3Result<()> {
+        self.add(body);
+        let md5: String = Md5::digest(body)
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        self.verify(&md5).map(drop)
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         for (summing, _) in &mut self.checksums {
             summing.add(bytes);
@@ -116,28 +126,35 @@ impl Announced {
     }
 }
 
-/// The most bytes of an XML body, as in s3s.
-const MAX_XML: usize = 20 << 20;
-
-/// Reads a body that is not content, and verifies its checksums.
-pub(crate) async fn whole_body(body: Body, mut announced: Announced) -> S3Result<Vec<u8>> {
-    let (mut body, mut whole) = (StreamingBlob::from(body), Vec::new());
-    while let Some(bytes) = body.next().await {
-        whole.extend_from_slice(&bytes.map_err(|failure| of_body(&failure))?);
-        if whole.len() > MAX_XML {
-            return Err(s3_error!(
-                MaxMessageLengthExceeded,
-                "the body has more than {MAX_XML} bytes"
-            ));
+/// Reads the rest of a body, behind what has arrived of it. `None`: it has more than `most` bytes.
+///
+/// # Errors
+/// `RequestTimeout`: the client makes no progress for `stall`.
+pub(crate) async fn whole_body(
+    body: &mut StreamingBlob,
+    mut whole: Vec<u8>,
+    most: usize,
+    stall: Duration,
+) -> S3Result<Option<Vec<u8>>> {
+    whole.reserve_exact(most.saturating_sub(whole.len()));
+    let late = |_| {
+        s3_error!(
+            RequestTimeout,
+            "less than {PROGRESS} bytes of the body arrived in {stall:?}"
+        )
+    };
+    let (mut due, mut until) = (whole.len() + PROGRESS, Instant::now() + stall);
+    while let Some(bytes) = timeout_at(until, body.next()).await.map_err(late)? {
+        let bytes = bytes.map_err(|failure| of_body(&failure))?;
+        if whole.len() + bytes.len() > most {
+            return Ok(None);
+        }
+        whole.extend_from_slice(&bytes);
+        if whole.len() >= due {
+            (due, until) = (whole.len() + PROGRESS, Instant::now() + stall);
         }
     }
-    announced.add(&whole);
-    let md5: String = Md5::digest(&whole)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    announced.verify(&md5)?;
-    Ok(whole)
+    Ok(Some(whole))
 }
 
 /// The length of the content, when all transfer encodings are removed. `announced`: the header `Content-Length`, which programs

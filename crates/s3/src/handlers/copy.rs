@@ -49,6 +49,7 @@ async fn source(
         found => found?,
     };
     check_source(headers, &object)?;
+    call.reserve_for(&object)?;
     let version = version
         .map(str::to_owned)
         .or_else(|| object.version_id(versioning));

@@ -3,7 +3,7 @@
 use http::{HeaderMap, Uri};
 use minfs_client::files::time_of;
 use minfs_client::{Moment, Node};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use s3s::dto::{EncodingType, Owner, Timestamp};
 use s3s::{S3Result, s3_error};
 
@@ -53,6 +53,22 @@ pub(crate) fn url_encoded(text: &str) -> String {
     utf8_percent_encode(text, &ENCODED).to_string()
 }
 
+/// Whether XML 1.0 lacks this character. It cannot be escaped either.
+pub(crate) fn is_forbidden_in_xml(c: char) -> bool {
+    c < ' ' && !matches!(c, '\t' | '\n' | '\r') || matches!(c, '\u{fffe}' | '\u{ffff}')
+}
+
+/// Begins a marker that has its key in percent-encoding.
+const ESCAPED_MARKER: &str = "\u{fffd}%";
+
+/// The key behind which a page begins. See [`Encoding::marker`].
+pub(crate) fn key_of_marker(marker: Option<&String>) -> Option<String> {
+    Some(match marker?.strip_prefix(ESCAPED_MARKER) {
+        Some(escaped) => percent_decode_str(escaped).decode_utf8_lossy().into_owned(),
+        None => marker?.clone(),
+    })
+}
+
 /// Texts as the client wants them.
 #[derive(Clone, Copy)]
 pub(crate) struct Encoding(bool);
@@ -64,6 +80,16 @@ impl Encoding {
             Some(EncodingType::URL) => Ok(Self(true)),
             Some(other) => Err(s3_error!(InvalidArgument, "unknown encoding type: {other}")),
         }
+    }
+
+    /// The marker for the page behind `key`. XML replaces some characters, and the next page would leave out keys then.
+    pub(crate) fn marker(self, key: String) -> String {
+        self.of(
+            match key.starts_with(ESCAPED_MARKER) || !self.0 && key.contains(is_forbidden_in_xml) {
+                true => format!("{ESCAPED_MARKER}{}", url_encoded(&key)),
+                false => key,
+            },
+        )
     }
 
     pub(crate) fn of(self, text: String) -> String {

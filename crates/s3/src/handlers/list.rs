@@ -7,7 +7,7 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::fields::{Encoding, last_modified, limit, owner};
+use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner};
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::{self, Wanted};
 use crate::store::objects::size_of_object;
@@ -91,7 +91,7 @@ pub(crate) async fn list_objects(
         limit: limit(input.max_keys)?,
         ..Wanted::default()
     };
-    wanted.begin_behind(input.marker.as_ref());
+    wanted.begin_behind(key_of_marker(input.marker.as_ref()).as_ref());
     let listed = listed(call, &input.bucket, &wanted, encoding, true).await?;
     Ok(S3Response::new(ListObjectsOutput {
         name: Some(input.bucket),
@@ -105,7 +105,7 @@ pub(crate) async fn list_objects(
             .delimiter
             .filter(|text| !text.is_empty())
             .map(|text| encoding.of(text)),
-        next_marker: listed.next.map(|next| encoding.of(next.key)),
+        next_marker: listed.next.map(|next| encoding.marker(next.key)),
         encoding_type: input.encoding_type,
         request_charged: None,
     }))

@@ -1,5 +1,7 @@
 //! Multipart uploads.
 
+use std::collections::BTreeMap;
+
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 
@@ -7,9 +9,8 @@ use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in, checksums_of_part};
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::{Announced, Arriving};
-use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
+use crate::handlers::fields::{Encoding, key_of_marker, limit, owner, time_of_change};
 use crate::handlers::properties::attributes_of;
-use crate::store::attributes::{Attributes, etag_of};
 use crate::store::complete::{self, Completion, NamedPart};
 use crate::store::uploads::{self, Upload};
 
@@ -122,16 +123,13 @@ pub(crate) async fn list_parts(
     let parts = uploads::parts(&call.session, &path).await?;
     let mut behind = parts.range(after.saturating_add(1)..);
     let mut listed = Vec::new();
-    for (number, node) in behind.by_ref().take(usize::try_from(most).unwrap_or(0)) {
-        let attributes = Attributes::of(node);
-        let etag = etag_of(node, &attributes);
-        let checksum = attributes.content.and_then(|content| content.checksum);
-        let sums = checksum_fields(checksum);
+    for (number, part) in behind.by_ref().take(usize::try_from(most).unwrap_or(0)) {
+        let sums = checksum_fields(part.checksum.clone());
         listed.push(Part {
-            e_tag: Some(ETag::Strong(etag)),
-            last_modified: Some(last_modified(node)),
+            e_tag: Some(ETag::Strong(part.etag.clone())),
+            last_modified: Some(time_of_change(part.stored)),
             part_number: Some(*number),
-            size: i64::try_from(node.size).ok(),
+            size: i64::try_from(part.size).ok(),
             checksum_crc32: sums.checksum_crc32,
             checksum_crc32c: sums.checksum_crc32c,
             checksum_crc64nvme: sums.checksum_crc64nvme,
@@ -169,49 +167,46 @@ pub(crate) async fn list_multipart_uploads(
     let most = usize::try_from(limit(input.max_uploads)?).unwrap_or(0);
     let prefix = input.prefix.clone().unwrap_or_default();
     let delimiter = input.delimiter.clone().unwrap_or_default();
-    let (after, after_id) = (input.key_marker.clone(), input.upload_id_marker.clone());
-    let (mut uploads, mut prefixes) = (Vec::new(), Vec::<String>::new());
-    let mut truncated = false;
-    for (upload, node) in uploads::uploads(&call.session, &input.bucket).await? {
+    let (after, after_id) = (
+        key_of_marker(input.key_marker.as_ref()),
+        input.upload_id_marker.clone(),
+    );
+    // The first entries by key and id, and one more. A common prefix has no id and no upload.
+    let mut page = BTreeMap::new();
+    let add = |upload: Upload, id: String, began: u64| {
         let is_behind = after.as_ref().is_none_or(|after| match upload.key.cmp(after) {
             std::cmp::Ordering::Greater => true,
-            std::cmp::Ordering::Equal => after_id.as_ref().is_some_and(|id| node.name > *id),
+            std::cmp::Ordering::Equal => after_id.as_ref().is_some_and(|after| id > *after),
             std::cmp::Ordering::Less => false,
         });
         let Some(rest) = upload.key.strip_prefix(prefix.as_str()).filter(|_| is_behind) else {
-            continue;
+            return;
         };
         let ends = rest.find(delimiter.as_str()).filter(|_| !delimiter.is_empty());
-        let common = ends.map(|at| upload.key[..prefix.len() + at + delimiter.len()].to_owned());
-        // The page before may have ended with it.
-        if common.is_some() && (common.as_ref() == prefixes.last() || common == after) {
-            continue;
+        match ends.map(|at| upload.key[..prefix.len() + at + delimiter.len()].to_owned()) {
+            // The page before has ended with it.
+            Some(common) if Some(&common) == after.as_ref() => None,
+            Some(common) => page.insert((common, String::new()), None),
+            None => page.insert(
+                (upload.key, id),
+                Some((upload.algorithm, upload.checksum_type, began)),
+            ),
+        };
+        if page.len() > most + 1 {
+            page.pop_last();
         }
-        if uploads.len() + prefixes.len() >= most {
-            truncated = true;
-            break;
-        }
-        match common {
-            Some(common) => prefixes.push(common),
-            None => uploads.push((upload, node)),
+    };
+    uploads::for_each_upload(&call.session, &input.bucket, add).await?;
+    let truncated = page.len() > most && page.pop_last().is_some();
+    let (next_key_marker, next_upload_id_marker) =
+        page.keys().next_back().filter(|_| truncated).cloned().unzip();
+    let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
+    for ((key, id), upload) in page {
+        match upload {
+            Some(upload) => uploads.push(listed_upload(encoding.of(key), id, upload)),
+            None => prefixes.push(key),
         }
     }
-    let last_upload = uploads
-        .last()
-        .map(|(upload, node)| (upload.key.clone(), node.name.clone()));
-    let last_prefix = prefixes.last().map(|prefix| (prefix.clone(), String::new()));
-    let next = last_upload.max(last_prefix).filter(|_| truncated);
-    let (next_key_marker, next_upload_id_marker) = next.unzip();
-    let uploads = uploads.into_iter().map(|(upload, node)| MultipartUpload {
-        checksum_algorithm: upload.algorithm.map(ChecksumAlgorithm::from),
-        checksum_type: upload.checksum_type.map(ChecksumType::from),
-        initiated: Some(time_of_change(node.version)),
-        initiator: Some(initiator()),
-        key: Some(encoding.of(upload.key)),
-        owner: Some(owner()),
-        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
-        upload_id: Some(node.name),
-    });
     let prefixes = prefixes.into_iter().map(|prefix| CommonPrefix {
         prefix: Some(encoding.of(prefix)),
     });
@@ -224,10 +219,10 @@ pub(crate) async fn list_multipart_uploads(
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
         upload_id_marker: Some(input.upload_id_marker.unwrap_or_default()),
         max_uploads: i32::try_from(most).ok(),
-        next_key_marker: next_key_marker.map(|key| encoding.of(key)),
+        next_key_marker: next_key_marker.map(|key| encoding.marker(key)),
         next_upload_id_marker,
         prefix: input.prefix.map(|text| encoding.of(text)),
-        uploads: Some(uploads.collect()),
+        uploads: Some(uploads),
         request_charged: None,
     }))
 }
@@ -242,6 +237,24 @@ pub(crate) async fn abort_multipart_upload(
         AbortMultipartUploadOutput::default(),
         http::StatusCode::NO_CONTENT,
     ))
+}
+
+/// `began`: the stamp of its beginning.
+fn listed_upload(
+    key: String,
+    id: String,
+    (algorithm, checksum_type, began): (Option<String>, Option<String>, u64),
+) -> MultipartUpload {
+    MultipartUpload {
+        checksum_algorithm: algorithm.map(ChecksumAlgorithm::from),
+        checksum_type: checksum_type.map(ChecksumType::from),
+        initiated: Some(time_of_change(began)),
+        initiator: Some(initiator()),
+        key: Some(key),
+        owner: Some(owner()),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
+        upload_id: Some(id),
+    }
 }
 
 fn initiator() -> Initiator {

@@ -112,7 +112,10 @@ pub(crate) fn headers_of(attributes: &Attributes) -> HeaderMap {
 
 /// The same for the user's metadata.
 pub(crate) fn metadata_in(attributes: &Attributes) -> Option<Metadata> {
-    let all = attributes.metadata.clone().into_iter();
-    let valid = all.filter(|(name, value)| HeaderName::try_from(name).is_ok() && value.len() <= MAX_METADATA);
+    let (all, mut bytes) = (attributes.metadata.clone().into_iter(), 0);
+    let valid = all.filter(|(name, value)| {
+        bytes += name.len() + value.len();
+        HeaderName::try_from(name).is_ok() && bytes <= MAX_METADATA
+    });
     Some(valid.collect::<Metadata>()).filter(|metadata| !metadata.is_empty())
 }

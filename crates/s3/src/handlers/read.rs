@@ -20,6 +20,7 @@ use crate::handlers::conditions::{is_modified, range_of};
 use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{last_modified, limit, parameters_of};
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
+use crate::memory::Reserved;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::uploads::part_number;
@@ -177,7 +178,8 @@ pub(crate) async fn get_object(
     ));
     let output = describe!(GetObjectOutput, object, part, versioning);
     let tags = object.attributes.tags.len();
-    let body = content_of(&object, part.unwrap_or(0..object.size())).await?;
+    call.reserve_for(&object)?;
+    let body = content_of(call, &object, part.unwrap_or(0..object.size())).await?;
     let output = GetObjectOutput {
         body: Some(body),
         tag_count: (tags > 0).then(|| i32::try_from(tags).unwrap_or(i32::MAX)),
@@ -290,13 +292,14 @@ fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetOb
 }
 
 /// The bytes `part` of an object.
-async fn content_of(object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
+async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
     let length = part.end - part.start;
     let mut stream = object.read(part);
     if length > SMALL {
         return Ok(StreamingBlob::new(Outgoing {
             stream: SyncWrapper::new(stream),
             left: length,
+            _memory: call.memory.clone(),
         }));
     }
     let mut chunks = Vec::new();
@@ -314,6 +317,7 @@ async fn content_of(object: &Object, part: Range<u64>) -> S3Result<StreamingBlob
 struct Outgoing {
     stream: SyncWrapper<BoxStream<'static, Result<Bytes, TransferError>>>,
     left: u64,
+    _memory: Reserved,
 }
 
 impl Stream for Outgoing {

@@ -5,7 +5,7 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::fields::{Encoding, last_modified, limit, owner, time_of_change};
+use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_change};
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::Wanted;
 use crate::store::versions;
@@ -22,7 +22,7 @@ pub(crate) async fn list_object_versions(
         limit: limit(input.max_keys)?,
         ..Wanted::default()
     };
-    wanted.begin_behind(input.key_marker.as_ref());
+    wanted.begin_behind(key_of_marker(input.key_marker.as_ref()).as_ref());
     let behind = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
     if behind.is_some() && wanted.after.key.is_empty() {
         return Err(s3_error!(
@@ -40,7 +40,7 @@ pub(crate) async fn list_object_versions(
         prefix: Some(encoding.of(wanted.prefix)),
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
         version_id_marker: input.version_id_marker,
-        next_key_marker: last.map(|last| encoding.of(last.key.clone())),
+        next_key_marker: last.map(|last| encoding.marker(last.key.clone())),
         // This id never means another version. `null` does, when that version is deleted.
         next_version_id_marker: last
             .filter(|last| !last.id.is_empty())

@@ -6,7 +6,7 @@ use minfs_client::proto::object_keys::MAX_KEY_BYTES;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::call::{Call, Redirects};
+use crate::handlers::call::{Call, FormFile, Redirects};
 use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::{Announced, Arriving};
@@ -28,7 +28,10 @@ pub(crate) async fn put_object(
 ) -> S3Result<S3Response<PutObjectOutput>> {
     let announced = Announced::new(&request.headers, request.trailing_headers.clone());
     let location = location_of(&request, call);
-    let input = request.input;
+    let mut input = request.input;
+    if let Some(FormFile(file)) = request.extensions.get() {
+        (input.body, input.content_length) = (Some(s3s::Body::from(file.clone()).into()), None);
+    }
     // The key of a form is not in a path, so s3s has not looked at it.
     match input.key.len() {
         0 => return Err(s3_error!(InvalidArgument, "the key is empty")),

@@ -35,6 +35,9 @@ const MOVED: &[&str] = &[
     "content-type",
 ];
 
+/// The most parameters of a query.
+const MAX_PARAMETERS: usize = 500;
+
 /// Whether a query parameter belongs to the signature.
 pub(crate) fn is_of_signature(name: &str) -> bool {
     SIGNATURE.contains(&name)
@@ -57,6 +60,12 @@ fn is_meaningful(header: &str) -> bool {
 /// Adds the headers that a presigned URL has in its query. Comes before the signature is verified: version 4 signs them in the
 /// query, and version 2 as headers.
 pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
+    if parameters_of(uri).nth(MAX_PARAMETERS).is_some() {
+        return Err(s3_error!(
+            InvalidArgument,
+            "a query has {MAX_PARAMETERS} parameters at most"
+        ));
+    }
     for (name, value) in parameters_of(uri) {
         let Some(header) = header_in_query(&name) else {
             continue;

@@ -11,6 +11,9 @@ use crate::http::gateway::Gateway;
 use crate::http::host::bucket_of;
 use crate::store::settings::{Cors, CorsRule};
 
+/// The most headers that a browser can ask for. A request cannot have more, and each is compared with all patterns.
+const MAX_ASKED: usize = 100;
+
 /// Whether a text fits a pattern with up to one `*`.
 fn fits(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
@@ -24,7 +27,13 @@ fn fits(pattern: &str, text: &str) -> bool {
 /// The first rule that allows a request.
 fn rule_for<'c>(cors: &'c Cors, origin: &str, method: &str, headers: &str) -> Option<&'c CorsRule> {
     let headers = headers.split(',').map(|name| name.trim().to_ascii_lowercase());
-    let headers: Vec<String> = headers.filter(|name| !name.is_empty()).collect();
+    let headers: Vec<String> = headers
+        .filter(|name| !name.is_empty())
+        .take(MAX_ASKED + 1)
+        .collect();
+    if headers.len() > MAX_ASKED {
+        return None;
+    }
     cors.cors_rules.iter().find(|rule| {
         let allowed: Vec<String> = rule
             .allowed_headers
@@ -154,6 +163,9 @@ mod tests {
         assert!(!allows("https://a.example.com", "GET", ""));
         assert!(!allows("https://example.com", "PUT", ""));
         assert!(!allows("https://a.example.com", "PUT", "content-type"));
+        let asked = ["x-amz-a,".repeat(MAX_ASKED), "x-amz-a,".repeat(MAX_ASKED + 1)];
+        let allowed = asked.map(|asked| rule_for(&cors, "https://a.example.com", "PUT", &asked).is_some());
+        assert_eq!(allowed, [true, false]);
         assert!(fits("a*a", "aa") && !fits("a*a", "a"));
     }
 }

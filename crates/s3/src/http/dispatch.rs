@@ -13,6 +13,7 @@ use crate::handlers::call::Call;
 use crate::http::gateway::Gateway;
 use crate::http::host::is_virtual_host;
 use crate::http::operations::{FORM, Operation};
+use crate::memory::Reserved;
 
 /// Comes with each request whose signature is verified and which is understood.
 #[derive(Clone)]
@@ -24,6 +25,7 @@ pub(crate) struct Admitted {
     /// The headers that s3s does not get.
     pub(crate) headers: HeaderMap,
     pub(crate) trailers: Option<TrailingHeaders>,
+    pub(crate) memory: Reserved,
 }
 
 /// Carries out requests that have [`Admitted`] as an extension.
@@ -72,6 +74,7 @@ impl Handlers {
         Ok(Call {
             session: self.0.store.session(&admitted.user),
             settings: self.0.settings.clone(),
+            memory: admitted.memory,
             is_virtual_host: is_virtual_host(&request.headers, &self.0.settings),
         })
     }

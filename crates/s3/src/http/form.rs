@@ -1,30 +1,41 @@
 //! Forms that browsers send. The fields before the file say what headers say in a put.
 //!
-//! s3s gets each form twice, like other requests (see `service`). First it verifies the signature and the policy. Then it gets
-//! the file with only the fields that it reads correctly.
+//! s3s gets the fields of each form twice, like other requests (see `service`). First it verifies the signature and the policy.
+//! Then it gets only the fields that it reads correctly. It never gets the file: it would keep that also of a form without a
+//! signature, and in pieces that can take many times its size.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
+use memchr::memmem::find;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::dto::{StreamingBlob, Tagging};
 use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::stream::ByteStream;
 use s3s::xml::{Deserialize, Deserializer};
-use s3s::{Body, HttpResponse, S3Result, StdError, s3_error};
+use s3s::{Body, HttpResponse, S3Result, s3_error};
 
-use crate::handlers::call::Redirects;
-use crate::handlers::content::of_body;
+use crate::handlers::call::{FormFile, Redirects};
+use crate::handlers::content::{of_body, whole_body};
 use crate::handlers::properties::STORED_HEADERS;
 use crate::http::admission::{check_headers, check_query};
+use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
-use crate::http::gateway::Gateway;
+use crate::http::gateway::{Gateway, MAX_FORM};
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
-use crate::http::xml::plain_xml;
+use crate::http::xml::{make_well_formed, plain_xml};
+use crate::memory::{Budget, Reserved};
 
 /// The most bytes before the file, as in AWS together with their headers.
 const MAX_FIELDS: usize = 64 << 10;
+
+/// Fewer bytes before the file need no reservation. So those without a key cannot keep usual forms out.
+const USUAL_FIELDS: usize = 16 << 10;
+
+/// The most bytes behind the file. They are ignored.
+const MAX_BEHIND: usize = 64 << 10;
 
 /// The fields of a signature of version 4.
 const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-signature"];
@@ -32,7 +43,7 @@ const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-sign
 /// The fields that name the page to which the browser goes afterwards.
 const REDIRECTS: [&str; 2] = ["success_action_redirect", "redirect"];
 
-/// Whether a request is a form. True of all that s3s takes for one, because only [`Forms`] has the policy checked.
+/// Whether a request is a form. True of all that s3s takes for one, because only [`answer`] has the policy checked.
 pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
     let is_form = |value: &HeaderValue| {
         value
@@ -49,28 +60,14 @@ pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
             .any(is_form)
 }
 
-/// Answers forms.
-#[derive(Clone)]
-pub(crate) struct Forms {
-    policies: S3Service,
-    dispatcher: S3Service,
-}
-
-/// The user whose signature and policy allow a form.
-#[derive(Clone, Default)]
-struct Signer(Arc<OnceLock<String>>);
-
-/// Notes the [`Signer`], and keeps s3s from going on.
-struct AfterPolicy(Arc<Gateway>);
+/// Notes that the signature and the policy allow a form, and keeps s3s from going on.
+struct AfterPolicy(Caller);
 
 #[async_trait::async_trait]
 impl S3Access for AfterPolicy {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let user = self.0.user_of(request.credentials())?;
-        if request.s3_op().name() == "PostObject"
-            && let Some(Signer(signer)) = request.extensions_mut().get()
-        {
-            signer.get_or_init(|| user);
+        if request.s3_op().name() == "PostObject" {
+            self.0.verified(request.credentials())?;
         }
         Err(s3_error!(
             MalformedPOSTRequest,
@@ -79,72 +76,113 @@ impl S3Access for AfterPolicy {
     }
 }
 
-impl Forms {
-    pub(crate) fn new(gateway: &Arc<Gateway>, dispatcher: S3Service) -> Self {
-        // Only its policy says how long a form is valid.
-        let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
-        policies.set_auth(gateway.users.clone());
-        policies.set_access(AfterPolicy(gateway.clone()));
-        Self {
-            policies: policies.build(),
-            dispatcher,
-        }
-    }
+/// The file of a form, while it has not arrived.
+struct Awaited {
+    gateway: Arc<Gateway>,
+    boundary: String,
+    begun: Bytes,
+    rest: StreamingBlob,
+    of_fields: Option<Reserved>,
+}
 
-    pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
-        let (mut parts, body) = request.into_parts();
-        let mut body = StreamingBlob::from(body);
-        let (form, begun) = Form::read(&parts.headers, &mut body).await?;
-        // s3s reads the file only behind a valid signature, and only up to its limit. These are the same bytes in memory.
-        let (file, signer) = (Arc::new(Mutex::new(Vec::new())), Signer::default());
-        let kept = file.clone();
-        let keep = move |bytes: &Bytes| {
-            kept.lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(bytes.clone())
-        };
-        let rest = stream::iter([Ok(begun)]).chain(body).inspect_ok(keep);
-        let mut first = Request::from_parts(parts.clone(), form.body(|_| true, rest));
-        first.extensions_mut().insert(signer.clone());
-        let refusal = answer_of(&self.policies, first).await?;
-        let Some(user) = signer.0.get().cloned() else {
-            return Ok(refusal);
-        };
-        let headers = form.headers()?;
-        check_query(&FORM, &parts.uri)?;
-        check_headers(&FORM, &headers)?;
-        check_headers(
-            &Operation {
-                headers: &[],
-                method: Method::POST,
-                ..FORM
-            },
-            &parts.headers,
-        )?;
-        if form
-            .fields
-            .iter()
-            .any(|(name, _)| REDIRECTS.contains(&name.as_str()))
-        {
-            parts.extensions.insert(Redirects);
+impl Awaited {
+    /// Reads it into memory of this user.
+    async fn read(mut self, user: &str) -> S3Result<(Bytes, Reserved)> {
+        drop(self.of_fields);
+        let too_large = || s3_error!(EntityTooLarge, "the file of a form has {MAX_FORM} bytes at most");
+        let announced = self.rest.remaining_length().exact();
+        let length = announced.map_or(MAX_FORM + MAX_BEHIND, |rest| {
+            rest.saturating_add(self.begun.len())
+        });
+        if length > MAX_FORM + MAX_BEHIND {
+            return Err(too_large());
         }
-        let admitted = Admitted {
-            user,
-            operation: &FORM,
-            uri: parts.uri.clone(),
-            headers,
-            trailers: None,
-        };
-        parts.extensions.insert(admitted);
-        let file = std::mem::take(&mut *file.lock().unwrap_or_else(PoisonError::into_inner));
-        let is_for_s3s = |name: &str| {
-            ["key", "success_action_status"].contains(&name)
-                || REDIRECTS.contains(&name)
-                || name.starts_with("x-amz-meta-")
-        };
-        let body = form.body(is_for_s3s, stream::iter(file).map(Ok));
-        answer_of(&self.dispatcher, Request::from_parts(parts, body)).await
+        let reserved = self
+            .gateway
+            .memory
+            .bodies
+            .reserve(user, length + 4 * MAX_FIELDS)
+            .await?;
+        let stall = self.gateway.settings.stall;
+        let all = whole_body(&mut self.rest, self.begun.into(), length, stall).await?;
+        let all = Bytes::from(all.ok_or_else(too_large)?);
+        let end = find(&all, format!("\r\n{}", self.boundary).as_bytes());
+        let end = end.ok_or_else(|| s3_error!(MalformedPOSTRequest, "the file of the form has no end"))?;
+        Ok((all.slice(..end), reserved))
     }
+}
+
+/// So many zeros. They stand for the file when s3s compares its size with the policy.
+fn zeros(length: usize) -> impl Stream<Item = std::io::Result<Bytes>> {
+    static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+    let pieces = (0..length).step_by(ZEROS.len());
+    stream::iter(pieces.map(move |at| Ok(Bytes::from_static(&ZEROS[..ZEROS.len().min(length - at)]))))
+}
+
+/// Answers a form.
+pub(crate) async fn answer(
+    gateway: &Arc<Gateway>,
+    dispatcher: &S3Service,
+    request: Request<Body>,
+    caller: &Caller,
+) -> S3Result<HttpResponse> {
+    let (mut parts, body) = request.into_parts();
+    let mut rest = StreamingBlob::from(body);
+    let fields = Form::read(&parts.headers, &mut rest, &gateway.memory.unsigned);
+    let late = |_| s3_error!(RequestTimeout, "the fields of the form did not arrive in time");
+    let (form, begun, of_fields) = tokio::time::timeout(gateway.settings.stall, fields)
+        .await
+        .map_err(late)??;
+    let awaited = Awaited {
+        gateway: gateway.clone(),
+        boundary: form.boundary.clone(),
+        begun,
+        rest,
+        of_fields,
+    };
+    let file = Arc::new(OnceLock::new());
+    let (arrived, sender) = (file.clone(), caller.clone());
+    // s3s asks for the file only behind a valid signature, or if the form names no key.
+    let stand_in = stream::once(async move {
+        let read = async { awaited.read(sender.claimed()?).await }.await;
+        let read = read.map_err(|failure| sender.refuse_body(failure))?;
+        std::io::Result::Ok(zeros(arrived.get_or_init(|| read).0.len()))
+    });
+    // Only its policy says how long a form is valid.
+    let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
+    policies.set_auth(caller.clone());
+    policies.set_access(AfterPolicy(caller.clone()));
+    let first = Request::from_parts(parts.clone(), form.body(|_| true, stand_in.try_flatten()));
+    let refusal = answer_of(&policies.build(), first).await?;
+    let Some((file, memory)) = file.get().filter(|_| caller.is_proven()).cloned() else {
+        return Ok(refusal);
+    };
+    let admitted = Admitted {
+        user: caller.claimed()?.to_owned(),
+        operation: &FORM,
+        uri: parts.uri.clone(),
+        headers: form.admitted_headers(&parts)?,
+        trailers: None,
+        memory,
+    };
+    if form
+        .fields
+        .iter()
+        .any(|(name, _)| REDIRECTS.contains(&name.as_str()))
+    {
+        parts.extensions.insert(Redirects);
+    }
+    parts.extensions.insert(admitted);
+    parts.extensions.insert(FormFile(file));
+    let is_for_s3s = |name: &str| {
+        ["key", "success_action_status"].contains(&name)
+            || REDIRECTS.contains(&name)
+            || name.starts_with("x-amz-meta-")
+    };
+    let second = Request::from_parts(parts, form.body(is_for_s3s, stream::empty()));
+    let mut answer = answer_of(dispatcher, second).await?;
+    make_well_formed(answer.body_mut());
+    Ok(answer)
 }
 
 /// What comes before the file.
@@ -154,10 +192,6 @@ struct Form {
     boundary: String,
     /// Names in lower case. The name of the file is in place of `${filename}`.
     fields: Vec<(String, String)>,
-}
-
-fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    text.windows(wanted.len()).position(|part| part == wanted)
 }
 
 /// The value of `name` in a header such as `form-data; name="a"; filename="b"`.
@@ -177,15 +211,19 @@ fn parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
 }
 
 impl Form {
-    /// Reads the fields. Also returns the first bytes of the file.
-    async fn read(headers: &HeaderMap, body: &mut StreamingBlob) -> S3Result<(Self, Bytes)> {
+    /// Reads the fields. Also returns the first bytes of the file, and the memory of unusually long fields.
+    async fn read(
+        headers: &HeaderMap,
+        body: &mut StreamingBlob,
+        memory: &Budget,
+    ) -> S3Result<(Self, Bytes, Option<Reserved>)> {
         let content_type = headers
             .get(header::CONTENT_TYPE)
             .and_then(|value| value.to_str().ok());
         let Some(boundary) = content_type.and_then(|value| parameter(value, "boundary")) else {
             return Err(s3_error!(MalformedPOSTRequest, "the form has no boundary"));
         };
-        let (mut begun, mut parsed) = (BytesMut::new(), 0);
+        let (mut begun, mut parsed, mut reserved) = (BytesMut::new(), 0, None);
         while begun.len() < MAX_FIELDS
             && let Some(bytes) = body.next().await
         {
@@ -193,9 +231,13 @@ impl Form {
             // The file begins behind an empty line. Without this, each byte of a slow client would cost a whole pass.
             let has_empty_line = find(&begun[parsed..], b"\r\n\r\n").is_some();
             parsed = begun.len().saturating_sub(3);
-            if has_empty_line && let Some((form, file)) = Self::parse(&begun, boundary) {
-                let file = begun.len() - file.len();
-                return Ok((form?, begun.split_off(file).freeze()));
+            let head = &begun[..begun.len().min(MAX_FIELDS)];
+            if has_empty_line && let Some((form, file)) = Self::parse(head, boundary) {
+                let file = head.len() - file.len();
+                return Ok((form?, begun.split_off(file).freeze(), reserved));
+            }
+            if reserved.is_none() && (USUAL_FIELDS..MAX_FIELDS).contains(&begun.len()) {
+                reserved = Some(memory.reserve("", 4 * MAX_FIELDS).await?);
             }
         }
         Err(s3_error!(
@@ -255,11 +297,11 @@ impl Form {
         Ok(Self { boundary, fields })
     }
 
-    /// The form with some of its fields. `rest`: what follows the head of the file.
+    /// The form with some of its fields. `file`: its content.
     fn body(
         &self,
         is_wanted: impl Fn(&str) -> bool,
-        rest: impl Stream<Item = Result<Bytes, StdError>> + Send + Sync + 'static,
+        file: impl Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static,
     ) -> Body {
         let head = |name: &str| {
             format!(
@@ -271,8 +313,23 @@ impl Form {
         let fields: String = fields
             .map(|(name, value)| format!("{}{value}\r\n", head(name)))
             .collect();
-        let whole = stream::iter([Ok(Bytes::from(fields + &head("file")))]).chain(rest);
-        StreamingBlob::wrap(whole.map_err(std::io::Error::other)).into()
+        let [before, behind] = [fields + &head("file"), format!("\r\n{}--\r\n", self.boundary)]
+            .map(|text| stream::iter([Ok(Bytes::from(text))]));
+        StreamingBlob::wrap(before.chain(file).chain(behind)).into()
+    }
+
+    /// [`Self::headers`], if the gateway understands all of them and of the request.
+    fn admitted_headers(&self, request: &http::request::Parts) -> S3Result<HeaderMap> {
+        let headers = self.headers()?;
+        check_query(&FORM, &request.uri)?;
+        check_headers(&FORM, &headers)?;
+        let plain = Operation {
+            headers: &[],
+            method: Method::POST,
+            ..FORM
+        };
+        check_headers(&plain, &request.headers)?;
+        Ok(headers)
     }
 
     /// The headers of a put that means the same.

@@ -12,6 +12,8 @@ use s3s::{S3Result, s3_error};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::http::caller::Caller;
+
 /// The time of one turn: at most ten guesses a second are looked at.
 pub(crate) const TURN: Duration = Duration::from_millis(100);
 
@@ -54,13 +56,16 @@ impl Guard {
     /// Records a request that was answered with 403 and this `code`. Returns whether it was a guess.
     pub(crate) async fn forbidden(
         &self,
-        address: IpAddr,
+        (address, caller): (IpAddr, &Caller),
         (method, path): (&str, &str),
         code: &str,
         began: Instant,
     ) -> bool {
-        self.record
-            .turned_away(&Author::of(None, Some(address)), method, path, code);
+        let author = Author {
+            proven: caller.is_proven(),
+            ..Author::of(caller.claimed().ok(), Some(address))
+        };
+        self.record.turned_away(&author, method, path, code);
         let is_guess = ["SignatureDoesNotMatch", "InvalidAccessKeyId"].contains(&code);
         if is_guess {
             self.guesses.add(address);

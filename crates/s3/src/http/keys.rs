@@ -1,18 +1,13 @@
 //! Who may use the gateway. Requests are signed with the secret of an access key.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_client::proto::admin::GetKeyResponse;
 use minfs_client::{Client, Error};
-use s3s::auth::{S3Auth, SecretKey};
-use s3s::{S3ErrorCode, S3Result};
-
-use crate::handlers::errors::error;
-use crate::store::error::StoreError;
 
 /// An access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -130,43 +125,5 @@ impl Keys for ClusterKeys {
             Some(first) if first.access_key == access_key => first.find(access_key),
             _ => self.ask(access_key).boxed(),
         }
-    }
-}
-
-/// Looks up keys for s3s, which verifies the signatures.
-#[derive(Clone)]
-pub(crate) struct Users {
-    keys: Arc<dyn Keys>,
-    /// The users of the access keys that were found.
-    names: Arc<RwLock<HashMap<String, String>>>,
-}
-
-impl Users {
-    pub(crate) fn new(keys: Arc<dyn Keys>) -> Self {
-        Self {
-            keys,
-            names: Arc::default(),
-        }
-    }
-
-    /// The user with an access key that has signed the present request.
-    pub(crate) fn name(&self, access_key: &str) -> Option<String> {
-        let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
-        names.get(access_key).cloned()
-    }
-}
-
-#[async_trait::async_trait]
-impl S3Auth for Users {
-    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let Some(key) = self.keys.find(access_key).await.map_err(StoreError::from)? else {
-            let why = "the access key does not exist";
-            return Err(error(S3ErrorCode::InvalidAccessKeyId, why));
-        };
-        if self.name(access_key).as_deref() != Some(key.user.as_str()) {
-            let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
-            names.insert(access_key.to_owned(), key.user);
-        }
-        Ok(key.secret.into())
     }
 }

@@ -3,22 +3,27 @@
 //! A module imports only modules before it in this list.
 //!
 //! 1. `keys`: who may use the gateway
-//! 2. `guard`: slows down those who guess secrets
-//! 3. `operations`: the operations, and what each understands
-//! 4. `admission`: refuses a query or a header that is not understood
-//! 5. `xml`: refuses a body that is not understood
-//! 6. `host`: the bucket in the name of a host
-//! 7. `gateway`: what all connections share
-//! 8. `cors`: cross-origin requests
-//! 9. `dispatch`: which handler gets which request
-//! 10. `form`: forms of browsers
-//! 11. `service`: the way from the signature to the handler
-//! 12. `answers`: completes errors
-//! 13. `unread`: content that is refused
-//! 14. `server`: connections within limits
+//! 2. `caller`: who sends a request
+//! 3. `signature`: what a signature covers, and how long it is valid
+//! 4. `chunks`: content in chunks
+//! 5. `guard`: slows down those who guess secrets
+//! 6. `operations`: the operations, and what each understands
+//! 7. `admission`: refuses a query or a header that is not understood
+//! 8. `xml`: refuses a body that is not understood, and keeps answers well-formed
+//! 9. `host`: the bucket in the name of a host
+//! 10. `gateway`: what all connections share
+//! 11. `cors`: cross-origin requests
+//! 12. `dispatch`: which handler gets which request
+//! 13. `form`: forms of browsers
+//! 14. `service`: the way from the signature to the handler
+//! 15. `answers`: completes errors
+//! 16. `unread`: content that is refused
+//! 17. `server`: connections within limits
 
 mod admission;
 mod answers;
+mod caller;
+mod chunks;
 mod cors;
 mod dispatch;
 mod form;
@@ -29,5 +34,6 @@ pub mod keys;
 mod operations;
 pub(crate) mod server;
 mod service;
+mod signature;
 mod unread;
 mod xml;

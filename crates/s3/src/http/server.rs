@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::http::answers;
+use crate::http::caller::Caller;
 use crate::http::cors::{CrossOrigin, preflight};
 use crate::http::gateway::Gateway;
 use crate::http::host::other_region;
@@ -220,13 +221,18 @@ impl Handler {
         let began = Instant::now();
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let host = request.headers().get(http::header::HOST).cloned();
+        let caller = Caller::new(self.gateway.keys.clone());
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, &self.gateway).await.unwrap_or_else(refused)
         } else if let Some(corrected) = other_region(&request, &self.gateway.settings) {
             corrected
         } else {
             let origin = CrossOrigin::of(&request, &self.gateway);
-            let mut answer = self.service.answer(request).await.unwrap_or_else(refused);
+            let mut answer = self
+                .service
+                .answer(request, &caller)
+                .await
+                .unwrap_or_else(refused);
             if let Some(origin) = origin {
                 origin.allow(&self.gateway, answer.headers_mut()).await;
             }
@@ -238,7 +244,7 @@ impl Handler {
         if answer.status() == http::StatusCode::FORBIDDEN {
             let code = answers::code_of(&answer).unwrap_or_default();
             if guard
-                .forbidden(self.address, (method.as_str(), &path), &code, began)
+                .forbidden((self.address, &caller), (method.as_str(), &path), &code, began)
                 .await
             {
                 connection.has_guessed.store(true, Ordering::Relaxed);

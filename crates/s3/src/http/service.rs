@@ -7,57 +7,134 @@
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, header};
+use percent_encoding::percent_decode_str;
 use s3s::route::S3Route;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result};
+use s3s::stream::ByteStream;
+use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::content::{Announced, whole_body};
+use crate::handlers::fields::text_of;
 use crate::handlers::properties::STORED_HEADERS;
 use crate::http::admission::{add_headers_of_query, admit, is_of_signature};
+use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
-use crate::http::form::{Forms, is_form};
+use crate::http::form::{self, is_form};
 use crate::http::gateway::Gateway;
 use crate::http::host::level_of;
-use crate::http::xml::plain_xml;
+use crate::http::operations::Operation;
+use crate::http::signature::Signature;
+use crate::http::{chunks, xml};
+use crate::memory::Reserved;
+use crate::store::clock::now_ms;
+use crate::store::write::MAX_PUT;
+
+/// A longer XML body is checked on a thread of its own.
+const CHECKED_HERE: usize = 64 << 10;
+
+/// A shorter answer keeps no memory reserved.
+const SMALL_ANSWER: usize = 16 << 10;
 
 /// Answers all requests but those with the method `OPTIONS`.
 #[derive(Clone)]
 pub(crate) struct Service {
-    signatures: S3Service,
-    forms: Forms,
+    gateway: Arc<Gateway>,
+    dispatcher: S3Service,
 }
 
 impl Service {
     pub(crate) fn new(gateway: &Arc<Gateway>) -> Self {
-        let dispatcher = dispatcher(gateway);
-        let mut signatures = gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
-        signatures.set_auth(gateway.users.clone());
-        signatures.set_route(Verified {
-            gateway: gateway.clone(),
-            dispatcher: dispatcher.clone(),
-        });
         Self {
-            signatures: signatures.build(),
-            forms: Forms::new(gateway, dispatcher),
+            gateway: gateway.clone(),
+            dispatcher: dispatcher(gateway),
         }
     }
 
-    pub(crate) async fn answer(&self, request: Request<Body>) -> S3Result<HttpResponse> {
-        let (mut parts, body) = request.into_parts();
+    pub(crate) async fn answer(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
         // First, because the query may have the content type that makes the request a form.
-        add_headers_of_query(&parts.uri, &mut parts.headers)?;
-        let request = Request::from_parts(parts, body);
-        match is_form(&request) {
-            true => self.forms.answer(request).await,
-            false => answer_of(&self.signatures, request).await,
+        add_headers_of_query(&request.uri().clone(), request.headers_mut())?;
+        let answer = match is_form(&request) {
+            true => Box::pin(form::answer(&self.gateway, &self.dispatcher, request, caller)).await,
+            false => self.verify(request, caller).await,
+        };
+        caller.body_failure().map_or(answer, Err)
+    }
+
+    /// Gives the request to an s3s of its own, which looks up the key through `caller`.
+    async fn verify(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
+        let signature = Signature::of(request.uri(), request.headers())?;
+        let mut hashes = request.headers().get_all("x-amz-content-sha256").iter();
+        let has_chunks = hashes.any(|hash| hash.as_bytes().starts_with(b"STREAMING-"));
+        if has_chunks && matches!(signature, Signature::V4Header(_)) {
+            request = request.map(|body| chunks::bounded(body, caller, &self.gateway.memory));
+        }
+        let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
+        s3s.set_auth(caller.clone());
+        s3s.set_route(Verified {
+            service: self.clone(),
+            caller: caller.clone(),
+            signature,
+        });
+        answer_of(&s3s.build(), request).await
+    }
+
+    /// Reads and checks the XML body of a request. The memory for it and for its structs stays reserved.
+    async fn xml_body(
+        &self,
+        (user, operation): (&str, &'static Operation),
+        body: Body,
+        announced: Announced,
+    ) -> S3Result<(Body, Reserved)> {
+        let most = xml::MAX_BYTES;
+        let too_long = || s3_error!(MaxMessageLengthExceeded, "an XML body has {most} bytes at most");
+        let length = body.remaining_length().exact().unwrap_or(most);
+        if length > most {
+            return Err(too_long());
+        }
+        let reserved = self
+            .gateway
+            .memory
+            .bodies
+            .reserve(user, xml::memory_for(length))
+            .await?;
+        let sent = whole_body(&mut body.into(), Vec::new(), length, self.gateway.settings.stall).await?;
+        let sent = sent.ok_or_else(too_long)?;
+        let check = move || {
+            announced.verify_whole(&sent)?;
+            S3Result::Ok((xml::plain_xml(&sent, operation.elements)?.into(), reserved))
+        };
+        match length > CHECKED_HERE {
+            true => tokio::task::spawn_blocking(check)
+                .await
+                .map_err(s3s::S3Error::internal_error)?,
+            false => check(),
         }
     }
 }
 
-/// Gets each request whose signature s3s has verified.
+/// The most memory that a handler needs for its work and its answer, in bytes.
+fn memory_for(operation: &Operation, uri: &Uri, headers: &HeaderMap) -> usize {
+    let of_operation = match operation.name {
+        "CompleteMultipartUpload" | "DeleteBucket" | "DeleteObjects" => 16 << 20,
+        name if name.starts_with("List") => 16 << 20,
+        // One piece of the content.
+        "GetObject" => 320 << 10,
+        _ => 64 << 10,
+    };
+    // Each directory on the way is named with its whole path.
+    let path: Vec<u8> = percent_decode_str(uri.path()).collect();
+    let of_directories = 4 * path.len() * path.iter().filter(|byte| **byte == b'/').count();
+    // The addresses and tickets of new blocks.
+    let length = text_of(headers, "content-length").and_then(|length| length.parse().ok());
+    let of_blocks = length.unwrap_or(0).min(MAX_PUT) >> 14;
+    of_operation + of_directories + usize::try_from(of_blocks).unwrap_or(0)
+}
+
+/// Gets a request whose signature s3s has verified.
 struct Verified {
-    gateway: Arc<Gateway>,
-    dispatcher: S3Service,
+    service: Service,
+    caller: Caller,
+    signature: Signature,
 }
 
 #[async_trait::async_trait]
@@ -67,7 +144,9 @@ impl S3Route for Verified {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let user = self.gateway.user_of(request.credentials.as_ref())?;
+        let user = self.caller.verified(request.credentials.as_ref())?;
+        self.signature
+            .check(&request.uri, &request.headers, now_ms() / 1000)?;
         let S3Request {
             input: mut body,
             method,
@@ -76,16 +155,26 @@ impl S3Route for Verified {
             trailing_headers: trailers,
             ..
         } = request;
-        let settings = &self.gateway.settings;
-        let operation = admit(&method, level_of(&uri, &headers, settings), &uri, &headers)?;
+        let Service { gateway, dispatcher } = &self.service;
+        let operation = admit(
+            &method,
+            level_of(&uri, &headers, &gateway.settings),
+            &uri,
+            &headers,
+        )?;
+        let _of_body;
         if !operation.elements.is_empty() {
             let mut announced = Announced::new(&headers, trailers.clone());
             if operation.name == "CompleteMultipartUpload" {
                 announced = announced.only_md5();
             }
-            let xml = whole_body(body, announced).await?;
-            body = plain_xml(&xml, operation.elements)?.into();
+            (body, _of_body) = self.service.xml_body((&user, operation), body, announced).await?;
         }
+        let memory = gateway
+            .memory
+            .work
+            .reserve(&user, memory_for(operation, &uri, &headers))
+            .await?;
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = without_own_parameters(&uri);
@@ -97,8 +186,17 @@ impl S3Route for Verified {
             uri,
             headers: own,
             trailers,
+            memory: memory.clone(),
         });
-        let (answer, body) = answer_of(&self.dispatcher, request).await?.into_parts();
+        let (answer, mut body) = answer_of(dispatcher, request).await?.into_parts();
+        if operation.name != "GetObject" && answer.status.is_success() {
+            xml::make_well_formed(&mut body);
+        }
+        if let Some(bytes) = body.bytes().filter(|bytes| bytes.len() > SMALL_ANSWER) {
+            // Its buffer may have grown to twice its length.
+            memory.shrink_to(2 * bytes.len());
+            body = memory.held_by(bytes).into();
+        }
         // s3s answers a HEAD of a range with 200.
         let is_partial = answer.status.is_success() && answer.headers.contains_key(header::CONTENT_RANGE);
         Ok(S3Response {

@@ -1,15 +1,53 @@
-//! Checks the XML body of a request before s3s reads it.
+//! Checks the XML body of a request before s3s reads it, and that of an answer after s3s has written it.
 //!
 //! s3s skips some unknown elements, all CDATA sections and text between elements, and it reads `1.5` as 1. In a lifecycle
 //! rule, each of these would delete objects that nobody meant.
 
 use quick_xml::Reader;
-use quick_xml::escape::{escape, unescape};
+use quick_xml::escape::{partial_escape, unescape};
 use quick_xml::events::Event;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{Body, S3Error, S3Result, s3_error};
+
+use crate::handlers::fields::is_forbidden_in_xml;
+
+/// The most bytes of a body. 1,000 keys of 1,024 bytes fit, also if each byte is escaped.
+pub(crate) const MAX_BYTES: usize = 8 << 20;
+
+/// The most elements directly below the root: the parts of an upload.
+const MAX_ENTRIES: usize = 10_000;
+
+/// The most elements of all levels. A part has up to eight. The depth is limited by the elements that an operation knows.
+const MAX_ELEMENTS: usize = 100_000;
+
+/// The most bytes of a start tag with its attributes, and of the text of an element.
+const MAX_TAG: usize = 1024;
+const MAX_TEXT: usize = 16 << 10;
+
+/// The most memory for a body of this length, in bytes: its copies, and the structs of its elements.
+pub(crate) fn memory_for(length: usize) -> usize {
+    4 * length + (64 * length).min(8 << 20)
+}
 
 fn malformed(why: impl std::fmt::Display) -> S3Error {
-    s3_error!(MalformedXML, "the XML is not valid: {why}")
+    // The reason may quote the body.
+    s3_error!(MalformedXML, "the XML is not valid: {:.300}", why.to_string())
+}
+
+fn check_limit(found: usize, most: usize, what: &str) -> S3Result<()> {
+    match found <= most {
+        true => Ok(()),
+        false => Err(malformed(format!("it has more than {most} {what}"))),
+    }
+}
+
+/// s3s writes all characters as they are. A parser would read a carriage return as a line feed, and refuse the whole answer for
+/// a character that XML 1.0 does not have.
+pub(crate) fn make_well_formed(answer: &mut Body) {
+    let may_need_it = |bytes: &bytes::Bytes| bytes.iter().any(|byte| *byte < b' ' || *byte == 0xef);
+    if let Some(bytes) = answer.bytes().filter(may_need_it) {
+        let text = String::from_utf8_lossy(&bytes).replace(is_forbidden_in_xml, "\u{fffd}");
+        *answer = text.replace('\r', "&#13;").into();
+    }
 }
 
 /// The same document with only elements and plain text, if it has only these `elements` (see `Operation::elements`).
@@ -22,9 +60,16 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
     let (mut plain, mut text) = (String::new(), String::new());
     // The open elements, the root first.
     let mut open: Vec<String> = Vec::new();
+    let (mut entries, mut all) = (0, 0);
     loop {
+        check_limit(text.len(), MAX_TEXT, "bytes of text in one element")?;
+        check_limit(plain.len(), MAX_BYTES, "bytes")?;
         match reader.read_event().map_err(malformed)? {
             Event::Start(start) => {
+                (entries, all) = (entries + usize::from(open.len() == 1), all + 1);
+                check_limit(entries, MAX_ENTRIES, "elements in its root")?;
+                check_limit(all, MAX_ELEMENTS, "elements")?;
+                check_limit(start.len(), MAX_TAG, "bytes in one tag")?;
                 check_no_text(&std::mem::take(&mut text), &open)?;
                 let name = String::from_utf8_lossy(start.name().as_ref()).into_owned();
                 if name.is_empty() || name.contains('/') {
@@ -37,7 +82,9 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
             Event::End(_) => {
                 let text = std::mem::take(&mut text);
                 match entry_of(&open, elements)? {
-                    Some(entry) => plain.push_str(&escape(checked_text(&text, entry)?)),
+                    Some(entry) => {
+                        plain.push_str(&partial_escape(checked_text(&text, entry)?).replace('\r', "&#13;"))
+                    }
                     None => check_no_text(&text, &open)?,
                 }
                 plain.extend(["</", &open.pop().unwrap_or_default(), ">"]);
@@ -116,6 +163,36 @@ mod tests {
             plain("<A> <Text> <![CDATA[a<]]><!-- no -->&#x1F600;&amp;</Text><Number> 7 </Number></A><A/>")
                 .unwrap(),
             "<A><Text> a&lt;😀&amp;</Text><Number>7</Number></A><A></A>"
+        );
+    }
+
+    #[test]
+    fn each_limit_holds_exactly() {
+        type Make = fn(usize) -> String;
+        let bodies: [(usize, Make); 4] = [
+            (MAX_ENTRIES, |count| "<A/>".repeat(count)),
+            (MAX_ELEMENTS, |count| {
+                format!("<A>{}</A>", "<Text/>".repeat(count - 2))
+            }),
+            (MAX_TAG, |length| format!("<A b='{}'/>", "c".repeat(length - 6))),
+            (MAX_TEXT, |length| {
+                format!("<A><Text>&lt;{}</Text></A>", "c".repeat(length - 1))
+            }),
+        ];
+        for (most, body) in bodies {
+            assert!(plain(&body(most)).is_ok(), "{most}");
+            assert_eq!(plain(&body(most + 1)).unwrap_err(), "MalformedXML", "{most}");
+        }
+        assert_eq!(plain(&"<A>".repeat(100_000)).unwrap_err(), "NotImplemented");
+    }
+
+    #[test]
+    fn an_answer_has_only_characters_of_xml() {
+        let mut answer = Body::from("<K>a\r\n\t\u{1}\u{ffff}\u{ff21}</K>".to_owned());
+        make_well_formed(&mut answer);
+        assert_eq!(
+            answer.bytes().unwrap(),
+            "<K>a&#13;\n\t\u{fffd}\u{fffd}\u{ff21}</K>"
         );
     }
 

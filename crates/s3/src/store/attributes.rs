@@ -2,6 +2,9 @@
 //! file, as JSON, so each put replaces all of it.
 //!
 //! Other programs may write the file, and the attribute stays. So what depends on the content says which content that was.
+//!
+//! Each writer can store any value there. Invariant: [`Attributes::of`] leaves out what a gateway cannot have stored, if it would
+//! reach a listing or cost more than its bytes.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +13,7 @@ use minfs_client::proto::object_keys::ATTRIBUTES;
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
-use crate::store::checksums::StoredChecksum;
+use crate::store::checksums::{StoredChecksum, is_checksum_value};
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
 /// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
@@ -18,6 +21,19 @@ const PART_SIZES: &str = "s3.parts";
 
 /// The most entries of [`OfContent::parts`] in JSON.
 const MAX_LISTED_SIZES: usize = 500;
+
+/// The most parts of an upload, as in AWS.
+pub(crate) const MAX_PARTS: i32 = 10_000;
+
+const STORAGE_CLASS: &str = "x-amz-storage-class";
+
+/// Whether a text can be an ETag, a version id or a storage class. s3s writes ETags into XML without escaping them.
+pub(crate) fn is_token(text: &str) -> bool {
+    (1..=64).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
 
 /// The most bytes of all user metadata of an object, as in AWS.
 pub(crate) const MAX_METADATA: usize = 2 << 10;
@@ -85,6 +101,23 @@ pub(crate) struct Copied {
 }
 
 impl OfContent {
+    fn remove_invalid(&mut self) {
+        self.etag.take_if(|etag| !is_token(etag));
+        self.checksum.take_if(|checksum| !checksum.is_valid());
+        if !self.part_checksums.iter().all(|value| is_checksum_value(value)) {
+            self.part_checksums.clear();
+        }
+        let count: u64 = self.parts.iter().map(|(count, _)| u64::from(*count)).sum();
+        if count > u64::from(MAX_PARTS.unsigned_abs()) {
+            self.parts.clear();
+        }
+    }
+
+    fn sizes(&self) -> impl Iterator<Item = u64> {
+        let parts = self.parts.iter();
+        parts.flat_map(|&(count, size)| std::iter::repeat_n(size, count as usize))
+    }
+
     fn is_about(&self, node: &Node) -> bool {
         let is_same = match self.crc32c {
             Some(crc32c) => node.crc32c == Some(crc32c),
@@ -107,20 +140,51 @@ impl Attributes {
         {
             content.parts = unpacked(node.extended.get(PART_SIZES).map_or(&[], Vec::as_slice));
         }
+        attributes.content.iter_mut().for_each(OfContent::remove_invalid);
+        attributes.version.take_if(|id| !is_token(id));
         attributes
+            .headers
+            .retain(|name, value| name != STORAGE_CLASS || is_token(value));
+        attributes
+    }
+
+    /// Frees the memory of all attributes of `node` that a listing does not show. They can have 64 KiB.
+    pub(crate) fn shorten(node: &mut Node) {
+        const SHORT: usize = 512;
+        if node.extended.len() <= 2
+            && node
+                .extended
+                .iter()
+                .all(|(name, value)| name.len() + value.len() <= SHORT)
+        {
+            return;
+        }
+        let mut all = Self::of(node);
+        let shown = Self {
+            headers: all.headers.remove_entry(STORAGE_CLASS).into_iter().collect(),
+            content: all.content.map(|content| OfContent {
+                size: content.size,
+                crc32c: content.crc32c,
+                mtime_ms: content.mtime_ms,
+                etag: content.etag,
+                ..OfContent::default()
+            }),
+            ..Self::default()
+        };
+        node.extended = shown.change().set_extended;
     }
 
     /// Stores them, in place of all that were there.
     pub(crate) fn change(&self) -> AttributeChange {
         let (mut change, mut json) = (AttributeChange::default(), Cow::Borrowed(self));
-        if self
+        if let Some(content) = self
             .content
             .as_ref()
-            .is_some_and(|content| content.parts.len() > MAX_LISTED_SIZES)
+            .filter(|content| content.parts.len() > MAX_LISTED_SIZES)
         {
             change
                 .set_extended
-                .insert(PART_SIZES.to_owned(), packed(&self.part_sizes()));
+                .insert(PART_SIZES.to_owned(), packed(content.sizes()));
             let content = json.to_mut().content.get_or_insert_default();
             (content.parts, content.has_packed_parts) = (Vec::new(), true);
         } else {
@@ -136,11 +200,14 @@ impl Attributes {
         change
     }
 
-    /// The sizes of the parts of a multipart upload.
+    /// The sizes of the parts of a multipart upload. Empty if they do not add up to the object.
     pub(crate) fn part_sizes(&self) -> Vec<u64> {
-        let parts = self.content.iter().flat_map(|content| &content.parts);
-        parts
-            .flat_map(|&(count, size)| std::iter::repeat_n(size, count as usize))
+        let adds_up =
+            |content: &&OfContent| content.sizes().try_fold(0, u64::checked_add) == Some(content.size);
+        self.content
+            .iter()
+            .filter(adds_up)
+            .flat_map(OfContent::sizes)
             .collect()
     }
 
@@ -165,9 +232,9 @@ impl Attributes {
     }
 }
 
-fn packed(sizes: &[u64]) -> Vec<u8> {
+fn packed(sizes: impl Iterator<Item = u64>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for mut size in sizes.iter().copied() {
+    for mut size in sizes {
         while size >= 0x80 {
             bytes.push(size.to_le_bytes()[0] | 0x80);
             size >>= 7;
@@ -267,6 +334,28 @@ mod tests {
             };
             assert!(node.extended.values().map(Vec::len).sum::<usize>() < 51_000);
             assert_eq!(Attributes::of(&node), stored);
+        }
+    }
+
+    #[test]
+    fn parts_count_up_to_their_limit_and_only_if_they_add_up() {
+        let count = |parts: &str| {
+            let json = format!(r#"{{"content":{{"size":10000,"mtime_ms":0,"parts":{parts}}}}}"#);
+            let node = Node {
+                size: 10_000,
+                extended: [(ATTRIBUTES.to_owned(), json.into_bytes())].into(),
+                ..Node::default()
+            };
+            Attributes::of(&node).part_sizes().len()
+        };
+        assert_eq!(count("[[10000,1]]"), 10_000);
+        for parts in [
+            "[[10000,1],[1,0]]",
+            "[[4294967295,0]]",
+            "[[1,9999]]",
+            "[[1,18446744073709551615],[1,10001]]",
+        ] {
+            assert_eq!(count(parts), 0, "{parts}");
         }
     }
 

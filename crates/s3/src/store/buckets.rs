@@ -1,8 +1,8 @@
 //! Buckets are the directories directly below the root of the gateway.
 
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
+use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
 use minfs_client::proto::v1::SetRules;
-use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
+use minfs_client::{AttributeChange, Error, Kind, Operation, Reason};
 use serde::Serialize;
 
 use crate::store::directories::{create_directory, delete, set_attributes};
@@ -16,6 +16,9 @@ use crate::store::uploads;
 /// The directories removed in one request.
 const REMOVED_AT_ONCE: usize = 500;
 
+/// The most memory for the paths of the empty directories that go with a bucket, in bytes: about 100,000 usual ones.
+const MAX_REMOVED_BYTES: usize = 8 << 20;
+
 /// Users also create directories that AWS would not take as buckets. Programs can use them if their names can be in a URL.
 pub(crate) fn is_bucket_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -24,15 +27,24 @@ pub(crate) fn is_bucket_name(name: &str) -> bool {
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
-/// The directories below the root, by name.
-pub(crate) async fn all_buckets(session: &Session) -> Result<Vec<Node>> {
-    let mut nodes = match session.client().list(&session.store.root).await {
-        // The first bucket creates it.
-        Err(Error::NotFound(_)) => Vec::new(),
-        listed => listed?,
-    };
-    nodes.retain(|node| node.kind() == Kind::Directory);
-    Ok(nodes)
+/// The first `most` directories below the root that are wanted: their names and versions.
+pub(crate) async fn buckets(
+    session: &Session,
+    is_wanted: impl Fn(&str) -> bool,
+    most: usize,
+) -> Result<Vec<(String, u64)>> {
+    let (mut pages, mut found) = (session.client().pages(&session.store.root, "")?, Vec::new());
+    while found.len() < most {
+        let page = match pages.next().await {
+            // The first bucket creates it.
+            Ok(None) | Err(Error::NotFound(_)) => break,
+            page => page?.into_iter().flatten(),
+        };
+        let wanted = page.filter(|node| node.kind() == Kind::Directory && is_wanted(&node.name));
+        found.extend(wanted.map(|node| (node.name, node.version)));
+    }
+    found.truncate(most);
+    Ok(found)
 }
 
 /// The settings of a bucket as they are now, if the user may see them.
@@ -62,13 +74,17 @@ pub(crate) async fn set_bucket<T: Serialize>(
     changed.map(drop).map_err(StoreError::from)
 }
 
-/// Sets the lifecycle rules. One that deletes versions needs the right to delete them.
-pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: &RawRules) -> Result<()> {
-    session.bucket_node(bucket).await?;
-    if rules
-        .rules
-        .iter()
-        .any(|rule| rule.checked().is_ok_and(|rule| rule.noncurrent.is_some()))
+/// Sets or removes the lifecycle rules. If the old or the new ones delete versions, that needs the right to delete them.
+pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option<&RawRules>) -> Result<()> {
+    let old = session
+        .bucket_node(bucket)
+        .await?
+        .extended
+        .remove(bucket_attributes::LIFECYCLE);
+    if old
+        .into_iter()
+        .chain(serde_json::to_vec(&rules).ok())
+        .any(|value| expires_versions(&value))
     {
         // It changes nothing, and needs that right.
         let check = Operation::SetRules(SetRules {
@@ -77,7 +93,7 @@ pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: &RawRu
         });
         session.client().change(check).await?;
     }
-    set_bucket(session, bucket, bucket_attributes::LIFECYCLE, Some(rules)).await
+    set_bucket(session, bucket, bucket_attributes::LIFECYCLE, rules).await
 }
 
 pub(crate) async fn create_bucket(session: &Session, bucket: &str) -> Result<()> {
@@ -138,13 +154,19 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
 async fn remove_directories_below(session: &Session, path: &str) -> Result<()> {
     // The lowest ones are last.
     let mut all = vec![path.to_owned()];
-    let mut next = 0;
-    while next < all.len() {
+    let (mut next, mut bytes) = (0, 0);
+    while next < all.len() && bytes < MAX_REMOVED_BYTES {
         let directory = all[next].clone();
         next += 1;
-        let names = session.client().list(&directory).await?;
-        let directories = names.into_iter().filter(|node| node.kind() == Kind::Directory);
-        all.extend(directories.map(|node| format!("{directory}/{}", node.name)));
+        let mut pages = session.client().pages(&directory, "")?;
+        while bytes < MAX_REMOVED_BYTES
+            && let Some(page) = pages.next().await?
+        {
+            for node in page.into_iter().filter(|node| node.kind() == Kind::Directory) {
+                bytes += directory.len() + node.name.len() + size_of::<String>();
+                all.push(format!("{directory}/{}", node.name));
+            }
+        }
         if directory.len() > path.len() + 4 * MAX_KEY_BYTES {
             break;
         }

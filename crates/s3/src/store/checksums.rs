@@ -133,6 +133,14 @@ pub(crate) fn algorithm_named(name: &str) -> Option<&'static str> {
     all.find(|known| known.eq_ignore_ascii_case(name))
 }
 
+/// Whether a text has the form of [`StoredChecksum::value`]. The longest one is a SHA-512 of 10,000 parts.
+pub(crate) fn is_checksum_value(text: &str) -> bool {
+    text.len() <= 94
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+/=-".contains(&byte))
+}
+
 /// A checksum that is stored with an object or a part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredChecksum {
@@ -149,6 +157,11 @@ impl StoredChecksum {
             algorithm: "CRC32C".to_owned(),
             value: BASE64_STANDARD.encode(crc32c.to_be_bytes()),
         }
+    }
+
+    /// Whether a gateway can have stored it.
+    pub(crate) fn is_valid(&self) -> bool {
+        algorithm_named(&self.algorithm).is_some() && is_checksum_value(&self.value)
     }
 
     /// Whether it is the checksum of the parts' checksums, not that of the content.

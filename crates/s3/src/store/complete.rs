@@ -7,9 +7,9 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
-use minfs_client::{AttributeChange, Error, Node, Operation};
+use minfs_client::{AttributeChange, Error, Operation, Reason};
 
-use crate::store::attributes::{Attributes, Copied, OfContent, etag_of};
+use crate::store::attributes::{Attributes, Copied, OfContent};
 use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
@@ -19,10 +19,10 @@ use crate::store::error::{Result, StoreError};
 use crate::store::objects::{self, Find, stored_at};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
-use crate::store::uploads::{self, Upload, part_number};
+use crate::store::uploads::{self, Part, Upload};
 use crate::store::write::{Stored, condition_for_file};
 
-/// The parts that are joined in one step. More parts are joined to a few files first.
+/// The most parts that MetaServers of the release 0.3.0 join in one step.
 const JOINED_AT_ONCE: usize = 1000;
 
 /// The most bytes of the parts' checksums that are kept with an object: about 700 of CRC32. They are read with each HEAD.
@@ -46,17 +46,8 @@ pub(crate) struct NamedPart {
     pub(crate) checksums: Vec<StoredChecksum>,
 }
 
-/// A part that the client wants in the object.
-struct Chosen {
-    name: String,
-    size: u64,
-    crc32c: Option<u32>,
-    etag: String,
-    content: Option<OfContent>,
-}
-
 /// The parts that the client names, in order.
-fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Node>) -> Result<Vec<Chosen>> {
+fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>> {
     let (mut chosen, mut last) = (Vec::new(), 0);
     for part in wanted {
         let number = part.number;
@@ -66,16 +57,11 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Node>) -> Result<Vec<Chose
         last = number;
         let missing =
             || StoreError::InvalidPart(format!("part {number} does not exist, or has another ETag"));
-        let node = parts.get(&number).ok_or_else(missing)?;
-        let attributes = Attributes::of(node);
-        let etag = etag_of(node, &attributes);
-        if part.etag.as_ref().is_some_and(|wanted| *wanted != etag) {
+        let found = parts.get(&number).ok_or_else(missing)?;
+        if part.etag.as_ref().is_some_and(|wanted| *wanted != found.etag) {
             return Err(missing());
         }
-        let stored = attributes
-            .content
-            .as_ref()
-            .and_then(|content| content.checksum.as_ref());
+        let stored = found.checksum.as_ref();
         for StoredChecksum { algorithm, value } in &part.checksums {
             if stored.is_none_or(|stored| stored.algorithm != *algorithm || stored.value != *value) {
                 return Err(StoreError::InvalidPart(format!(
@@ -83,13 +69,7 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Node>) -> Result<Vec<Chose
                 )));
             }
         }
-        chosen.push(Chosen {
-            name: part_number(number)?,
-            size: node.size,
-            crc32c: node.crc32c,
-            etag,
-            content: attributes.content,
-        });
+        chosen.push(found.clone());
     }
     match chosen.is_empty() {
         true => Err(StoreError::Malformed("the request names no parts".to_owned())),
@@ -104,7 +84,7 @@ fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
 }
 
 /// The MD5 of the MD5s of all parts, and their number.
-fn etag_of_parts(parts: &[Chosen]) -> String {
+fn etag_of_parts(parts: &[Part]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
         match bytes_of_hex(&part.etag) {
@@ -117,14 +97,9 @@ fn etag_of_parts(parts: &[Chosen]) -> String {
 }
 
 /// The CRC-32C of the whole object, if those of the parts tell it.
-fn crc32c_of_parts(parts: &[Chosen]) -> Option<u32> {
+fn crc32c_of_parts(parts: &[Part]) -> Option<u32> {
     let mut parts = parts.iter().filter(|part| part.size > 0).peekable();
-    if let Some(copied) = parts
-        .peek()?
-        .content
-        .as_ref()
-        .and_then(|content| content.copied.clone())
-    {
+    if let Some(copied) = parts.peek()?.copied.clone() {
         return whole_copy(&copied, parts);
     }
     let mut whole = 0;
@@ -136,21 +111,21 @@ fn crc32c_of_parts(parts: &[Chosen]) -> Option<u32> {
 }
 
 /// All pieces of one object in their order have its checksum.
-fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Chosen>) -> Option<u32> {
-    let mut end = 0;
+fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Part>) -> Option<u32> {
+    let mut end = 0u64;
     for part in parts {
-        let copied = part.content.as_ref()?.copied.as_ref()?;
+        let copied = part.copied.as_ref()?;
         let follows = (copied.inode, copied.size, copied.offset) == (first.inode, first.size, end);
-        end = follows.then_some(end + part.size)?;
+        end = follows.then_some(end.checked_add(part.size)?)?;
     }
     first.crc32c.filter(|_| end == first.size)
 }
 
 /// The checksums of the parts. Empty if a part has none of this algorithm, or if they have more than [`MAX_PART_CHECKSUMS`]
 /// bytes together.
-fn part_checksums(parts: &[Chosen], algorithm: &str) -> Vec<String> {
+fn part_checksums(parts: &[Part], algorithm: &str) -> Vec<String> {
     let stored = parts.iter().map(|part| {
-        let checksum = part.content.as_ref()?.checksum.as_ref()?;
+        let checksum = part.checksum.as_ref()?;
         (checksum.algorithm == algorithm).then(|| checksum.value.clone())
     });
     let all: Option<Vec<String>> = stored.collect();
@@ -159,12 +134,8 @@ fn part_checksums(parts: &[Chosen], algorithm: &str) -> Vec<String> {
 }
 
 /// The checksum of the object from those of its parts.
-fn checksum_of_parts(
-    upload: &Upload,
-    checksum_type: Option<&str>,
-    parts: &[Chosen],
-) -> Option<StoredChecksum> {
-    let stored = |part: &Chosen| part.content.as_ref()?.checksum.clone();
+fn checksum_of_parts(upload: &Upload, checksum_type: Option<&str>, parts: &[Part]) -> Option<StoredChecksum> {
+    let stored = |part: &Part| part.checksum.clone();
     let algorithm = match &upload.algorithm {
         Some(algorithm) => algorithm.clone(),
         None => stored(parts.first()?)?.algorithm,
@@ -209,7 +180,7 @@ fn checksum_of_parts(
 }
 
 /// Parts that follow each other and have the same size, as one entry.
-fn sizes_of(parts: &[Chosen]) -> Vec<(u32, u64)> {
+fn sizes_of(parts: &[Part]) -> Vec<(u32, u64)> {
     let mut sizes: Vec<(u32, u64)> = Vec::new();
     for part in parts {
         match sizes.last_mut() {
@@ -234,12 +205,9 @@ fn whole_file(directory: u64, name: &str) -> PartOfFile {
     }
 }
 
-/// The parts as parts of one file. Many are joined to a few files first, because a request can have only so many.
-async fn joined(session: &Session, directory: u64, parts: &[Chosen]) -> Result<Vec<PartOfFile>> {
-    let whole = |part: &Chosen| whole_file(directory, &part.name);
-    if parts.len() <= JOINED_AT_ONCE {
-        return Ok(parts.iter().map(whole).collect());
-    }
+/// Joins the parts to a few files, and returns these. They count for quotas beside the parts.
+async fn joined(session: &Session, directory: u64, parts: &[Part]) -> Result<Vec<PartOfFile>> {
+    let whole = |part: &Part| whole_file(directory, &part.name);
     let mut joined = Vec::new();
     for (index, some) in parts.chunks(JOINED_AT_ONCE).enumerate() {
         let name = format!("joined-{index}");
@@ -279,15 +247,30 @@ pub(crate) async fn complete(
         },
     };
     let parts = chosen(&wanted.parts, &uploads::parts(session, &path).await?)?;
-    let content = content_of(id, &upload, &parts, &wanted)?;
+    // To combine the checksums of thousands of parts takes long.
+    let id_of_upload = id.to_owned();
+    let described = move || {
+        (
+            content_of(&id_of_upload, &upload, &parts, &wanted),
+            upload,
+            parts,
+            wanted,
+        )
+    };
+    let died = |died: tokio::task::JoinError| StoreError::Contended(died.to_string());
+    let (content, upload, parts, wanted) = tokio::task::spawn_blocking(described).await.map_err(died)?;
+    let content = content?;
     let condition = condition_for_file(session, (bucket, key), &wanted.expected).await?;
     let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
     let attributes = Attributes {
         content: Some(content),
         ..upload.attributes
     };
-    let whole = Compose {
-        parts: joined(session, node.inode, &parts).await?,
+    let mut whole = Compose {
+        parts: parts
+            .iter()
+            .map(|part| whole_file(node.inode, &part.name))
+            .collect(),
         crc32c,
         attributes: Some(AttributeChange {
             mtime_ms,
@@ -296,13 +279,21 @@ pub(crate) async fn complete(
         condition,
         ..Compose::default()
     };
-    let stored = join(session, (bucket, key), (id, &path), whole).await?;
+    let stored = match join(session, (bucket, key), (id, &path), &whole).await {
+        Err(StoreError::Cluster(failure))
+            if parts.len() > JOINED_AT_ONCE && failure.reason() == Some(Reason::InvalidArgument) =>
+        {
+            whole.parts = joined(session, node.inode, &parts).await?;
+            join(session, (bucket, key), (id, &path), &whole).await?
+        }
+        stored => stored?,
+    };
     Ok(completed(attributes, versioning, stored))
 }
 
 /// What is stored about the content that these parts make, if it is what the client says.
-fn content_of(id: &str, upload: &Upload, parts: &[Chosen], wanted: &Completion) -> Result<OfContent> {
-    let size = parts.iter().map(|part| part.size).sum();
+fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) -> Result<OfContent> {
+    let size = parts.iter().map(|part| part.size).fold(0, u64::saturating_add);
     if wanted
         .size
         .is_some_and(|wanted| u64::try_from(wanted) != Ok(size))
@@ -382,9 +373,9 @@ async fn join(
     session: &Session,
     (bucket, key): (&str, &str),
     (id, upload): (&str, &str),
-    whole: Compose,
+    whole: &Compose,
 ) -> Result<u64> {
-    let (whole, removal) = (&whole, &uploads::removal_of(session, upload).await?);
+    let removal = &uploads::removal_of(session, upload).await?;
     let compose = |path: String| async move {
         let compose = Operation::Compose(Compose {
             target: Some(path.as_str().into()),

@@ -73,7 +73,7 @@ async fn other_checksum(
     {
         return Ok(None);
     }
-    let _turn = session.store.copies.acquire().await;
+    let _turn = session.turn_to_copy().await;
     let mut content = source.read(0..source.size());
     while let Some(chunk) = content.next().await {
         summing.add(&chunk?);

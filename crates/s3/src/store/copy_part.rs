@@ -9,10 +9,11 @@ use minfs_client::proto::v1::{Compose, FilePart};
 use crate::store::attributes::{Attributes, Copied, OfContent};
 use crate::store::clock::now_ms;
 use crate::store::copy;
-use crate::store::error::Result;
+use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
 use crate::store::session::Session;
 use crate::store::uploads::{self, part_number};
+use crate::store::write::MAX_PUT;
 
 /// Copies some bytes of `source` to a part of the upload `id`. Returns the ETag of the part.
 pub(crate) async fn copy_part(
@@ -98,9 +99,14 @@ fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
 
 /// Writes a part anew.
 async fn copy_bytes(session: &Session, source: &Object, range: Range<u64>, target: &str) -> Result<String> {
-    // Blocks that were read wait for others that are written. So they have limits of their own.
-    let _turn = session.store.copies.acquire().await;
     let size = range.end - range.start;
+    if size > MAX_PUT {
+        return Err(StoreError::InvalidRequest(format!(
+            "a part has {MAX_PUT} bytes at most, not {size}"
+        )));
+    }
+    // Blocks that were read wait for others that are written. So they have limits of their own.
+    let _turn = session.turn_to_copy().await;
     let content = match &source.opened {
         Some(opened) => source.files.with_own_permits().stream(opened, range),
         None => futures::StreamExt::boxed(futures::stream::empty()),

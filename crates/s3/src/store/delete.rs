@@ -3,7 +3,7 @@
 use futures::{StreamExt, stream};
 use minfs_client::proto::object_keys::{ITSELF, NULL, version_id};
 use minfs_client::proto::v1::{Condition, DeleteObject, DeleteVersion};
-use minfs_client::{Error, Kind, Node, Operation, Outcome, Reason, Target};
+use minfs_client::{Error, Kind, Node, Operation, Outcome, Reason};
 
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::conditions::ETags;
@@ -16,6 +16,9 @@ use crate::store::versions;
 
 /// The deletions of one request that are looked up at the same time.
 const AT_ONCE: usize = 16;
+
+/// The deletions in one request to the MetaServers. With the longest keys, it stays within their limit.
+const SENT_AT_ONCE: usize = 500;
 
 /// What deleting one object did.
 #[derive(Debug, Default)]
@@ -59,12 +62,14 @@ pub(crate) async fn delete_each(
         .iter()
         .all(|deletion| deletion.version.is_none() && deletion.etags.is_none())
     {
-        let operations = deletions
-            .iter()
-            .map(|deletion| delete_object(session, bucket, &deletion.key, None));
-        let answers = session.client().change_each(operations.collect()).await?;
-        for (Deletion { key, .. }, answer) in deletions.iter().zip(answers) {
-            results.push(deleted(session, (bucket, key), versioning, None, answer).await);
+        for some in deletions.chunks(SENT_AT_ONCE) {
+            let operations = some
+                .iter()
+                .map(|deletion| delete_object(session, bucket, &deletion.key, None));
+            let answers = session.client().change_each(operations.collect()).await?;
+            for (Deletion { key, .. }, answer) in some.iter().zip(answers) {
+                results.push(deleted(session, (bucket, key), versioning, None, answer).await);
+            }
         }
     } else {
         let each: Vec<_> = deletions
@@ -73,38 +78,26 @@ pub(crate) async fn delete_each(
             .collect();
         results = stream::iter(each).buffered(AT_ONCE).collect().await;
     }
-    tidy(
-        session,
-        bucket,
-        deletions.iter().map(|deletion| deletion.key.clone()).collect(),
-    )
-    .await;
+    let done = deletions
+        .iter()
+        .zip(&results)
+        .filter(|(_, result)| result.is_ok());
+    let keys = done.map(|(deletion, _)| deletion.key.clone()).collect();
+    tidy(session, bucket, keys).await;
     Ok(results)
 }
 
 /// Removes the directories that these keys have left empty. That includes the one with a key's own name.
 pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
-    let mut paths: Vec<String> = keys.iter().map(|key| session.path(bucket, key)).collect();
-    let found = match paths.as_slice() {
-        [] => return,
-        [path] => vec![session.files.stat_file(path).await.map(drop)],
-        all => {
-            let located = session
-                .client()
-                .locate_each(all.iter().map(Target::from).collect())
-                .await;
-            located
-                .unwrap_or_default()
-                .into_iter()
-                .map(|found| found.map(drop))
-                .collect()
+    // Not `locate_each`: a key may still have an object, and its answer would have all blocks.
+    let paths = stream::iter(keys).map(|key| async move {
+        let path = session.path(bucket, &key);
+        match session.client().stat(&path).await {
+            Ok(node) if node.kind() == Kind::Directory => format!("{path}/{ITSELF}"),
+            Ok(_) | Err(_) => path,
         }
-    };
-    for (path, found) in paths.iter_mut().zip(found) {
-        if found.is_err_and(|failure| failure.reason() == Some(Reason::IsADirectory)) {
-            *path = format!("{path}/{ITSELF}");
-        }
-    }
+    });
+    let paths: Vec<String> = paths.buffer_unordered(AT_ONCE).collect().await;
     directories::remove_empty_directories(session, bucket, &paths).await;
 }
 
@@ -157,7 +150,7 @@ pub(crate) async fn delete_present(
 
 fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64>) -> Operation {
     Operation::DeleteObject(DeleteObject {
-        bucket: Some(session.bucket_path(bucket).as_str().into()),
+        bucket: Some(session.bucket_target(bucket)),
         key: key.to_owned(),
         condition: version.map(|version| Condition { version }),
     })
@@ -178,6 +171,7 @@ async fn deleted(
         (Err(failure), _) => match failure.reason() {
             Some(Reason::ConditionFailed) => return Err(StoreError::ConditionFailed),
             Some(Reason::NotFound) => return Err(StoreError::NoSuchBucket(bucket.to_owned())),
+            Some(Reason::NotADirectory) if session.pinned.is_some() => return Err(failure.into()),
             // A link is in the way, or the MetaServers are in an upgrade.
             Some(Reason::NotADirectory | Reason::FormatNotRaised) => {
                 delete_by_path(session, bucket, key, version).await?;
@@ -244,7 +238,7 @@ pub(crate) fn version_deletion(
     expired: bool,
 ) -> Operation {
     Operation::DeleteVersion(DeleteVersion {
-        bucket: Some(session.bucket_path(bucket).as_str().into()),
+        bucket: Some(session.bucket_target(bucket)),
         key: key.to_owned(),
         id: version_id(stored),
         expired,

@@ -2,12 +2,16 @@
 //!
 //! Every gateway looks at all buckets now and then. Several gateways do the same work twice at worst: a rule says the same to
 //! each of them.
+//!
+//! The gateway deletes with its own rights. Invariant: a rule deletes only what its author could delete. So it stays in the
+//! directory that has it, and follows no link.
 
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use minfs_client::proto::object_keys::{LIFECYCLE, expires_versions};
 use minfs_client::proto::v1::ObjectVersion;
-use minfs_client::{Moment, Node, Reason};
+use minfs_client::{Error, Kind, Moment, Node, Reason};
 
 use crate::store::attributes::Attributes;
 use crate::store::clock::now_ms;
@@ -24,6 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Uploads that nobody completes in this time are removed, if no rule says another one.
 const UPLOAD_DAYS: u32 = 7;
+
+/// The most uploads of a bucket that are removed in one round.
+const MAX_EXPIRED_UPLOADS: usize = 10_000;
 
 /// Expired objects that are deleted at the same time.
 const DELETED_AT_ONCE: usize = 16;
@@ -44,11 +51,21 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
     let valid = stored.iter().filter_map(|rule| {
         let (id, bucket) = (rule.id.as_deref().unwrap_or_default(), &bucket.name);
         let warn = |why: &StoreError| {
-            log::warn!("the lifecycle rule {id:?} of the bucket {bucket:?} is not applied: {why}")
+            log::warn!(
+                "the lifecycle rule {id:?} of the bucket {bucket:?} is not applied: {:?}",
+                why.to_string()
+            )
         };
         rule.checked().inspect_err(warn).ok()
     });
-    valid.filter(|rule| rule.is_enabled).collect()
+    // JSON can say the same in other ways. Only for this one do the MetaServers ask for the right to administer.
+    let is_of_administrator = bucket
+        .extended
+        .get(LIFECYCLE)
+        .is_some_and(|value| expires_versions(value));
+    valid
+        .filter(|rule| rule.is_enabled && (is_of_administrator || rule.noncurrent.is_none()))
+        .collect()
 }
 
 /// Applies the rules of all buckets now, and then about every [`INTERVAL`].
@@ -64,11 +81,18 @@ pub(crate) async fn run(session: Session) {
 
 /// Deletes what has expired at `now`, Unix milliseconds.
 pub(crate) async fn apply_rules(session: &Session, now: i64) -> Result<()> {
-    for node in buckets::all_buckets(session).await? {
-        if let Err(failure) = apply_rules_of(session, &node, now).await {
+    for (name, _) in buckets::buckets(session, |_| true, usize::MAX).await? {
+        let applied = match session.client().stat_link(&session.bucket_path(&name)).await {
+            Ok(node) if node.kind() == Kind::Directory => {
+                apply_rules_of(&session.pinned_to(&node), &node, now).await
+            }
+            Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+            Err(failure) => Err(failure.into()),
+        };
+        if let Err(failure) = applied {
             log::warn!(
-                "the lifecycle rules of the bucket {} could not be applied: {failure}",
-                node.name
+                "the lifecycle rules of the bucket {name:?} could not be applied: {:?}",
+                failure.to_string()
             );
         }
     }
@@ -110,15 +134,31 @@ async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> 
         };
         expire_versions(session, &node.name, &rule.filter, is_expired_marker).await?;
     }
-    for (upload, directory) in uploads::uploads(session, &node.name).await? {
+    expire_uploads(session, &node.name, &rules, now).await
+}
+
+async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i64) -> Result<()> {
+    let mut expired = Vec::new();
+    let note = |upload: uploads::Upload, id, began| {
         let meant = rules
             .iter()
             .filter(|rule| upload.key.starts_with(&rule.filter.prefix));
-        let days = meant.filter_map(|rule| rule.upload_days);
-        let days = days.min().unwrap_or(UPLOAD_DAYS);
-        let began = Moment::of_change(directory.version).unix_ms();
-        if began + i64::from(days) * DAY_MS <= now {
-            uploads::expire_upload(session, &node.name, &upload.key, &directory.name).await?;
+        let days = meant
+            .filter_map(|rule| rule.upload_days)
+            .min()
+            .unwrap_or(UPLOAD_DAYS);
+        let ends = Moment::of_change(began).unix_ms() + i64::from(days) * DAY_MS;
+        if ends <= now && expired.len() < MAX_EXPIRED_UPLOADS {
+            expired.push((upload.key, id));
+        }
+    };
+    uploads::for_each_upload(session, bucket, note).await?;
+    for (key, id) in expired {
+        if let Err(failure) = uploads::expire_upload(session, bucket, &key, &id).await {
+            log::warn!(
+                "the upload {id} of the bucket {bucket:?} could not be removed: {:?}",
+                failure.to_string()
+            );
         }
     }
     Ok(())
@@ -128,6 +168,7 @@ fn all_of(filter: &Filter) -> Wanted {
     Wanted {
         prefix: filter.prefix.clone(),
         limit: 1000,
+        with_all_attributes: !filter.tags.is_empty(),
         ..Wanted::default()
     }
 }
@@ -284,6 +325,25 @@ mod tests {
         assert_eq!(expired(1, 0), [false, false, true, true, true, false, true]);
         assert_eq!(expired(12, 0), [false, false, false, true, true, false, true]);
         assert_eq!(expired(1, 2), [false, false, false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_rule_for_versions_counts_only_in_the_form_that_needs_the_right_to_administer() {
+        let applied = |action: &str| {
+            let json =
+                format!(r#"{{"rules":[{{"status":"Enabled","noncurrent_version_expiration":{action}}}]}}"#);
+            let bucket = Node {
+                extended: [(LIFECYCLE.to_owned(), json.into_bytes())].into(),
+                ..Node::default()
+            };
+            rules_of(&bucket).len()
+        };
+        let actions = [
+            r#"{"noncurrent_days":1}"#,
+            r#"{"noncurrent\u005fdays":1}"#,
+            "[null,1]",
+        ];
+        assert_eq!(actions.map(applied), [1, 0, 0]);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! Lists the objects of a bucket.
 
-use minfs_client::Reason;
+use minfs_client::proto::object_keys::version_id;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, ObjectVersion, Position};
+use minfs_client::{Node, Reason};
 
+use crate::store::attributes::{Attributes, is_token};
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
 
@@ -14,9 +16,17 @@ pub(crate) struct Wanted {
     pub(crate) after: Position,
     /// 0 to 1,000.
     pub(crate) limit: i32,
+    /// Else the nodes may have only the attributes that a listing shows.
+    pub(crate) with_all_attributes: bool,
 }
 
 impl Wanted {
+    fn shorten(&self, node: &mut Option<Node>) {
+        if let Some(node) = node.as_mut().filter(|_| !self.with_all_attributes) {
+            Attributes::shorten(node);
+        }
+    }
+
     /// The position behind a key. If that is a common prefix, also behind everything that begins so.
     pub(crate) fn begin_behind(&mut self, key: Option<&String>) {
         let Some(key) = key else {
@@ -41,7 +51,10 @@ pub(crate) async fn list(
     wanted: &Wanted,
 ) -> Result<(Vec<FoundObject>, Option<Position>)> {
     let page = |request| async {
-        let page = session.client().list_objects(request).await?;
+        let mut page = session.client().list_objects(request).await?;
+        page.found
+            .iter_mut()
+            .for_each(|found| wanted.shorten(&mut found.node));
         Ok((page.found, page.next))
     };
     pages(session, bucket, wanted, page).await
@@ -54,7 +67,14 @@ pub(crate) async fn list_versions(
     wanted: &Wanted,
 ) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
     let page = |request| async {
-        let page = session.client().list_versions(request).await?;
+        let mut page = session.client().list_versions(request).await?;
+        for version in &mut page.versions {
+            wanted.shorten(&mut version.node);
+            // A writer can store any text as the id of the release 0.3.0. The stamp names each version, too.
+            if version.node.is_some() && !is_token(&version.id) {
+                version.id = version_id(version.stored);
+            }
+        }
         Ok((page.versions, page.next))
     };
     pages(session, bucket, wanted, page).await
@@ -74,7 +94,7 @@ async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Positi
             return Ok((found, Some(after).filter(|_| wanted.limit > 0)));
         }
         let request = ListObjectsRequest {
-            target: Some(session.bucket_path(bucket).as_str().into()),
+            target: Some(session.bucket_target(bucket)),
             prefix: wanted.prefix.clone(),
             delimiter: wanted.delimiter.clone(),
             after: Some(after),

@@ -11,9 +11,8 @@ use crate::store::rules::RawRules;
 /// The extended attributes of a bucket's directory, as JSON.
 pub(crate) mod bucket_attributes {
     pub(crate) const CORS: &str = "s3.cors";
-    pub(crate) const LIFECYCLE: &str = "s3.lifecycle";
     pub(crate) const TAGS: &str = "s3.tags";
-    pub(crate) use minfs_client::proto::object_keys::VERSIONING;
+    pub(crate) use minfs_client::proto::object_keys::{LIFECYCLE, VERSIONING};
 }
 
 /// Whether a bucket has versions, as S3 sees it. Every bucket has a past.

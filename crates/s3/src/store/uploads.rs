@@ -10,20 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use minfs_client::proto::admin::Right;
-use minfs_client::proto::object_keys::UPLOADS;
+use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
 use minfs_client::proto::v1::{Delete, DeleteForever, Target};
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::{Deserialize, Serialize};
 
-use crate::store::attributes::Attributes;
+use crate::store::attributes::{Attributes, Copied, MAX_PARTS, etag_of, is_token};
+use crate::store::checksums::StoredChecksum;
 use crate::store::clock::new_id;
 use crate::store::directories::{self, create_directory, delete, implicit};
 use crate::store::error::{Result, StoreError};
+use crate::store::objects::stored_at;
 use crate::store::session::Session;
 use crate::store::write::{self, Content, Stored};
-
-/// The most parts of an upload, as in AWS.
-const MAX_PARTS: i32 = 10_000;
 
 /// The extended attribute of an upload's directory, as JSON.
 const UPLOAD: &str = "s3.upload";
@@ -40,8 +39,49 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
+    /// `None`: a gateway cannot have stored it.
     pub(crate) fn of(node: &Node) -> Option<Self> {
-        serde_json::from_slice(node.extended.get(UPLOAD)?).ok()
+        let upload: Self = serde_json::from_slice(node.extended.get(UPLOAD)?).ok()?;
+        let mut names = upload.algorithm.iter().chain(&upload.checksum_type);
+        let is_valid = node.kind() == Kind::Directory
+            && (1..=MAX_KEY_BYTES).contains(&upload.key.len())
+            && names.all(|name| name.is_empty() || is_token(name));
+        is_valid.then_some(upload)
+    }
+}
+
+/// A part that was uploaded.
+#[derive(Clone)]
+pub(crate) struct Part {
+    /// Of its file.
+    pub(crate) name: String,
+    pub(crate) size: u64,
+    pub(crate) crc32c: Option<u32>,
+    pub(crate) etag: String,
+    pub(crate) checksum: Option<StoredChecksum>,
+    pub(crate) copied: Option<Copied>,
+    /// The stamp at which it was stored.
+    pub(crate) stored: u64,
+}
+
+impl Part {
+    /// With its number. `None`: it is another file.
+    fn of(node: Node) -> Option<(i32, Self)> {
+        let number = node.name.parse().ok()?;
+        part_number(number).ok().filter(|name| *name == node.name)?;
+        let attributes = Attributes::of(&node);
+        let etag = etag_of(&node, &attributes);
+        let content = attributes.content.unwrap_or_default();
+        let part = Self {
+            size: node.size,
+            crc32c: node.crc32c,
+            etag,
+            checksum: content.checksum,
+            copied: content.copied,
+            stored: stored_at(&node),
+            name: node.name,
+        };
+        Some((number, part))
     }
 }
 
@@ -213,16 +253,21 @@ pub(crate) async fn put_part<C: Content>(
 }
 
 /// The parts of an upload by their numbers.
-pub(crate) async fn parts(session: &Session, path: &str) -> Result<BTreeMap<i32, Node>> {
-    let nodes = session.client().list(path).await?;
-    let numbered = nodes
-        .into_iter()
-        .filter_map(|node| Some((node.name.parse().ok()?, node)));
-    Ok(numbered.collect())
+pub(crate) async fn parts(session: &Session, path: &str) -> Result<BTreeMap<i32, Part>> {
+    let (mut pages, mut parts) = (session.client().pages(path, "")?, BTreeMap::new());
+    while let Some(page) = pages.next().await? {
+        parts.extend(page.into_iter().filter_map(Part::of));
+    }
+    Ok(parts)
 }
 
-/// All uploads of a bucket that the user may see, by key and then by id.
-pub(crate) async fn uploads(session: &Session, bucket: &str) -> Result<Vec<(Upload, Node)>> {
+/// Gives `visit` each upload of a bucket that the user may see, with its id and the stamp of its beginning. They come in no order,
+/// and there can be any number of them.
+pub(crate) async fn for_each_upload(
+    session: &Session,
+    bucket: &str,
+    mut visit: impl FnMut(Upload, String, u64),
+) -> Result<()> {
     let top = session.bucket_path(bucket);
     let users = session.client().users().await?;
     let granted = users
@@ -231,21 +276,39 @@ pub(crate) async fn uploads(session: &Session, bucket: &str) -> Result<Vec<(Uplo
         .map(|grant| grant.path);
     let mut places: BTreeSet<String> = granted.filter(|path| Path::new(path).starts_with(&top)).collect();
     places.insert(top);
-    let mut uploads = Vec::new();
     for place in &places {
-        match session.client().list(&format!("{place}/{UPLOADS}")).await {
-            Ok(nodes) => uploads.extend(
-                nodes
-                    .into_iter()
-                    .filter_map(|node| Some((Upload::of(&node)?, node))),
-            ),
-            Err(failure) if matches!(failure.reason(), Some(Reason::NotFound | Reason::NotADirectory)) => (),
+        let directory = format!("{place}/{UPLOADS}");
+        let listed = async {
+            let mut pages = session.client().pages(&directory, "")?;
+            while let Some(page) = pages.next().await? {
+                for node in page {
+                    // Else a writer could name the upload of another user, and have it removed.
+                    let is_here = |upload: &Upload| {
+                        let path = upload_path(session, bucket, &upload.key, &node.name);
+                        path.is_ok_and(|path| path == format!("{directory}/{}", node.name))
+                    };
+                    if let Some(upload) = Upload::of(&node).filter(is_here) {
+                        visit(upload, node.name, node.version);
+                    }
+                }
+            }
+            minfs_client::Result::Ok(())
+        };
+        let listed = listed.await;
+        match listed {
+            // A writer can put anything in the place of the directory. That must not fail the list of others.
+            Err(failure)
+                if matches!(
+                    failure.reason(),
+                    Some(
+                        Reason::NotFound | Reason::NotADirectory | Reason::TooManyLinks | Reason::NameTooLong
+                    )
+                ) => {}
             Err(Error::Denied(_)) if places.len() > 1 => (),
-            Err(failure) => return Err(StoreError::from(failure)),
+            listed => listed?,
         }
     }
-    uploads.sort_by(|(a, x), (b, y)| (&a.key, &x.name).cmp(&(&b.key, &y.name)));
-    Ok(uploads)
+    Ok(())
 }
 
 /// Removes an upload for the user.
@@ -267,7 +330,7 @@ pub(crate) async fn expire_upload(session: &Session, bucket: &str, key: &str, id
             _ => return Ok(()),
         }
     }
-    log::info!("the upload {id} of the bucket {bucket} was never completed");
+    log::info!("the upload {id} of the bucket {bucket:?} was never completed");
     let target = Some(Target {
         directory,
         path: id.to_owned(),

@@ -101,10 +101,40 @@ pub(super) async fn get_key(
 ) -> Result<GetKeyResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
     let users = backend.scanner.state.read(|view| view.users())?;
-    let has_key = |user: &state::User| user.keys.iter().any(|key| key.id == request.id);
-    let found = users.into_iter().find(has_key);
     let unknown = || Refusal::not_found(format!("there is no key {}", request.id));
-    let user = found.ok_or_else(unknown)?.name;
+    let user = holder_of(users, &request.id).ok_or_else(unknown)?;
     let secret = backend.secret_of(&user, &request.id)?.ok_or_else(unknown)?;
     Ok(GetKeyResponse { user, secret })
+}
+
+/// The user with this key. Release 0.3.0 let a user take the id of another user's key: the older key counts then.
+fn holder_of(users: Vec<state::User>, id: &str) -> Option<String> {
+    let holders = users.into_iter().filter_map(|user| {
+        let key = user.keys.iter().find(|key| key.id == id)?;
+        Some((key.since_ms, user.name))
+    });
+    holders.min().map(|(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_keys_with_one_id_the_older_one_counts() {
+        let user = |name: &str, since_ms| state::User {
+            name: name.to_owned(),
+            uid: 0,
+            groups: Vec::new(),
+            grants: [].into(),
+            keys: vec![state::Key {
+                id: "id".to_owned(),
+                sealed: Vec::new(),
+                since_ms,
+            }],
+        };
+        let users = vec![user("anna", 2), user("bob", 1), user("carl", 3)];
+        assert_eq!(holder_of(users.clone(), "id").unwrap(), "bob");
+        assert_eq!(holder_of(users, "other"), None);
+    }
 }

@@ -1,0 +1,223 @@
+//! Content in chunks (`aws-chunked`), before s3s decodes it.
+//!
+//! s3s keeps each chunk in memory until it is complete, and a chunk may announce 4 GiB. Some SDKs send a whole object as one
+//! unsigned chunk, so these are cut into small ones. A signed chunk cannot be cut: it has a limit, and its memory is reserved.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, TryStreamExt, stream};
+use s3s::dto::StreamingBlob;
+use s3s::{Body, S3Error, S3Result, s3_error};
+
+use crate::handlers::content::of_body;
+use crate::http::caller::Caller;
+use crate::memory::Memory;
+
+/// The most bytes of a signed chunk, as in MinIO. SDKs send 64 KiB to 1 MiB.
+const MAX_SIGNED: usize = 16 << 20;
+
+/// A signed chunk up to this size needs no reservation.
+const SMALL: usize = 64 << 10;
+
+/// The most bytes of the line before a chunk, as in s3s.
+const MAX_LINE: usize = 1024;
+
+const LINE_END: Bytes = Bytes::from_static(b"\r\n");
+
+/// The same content, in chunks that s3s can keep in memory.
+pub(crate) fn bounded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Body {
+    let chunks = Chunks {
+        source: body.into(),
+        rest: Bytes::new(),
+        place: Place::BeforeChunk,
+        caller: caller.clone(),
+        memory: memory.clone(),
+    };
+    let groups = stream::try_unfold(chunks, |mut chunks| async move {
+        match chunks.next().await {
+            Ok(pieces) => Ok(pieces.map(|pieces| (stream::iter(pieces).map(Ok), chunks))),
+            Err(failure) => Err(chunks.caller.refuse_body(failure)),
+        }
+    });
+    StreamingBlob::wrap::<_, std::io::Error>(groups.try_flatten()).into()
+}
+
+enum Place {
+    BeforeChunk,
+    /// So many bytes of an unsigned chunk are still to come.
+    InChunk(usize),
+    /// Behind the last chunk. s3s limits what follows.
+    InTrailer,
+}
+
+struct Chunks {
+    source: StreamingBlob,
+    /// What has arrived and is not passed on yet.
+    rest: Bytes,
+    place: Place,
+    caller: Caller,
+    memory: Arc<Memory>,
+}
+
+fn not_valid(why: &str) -> S3Error {
+    s3_error!(IncompleteBody, "the chunks of the content are not valid: {why}")
+}
+
+impl Chunks {
+    /// The next chunk with its line, or the next bytes of the trailer. `None`: the body has ended.
+    async fn next(&mut self) -> S3Result<Option<Vec<Bytes>>> {
+        if !matches!(self.place, Place::InChunk(_)) && !self.has_more().await? {
+            return Ok(None);
+        }
+        let left = match self.place {
+            Place::InChunk(left) => left,
+            Place::InTrailer => return Ok(Some(vec![std::mem::take(&mut self.rest)])),
+            Place::BeforeChunk => {
+                let line = self.line().await?;
+                let (size, signature) = line.split_at(line.find(';').unwrap_or(line.len()));
+                let size =
+                    usize::from_str_radix(size, 16).map_err(|_| not_valid("a size is not a number"))?;
+                let line = Bytes::from(format!("{size:x}{signature}\r\n"));
+                if size == 0 {
+                    self.place = Place::InTrailer;
+                    return Ok(Some(vec![line]));
+                } else if !signature.is_empty() {
+                    return Ok(Some(vec![line, self.signed(size).await?, LINE_END]));
+                }
+                size
+            }
+        };
+        let piece = self.piece(left).await?;
+        self.place = Place::InChunk(left - piece.len());
+        if piece.len() == left {
+            self.end_chunk().await?;
+        }
+        Ok(Some(vec![
+            format!("{:x}\r\n", piece.len()).into(),
+            piece,
+            LINE_END,
+        ]))
+    }
+
+    /// The whole content of a signed chunk.
+    async fn signed(&mut self, size: usize) -> S3Result<Bytes> {
+        if size > MAX_SIGNED {
+            return Err(s3_error!(
+                EntityTooLarge,
+                "a signed chunk has {MAX_SIGNED} bytes at most, not {size}"
+            ));
+        }
+        let reserved = match size > SMALL {
+            true => Some(self.memory.bodies.reserve(self.caller.claimed()?, size).await?),
+            false => None,
+        };
+        // One buffer: a list of tiny pieces would take many times their size.
+        let mut chunk = BytesMut::with_capacity(size);
+        while chunk.len() < size {
+            chunk.extend_from_slice(&self.piece(size - chunk.len()).await?);
+        }
+        self.end_chunk().await?;
+        Ok(match reserved {
+            Some(reserved) => reserved.held_by(chunk.freeze()),
+            None => chunk.freeze(),
+        })
+    }
+
+    async fn end_chunk(&mut self) -> S3Result<()> {
+        self.place = Place::BeforeChunk;
+        match self.line().await?.is_empty() {
+            true => Ok(()),
+            false => Err(not_valid("a chunk is longer than its size")),
+        }
+    }
+
+    /// The next line, without its end.
+    async fn line(&mut self) -> S3Result<String> {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            if line.len() >= MAX_LINE {
+                return Err(not_valid("a line is too long"));
+            }
+            self.has_more().await?;
+            let end = memchr::memchr(b'\n', &self.rest).map_or(MAX_LINE, |at| at + 1);
+            line.extend_from_slice(&self.piece(end.min(MAX_LINE - line.len())).await?);
+        }
+        Ok(String::from_utf8_lossy(&line[..line.len() - 2]).into_owned())
+    }
+
+    /// The next 1 to `most` bytes.
+    async fn piece(&mut self, most: usize) -> S3Result<Bytes> {
+        match self.has_more().await? {
+            true => Ok(self.rest.split_to(most.min(self.rest.len()))),
+            false => Err(not_valid("they end too early")),
+        }
+    }
+
+    /// Waits until `rest` has bytes, or the body ends.
+    async fn has_more(&mut self) -> S3Result<bool> {
+        while self.rest.is_empty() {
+            match self.source.next().await {
+                Some(bytes) => self.rest = bytes.map_err(|failure| of_body(&failure))?,
+                None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::keys::OneKey;
+
+    /// What s3s gets of a body that arrives in these pieces, and the code of the refusal.
+    async fn passed(pieces: &[&str]) -> (String, String) {
+        let pieces: Vec<_> = pieces
+            .iter()
+            .map(|piece| Bytes::from((*piece).to_owned()))
+            .collect();
+        let body = StreamingBlob::wrap(stream::iter(pieces).map(std::io::Result::Ok));
+        let caller = Caller::new(Arc::new(OneKey::new("key", "secret", "anna")));
+        s3s::auth::S3Auth::get_secret_key(&caller, "key").await.unwrap();
+        let (mut body, mut text) = (bounded(body.into(), &caller, &Arc::default()), String::new());
+        while let Some(Ok(bytes)) = body.next().await {
+            text.push_str(str::from_utf8(&bytes).unwrap());
+        }
+        let code = caller
+            .body_failure()
+            .map(|failure| failure.code().as_str().to_owned());
+        (text, code.unwrap_or_default())
+    }
+
+    #[tokio::test]
+    async fn an_unsigned_chunk_is_passed_on_as_it_arrives() {
+        let (text, code) = passed(&["5\r", "\nab", "cde\r", "\n0\r\nsum:", "1\r\n\r\n"]).await;
+        assert_eq!(
+            (&*text, &*code),
+            ("2\r\nab\r\n3\r\ncde\r\n0\r\nsum:1\r\n\r\n", "")
+        );
+        let (text, code) = passed(&["fffffffff\r\nab"]).await;
+        assert_eq!((&*text, &*code), ("2\r\nab\r\n", "IncompleteBody"));
+    }
+
+    #[tokio::test]
+    async fn a_signed_chunk_stays_whole_up_to_its_limit() {
+        let content = "x".repeat(MAX_SIGNED - 1);
+        let pieces = ["1000000;s\r\nx", &content, "\r\n0;s\r\n\r\n"];
+        assert!(passed(&pieces).await == (pieces.concat(), String::new()));
+        assert_eq!(passed(&["1000001;s\r\n"]).await.1, "EntityTooLarge");
+    }
+
+    #[tokio::test]
+    async fn wrong_chunks_are_refused() {
+        for body in [
+            "x\r\n",
+            "1\r\nab\r\n",
+            "2;s\r\na",
+            &format!("{}\r\n", "0".repeat(MAX_LINE - 1)),
+        ] {
+            assert_eq!(passed(&[body]).await.1, "IncompleteBody", "{body}");
+        }
+    }
+}

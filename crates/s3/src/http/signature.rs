@@ -1,0 +1,274 @@
+//! What a signature covers, and how long it is valid. s3s verifies signatures, and checks neither of these fully.
+//!
+//! Invariant: whoever holds a signed request or a presigned URL cannot make it mean something else, or use it for ever.
+
+use std::collections::HashSet;
+
+use http::{HeaderMap, StatusCode, Uri, header};
+use s3s::{S3Error, S3Result, s3_error};
+use time::OffsetDateTime;
+use time::format_description::well_known::{Iso8601, Rfc2822};
+
+use crate::handlers::errors::custom_error;
+use crate::handlers::fields::{parameters_of, text_of};
+
+/// How far the clocks of a client and of the gateway may differ, in seconds, as in AWS.
+const MAX_SKEW: i64 = 15 * 60;
+
+/// The longest life of a presigned URL in seconds, as in AWS.
+const MAX_LIFE: i64 = 7 * 24 * 3600;
+
+/// Version 4 has the first one in its signature anyway. CloudFront adds the second one, and it has no meaning.
+const NEED_NO_SIGNATURE: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
+
+/// How a request is signed. Version 4 names the headers that it covers. Version 2 covers all `x-amz-*` headers.
+#[derive(Debug)]
+pub(crate) enum Signature {
+    Missing,
+    V2Header,
+    V2Url,
+    V4Header(HashSet<String>),
+    V4Url(HashSet<String>),
+}
+
+fn parameter(uri: &Uri, name: &str) -> Option<String> {
+    parameters_of(uri).find_map(|(found, value)| (found == name).then(|| value.into_owned()))
+}
+
+/// The list behind `SignedHeaders=`. It is found by its position, as s3s does: the text may also stand in other parts.
+fn signed_headers_in(authorization: &str) -> Option<&str> {
+    let (_algorithm, rest) = authorization.split_once(|c: char| c.is_ascii_whitespace())?;
+    let rest = rest.splitn(5, '/').nth(4)?.strip_prefix("aws4_request,")?;
+    rest.trim_start()
+        .strip_prefix("SignedHeaders=")?
+        .split(',')
+        .next()
+}
+
+/// s3s would copy a header once for each time that it is named.
+fn names_in(list: &str) -> S3Result<HashSet<String>> {
+    let mut names = HashSet::new();
+    match list.split(';').all(|name| names.insert(name.to_owned())) {
+        true => Ok(names),
+        false => Err(s3_error!(InvalidArgument, "SignedHeaders names a header twice")),
+    }
+}
+
+fn not_signed(name: &str) -> S3Error {
+    s3_error!(AccessDenied, "the signature does not cover the header {name}")
+}
+
+fn too_long() -> S3Error {
+    let why = format!("a presigned URL is valid for 7 days ({MAX_LIFE} seconds) at most");
+    custom_error("AuthorizationQueryParametersError", StatusCode::BAD_REQUEST, why)
+}
+
+impl Signature {
+    /// The signature that s3s will verify.
+    ///
+    /// # Errors
+    /// `InvalidArgument`: there are several, or a header is named twice.
+    pub(crate) fn of(uri: &Uri, headers: &HeaderMap) -> S3Result<Self> {
+        let authorization = text_of(headers, "authorization").unwrap_or_default();
+        let [v2, v4] = ["Signature", "X-Amz-Signature"].map(|name| parameter(uri, name).is_some());
+        let lines = headers.get_all(header::AUTHORIZATION).iter().count();
+        if lines > 1 || v2 && v4 || (v2 || v4) && authorization.starts_with("AWS") {
+            return Err(s3_error!(
+                InvalidArgument,
+                "the request has more than one signature"
+            ));
+        }
+        Ok(match signed_headers_in(&authorization) {
+            _ if v2 => Self::V2Url,
+            _ if v4 => Self::V4Url(names_in(
+                &parameter(uri, "X-Amz-SignedHeaders").unwrap_or_default(),
+            )?),
+            Some(list) => Self::V4Header(names_in(list)?),
+            None if authorization.starts_with("AWS ") => Self::V2Header,
+            None => Self::Missing,
+        })
+    }
+
+    /// Checks a request whose signature is verified. `now`: Unix seconds.
+    pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap, now: i64) -> S3Result<()> {
+        // s3s leaves such a line out of what it verifies.
+        let is_skipped =
+            |name: &str, value: &[u8]| name.starts_with("x-amz-") && str::from_utf8(value).is_err();
+        if let Some((name, _)) = headers
+            .iter()
+            .find(|(name, value)| is_skipped(name.as_str(), value.as_bytes()))
+        {
+            return Err(not_signed(name.as_str()));
+        }
+        let seconds = |name| {
+            parameter(uri, name)
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(i64::MAX)
+        };
+        match self {
+            Self::Missing => Err(s3_error!(AccessDenied, "the request is not signed")),
+            Self::V2Header => check_no_repeats(uri, headers).and_then(|()| check_date(headers, now)),
+            // It does not say when it was made.
+            Self::V2Url if seconds("Expires") > now + MAX_LIFE + MAX_SKEW => Err(too_long()),
+            Self::V2Url => check_no_repeats(uri, headers),
+            Self::V4Url(_) if seconds("X-Amz-Expires") > MAX_LIFE => Err(too_long()),
+            Self::V4Header(signed) | Self::V4Url(signed) => check_covered(signed, uri, headers),
+        }
+    }
+}
+
+/// Refuses a header that version 4 must cover and does not. The query is always covered, and may stand for headers.
+fn check_covered(signed: &HashSet<String>, uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
+    if !signed.contains("host") {
+        return Err(not_signed("host"));
+    }
+    let in_query: HashSet<_> = parameters_of(uri)
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes().to_vec()))
+        .collect();
+    for (name, value) in headers {
+        let name = name.as_str();
+        let is_covered = !name.starts_with("x-amz-")
+            || signed.contains(name)
+            || NEED_NO_SIGNATURE.contains(&name)
+            || in_query.contains(&(name.to_owned(), value.as_bytes().to_vec()));
+        if !is_covered {
+            return Err(not_signed(name));
+        }
+    }
+    Ok(())
+}
+
+/// In version 2, s3s verifies what is there twice as if it were missing. So `?tagging&tagging` could be added to any request.
+fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
+    let single = ["content-md5", "content-type", "date", "x-amz-date"];
+    if let Some(name) = single
+        .iter()
+        .find(|name| headers.get_all(**name).iter().count() > 1)
+    {
+        return Err(not_signed(name));
+    }
+    let mut seen = HashSet::new();
+    match parameters_of(uri).find(|(name, _)| !seen.insert(name.clone())) {
+        Some((name, _)) => Err(s3_error!(
+            AccessDenied,
+            "the signature does not cover the repeated parameter {name}"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a request of version 2 that is not of this time.
+fn check_date(headers: &HeaderMap, now: i64) -> S3Result<()> {
+    // Beside `x-amz-date`, `Date` is not signed.
+    let date = headers.get("x-amz-date").or(headers.get(header::DATE));
+    let date = date.and_then(|date| date.to_str().ok()).unwrap_or_default();
+    let time = OffsetDateTime::parse(&date.replace("UTC", "GMT"), &Rfc2822)
+        .or_else(|_| OffsetDateTime::parse(date, &Iso8601::DEFAULT))
+        .or_else(|_| httpdate::parse_http_date(date).map(OffsetDateTime::from))
+        .map_err(|_| s3_error!(AccessDenied, "the request has no valid Date or x-amz-date"))?;
+    match (time.unix_timestamp() - now).abs() <= MAX_SKEW {
+        true => Ok(()),
+        false => Err(s3_error!(
+            RequestTimeTooSkewed,
+            "the time of the request is more than 15 minutes from that of the gateway: {date}"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2001-01-01 00:00:00 UTC.
+    const NOW: i64 = 978_307_200;
+    const V4_URL: &str = "/b/k?X-Amz-Signature=s&X-Amz-SignedHeaders=host&X-Amz-Expires=";
+
+    /// The code of the refusal. Empty: there is none.
+    fn code(uri: &str, lines: &[(&'static str, &[u8])]) -> String {
+        let (uri, mut headers) = (uri.parse().unwrap(), HeaderMap::new());
+        for (name, value) in lines {
+            headers.append(*name, http::HeaderValue::from_bytes(value).unwrap());
+        }
+        let checked = Signature::of(&uri, &headers).and_then(|found| found.check(&uri, &headers, NOW));
+        checked
+            .err()
+            .map(|failure| failure.code().as_str().to_owned())
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn a_presigned_url_lives_seven_days() {
+        let v2 = |life: i64| code(&format!("/b/k?Signature=s&Expires={}", NOW + life), &[]);
+        let v4 = |life: i64| code(&format!("{V4_URL}{life}"), &[]);
+        assert_eq!([v4(604_800), v2(604_800 + 900)], ["", ""]);
+        assert_eq!(
+            [v4(604_801), v2(604_800 + 901)],
+            ["AuthorizationQueryParametersError"; 2]
+        );
+    }
+
+    #[test]
+    fn a_request_of_version_2_lives_fifteen_minutes() {
+        let signed: (_, &[u8]) = ("authorization", b"AWS key:signature");
+        for (date, refusal) in [
+            ("Mon, 01 Jan 2001 00:15:00 GMT", ""),
+            ("Mon, 01 Jan 2001 00:00:00 UTC", ""),
+            ("Mon, 01 Jan 2001 01:45:00 +0200", ""),
+            ("Mon Jan  1 00:00:00 2001", ""),
+            ("20010101T000000Z", ""),
+            ("Mon, 01 Jan 2001 00:15:01 GMT", "RequestTimeTooSkewed"),
+            ("Sun, 31 Dec 2000 23:44:59 GMT", "RequestTimeTooSkewed"),
+            ("", "AccessDenied"),
+        ] {
+            let (date, fresh) = (date.as_bytes(), b"Mon, 01 Jan 2001 00:00:00 GMT");
+            assert_eq!(code("/", &[signed, ("date", date)]), refusal);
+            assert_eq!(
+                code("/", &[signed, ("date", fresh), ("x-amz-date", date)]),
+                refusal
+            );
+        }
+    }
+
+    #[test]
+    fn no_way_of_writing_a_request_hides_an_unsigned_header() {
+        let added: (_, &[u8]) = ("x-amz-acl", b"private");
+        let scope = "Credential=key/20010101/region/s3/aws4_request";
+        for (algorithm, list, refusal) in [
+            ("AWS4-HMAC-SHA256", "host;x-amz-acl", ""),
+            ("AWS4-HMAC-SHA256", "x-amz-acl", "AccessDenied"),
+            ("AWS4-HMAC-SHA256", "host;X-Amz-Acl", "AccessDenied"),
+            (
+                "AWS4-HMAC-SHA256",
+                "aSignedHeaders=x-amz-acl;host",
+                "AccessDenied",
+            ),
+            ("SignedHeaders=host;x-amz-acl,", "host", "AccessDenied"),
+            ("AWS", "host", "AccessDenied"),
+            ("AWS4-HMAC-SHA256", "host;x-amz-acl;host", "InvalidArgument"),
+        ] {
+            let line = format!("{algorithm} {scope}, SignedHeaders={list}, Signature=s");
+            assert_eq!(
+                code("/", &[("authorization", line.as_bytes()), added]),
+                refusal,
+                "{line}"
+            );
+        }
+        let url = format!("{V4_URL}1&X-Amz-Acl=private");
+        assert_eq!(code(&url, &[added]), "");
+        assert_eq!(
+            code(&url, &[added, ("x-amz-acl", b"public-read")]),
+            "AccessDenied"
+        );
+        assert_eq!(
+            code(&url, &[("authorization", b"AWS nothing")]),
+            "InvalidArgument"
+        );
+        let url = "/b/k?Signature=s&Expires=1";
+        assert_eq!(code(url, &[("x-amz-tagging", b"a=\xff")]), "AccessDenied");
+        assert_eq!(
+            code(url, &[("content-type", b"a"), ("content-type", b"b")]),
+            "AccessDenied"
+        );
+        assert_eq!(code(&format!("{url}&acl&acl"), &[]), "AccessDenied");
+    }
+}

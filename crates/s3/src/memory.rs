@@ -1,0 +1,145 @@
+//! The memory of requests, beside that for blocks.
+//!
+//! A request reserves what it may need before it begins, and waits if that is not free. Invariant: all requests together stay
+//! within a total, and those of one user within a share of it. So some memory is always left for other users.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use s3s::{S3Error, S3Result, s3_error};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// How long a request waits for memory.
+const MAX_WAIT: Duration = Duration::from_secs(15);
+
+/// All budgets of a gateway. They are separate, so that slow senders do not stop reads.
+pub(crate) struct Memory {
+    /// Bodies that are in memory as a whole: XML, the files of forms, signed chunks.
+    pub(crate) bodies: Budget,
+    /// The work of handlers, and their answers until they are sent.
+    pub(crate) work: Budget,
+    /// The fields of large forms, until their signature is verified.
+    pub(crate) unsigned: Budget,
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self {
+            bodies: Budget::new(256 << 20, 200 << 20),
+            work: Budget::new(448 << 20, 384 << 20),
+            unsigned: Budget::new(32 << 20, 32 << 20),
+        }
+    }
+}
+
+/// So many bytes for all users, and a share of them for each.
+pub(crate) struct Budget {
+    total: Arc<Semaphore>,
+    share: u32,
+    max_wait: Duration,
+    shares: Mutex<HashMap<String, Arc<Semaphore>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn slow_down() -> S3Error {
+    s3_error!(SlowDown, "other requests hold the memory that this one needs")
+}
+
+impl Budget {
+    fn new(total: u32, share: u32) -> Self {
+        Self {
+            total: Arc::new(Semaphore::new(total as usize)),
+            share,
+            max_wait: MAX_WAIT,
+            shares: Mutex::default(),
+        }
+    }
+
+    /// Waits until `bytes` are free for this user.
+    ///
+    /// # Errors
+    /// `SlowDown` after [`MAX_WAIT`].
+    pub(crate) async fn reserve(&self, user: &str, bytes: usize) -> S3Result<Reserved> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let new = || Arc::new(Semaphore::new(self.share as usize));
+        let share = lock(&self.shares)
+            .entry(user.to_owned())
+            .or_insert_with(new)
+            .clone();
+        // The share comes first: a user's requests wait for each other, and not in the queue of all users.
+        let both = async {
+            let own = share.acquire_many_owned(bytes).await.ok()?;
+            Some([own, self.total.clone().acquire_many_owned(bytes).await.ok()?])
+        };
+        let permits = tokio::time::timeout(self.max_wait, both).await.ok().flatten();
+        Ok(Reserved(Arc::new(Mutex::new(permits.ok_or_else(slow_down)?))))
+    }
+}
+
+/// Memory of a request. It is free again when the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct Reserved(Arc<Mutex<[OwnedSemaphorePermit; 2]>>);
+
+impl Reserved {
+    /// Takes more. It does not wait, because two requests could wait for each other.
+    ///
+    /// # Errors
+    /// `SlowDown`
+    pub(crate) fn grow(&self, bytes: usize) -> S3Result<()> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        for permit in lock(&self.0).iter_mut() {
+            let more = permit.semaphore().clone().try_acquire_many_owned(bytes);
+            permit.merge(more.map_err(|_| slow_down())?);
+        }
+        Ok(())
+    }
+
+    /// Gives back all but `bytes`.
+    pub(crate) fn shrink_to(&self, bytes: usize) {
+        for permit in lock(&self.0).iter_mut() {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
+        }
+    }
+
+    /// The same bytes. They keep the reservation as long as a part of them is in use.
+    pub(crate) fn held_by(self, bytes: bytes::Bytes) -> bytes::Bytes {
+        struct Held(bytes::Bytes, #[expect(dead_code)] Reserved);
+        impl AsRef<[u8]> for Held {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        bytes::Bytes::from_owner(Held(bytes, self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_user_leaves_memory_for_others_and_all_stay_within_the_total() {
+        let budget = Budget {
+            max_wait: Duration::from_millis(1),
+            ..Budget::new(10, 7)
+        };
+        let is_free = async |user, bytes| budget.reserve(user, bytes).await.is_ok();
+        let hers = budget.reserve("anna", 7).await.unwrap();
+        // Her next request waits, and does not hold up his.
+        let (waiting, his) = tokio::join!(budget.reserve("anna", 1), budget.reserve("bob", 3));
+        assert_eq!(waiting.err().unwrap().code().as_str(), "SlowDown");
+        assert!(!is_free("carl", 1).await);
+        assert!(hers.grow(1).is_err());
+        drop(his.unwrap());
+        hers.shrink_to(2);
+        hers.grow(1).unwrap();
+        let part = hers.held_by(vec![0; 3].into()).slice(..1);
+        assert!(is_free("anna", 4).await && !is_free("anna", 5).await);
+        drop(part);
+        assert!(is_free("anna", 7).await);
+    }
+}

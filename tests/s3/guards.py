@@ -1,0 +1,210 @@
+"""One user cannot stop the gateway or reach another user: limits, signatures, and what writers have stored.
+
+Usage: guards.py ENDPOINT [NAME...], like behaviour.py. GATEWAY_PID names the process. The buckets `forged` and `small` are
+prepared by `tests/cluster/s3_guards.rs`.
+"""
+
+import base64
+import concurrent.futures
+import email.utils
+import hmac
+import http.client
+import os
+import pathlib
+import socket
+import time
+import urllib.parse
+import xml.etree.ElementTree
+import zlib
+
+import botocore.auth
+from behaviour import ENDPOINT, MIB, S3, content, keys, main, put, refused
+from botocore.awsrequest import AWSRequest
+from protocol import KEY, ONCE, V4, presigned, send, unsigned
+
+HOST = urllib.parse.urlsplit(ENDPOINT)
+FORM = {"Content-Type": "multipart/form-data; boundary=x"}
+WEEK = 7 * 24 * 3600
+
+
+def begun(method, url, headers, body=b""):
+    """A connection with the beginning of a request."""
+    connection = socket.create_connection((HOST.hostname, HOST.port), timeout=60)
+    lines = "".join(f"{name}: {value}\r\n" for name, value in ({"Host": HOST.netloc} | headers).items())
+    connection.sendall(f"{method} {url.removeprefix(ENDPOINT)} HTTP/1.1\r\n{lines}\r\n".encode() + body)
+    return connection
+
+
+def code_of(connection):
+    answer = http.client.HTTPResponse(connection)
+    answer.begin()
+    return xml.etree.ElementTree.fromstring(answer.read()).findtext("{*}Code")
+
+
+def head_of_form(fields):
+    head = "--x\r\nContent-Disposition: form-data; name="
+    return ("".join(f'{head}"{name}"\r\n\r\n{value}\r\n' for name, value in fields.items()) + f'{head}"file"\r\n\r\n').encode()
+
+
+def texts(path, element):
+    """Of an answer, which must be well-formed."""
+    answer = send("GET", path)
+    assert answer.status == 200, (path, answer.body)
+    return [found.text for found in xml.etree.ElementTree.fromstring(answer.body).iterfind(f".//{{*}}{element}")]
+
+
+# --- Signatures ---
+
+
+def test_an_unsigned_header_is_refused(bucket):
+    put(bucket, "pay", body=b"not for the uploader")
+    target = {"Bucket": bucket, "Key": "k"}
+    signed = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k")
+    botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(signed)
+    version_4, version_2 = (one.generate_presigned_url("put_object", target) for one in (V4, S3))
+    for added in ({"x-amz-copy-source": f"{bucket}/pay"}, {"x-amz-meta-a": "b"}, {"x-amz-tagging": "a=b"}):
+        for url, headers in ((version_4, {}), (signed.url, dict(signed.headers))):
+            answer = unsigned("PUT", url, headers | added)
+            assert (answer.status, answer.code) == (403, "AccessDenied") and next(iter(added)) in answer.message
+    assert unsigned("PUT", version_2, {"x-amz-copy-source": f"{bucket}/pay"}).status == 403
+    assert unsigned("PUT", f"{version_2}&acl&acl").status == 403
+    assert keys(bucket)[0] == ["pay"]
+    assert unsigned("PUT", version_4, {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", "Content-Type": "a/b"}).status == 200
+
+
+def test_signatures_expire(bucket):
+    put(bucket, "k")
+    for signer, life, status in ((V4, WEEK, 200), (V4, WEEK + 1, 400), (S3, WEEK, 200), (S3, WEEK + 1000, 400), (S3, -5, 403)):
+        url = signer.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "k"}, ExpiresIn=life)
+        assert unsigned("GET", url).status == status, url
+    for age, code in ((800, None), (1000, "RequestTimeTooSkewed"), (-1000, "RequestTimeTooSkewed")):
+        date = email.utils.formatdate(time.time() - age, usegmt=True)
+        signature = base64.b64encode(hmac.digest(KEY.secret_key.encode(), f"GET\n\n\n{date}\n/{bucket}/k".encode(), "sha1"))
+        headers = {"Date": date, "Authorization": f"AWS {KEY.access_key}:{signature.decode()}"}
+        assert unsigned("GET", f"/{bucket}/k", headers).code == code
+
+
+# --- Cost ---
+
+
+def test_too_much_is_refused_before_it_arrives(bucket):
+    fields = S3.generate_presigned_post(bucket, "k")["fields"]
+    for url, headers, body, code in [
+        (presigned("POST", f"{bucket}?delete"), {"Content-Length": 8 * MIB + 1}, b"", "MaxMessageLengthExceeded"),
+        (f"/{bucket}", FORM | {"Content-Length": 60 * MIB}, head_of_form({"key": "k"}), "AccessDenied"),
+        (f"/{bucket}", FORM | {"Content-Length": 65 * MIB}, head_of_form(fields), "EntityTooLarge"),
+    ]:
+        assert code_of(begun("POST", url, headers, body)) == code
+    assert [unsigned("GET", f"/{bucket}?" + "a&" * count).status for count in (500, 501)] == [403, 400]
+
+
+def test_the_largest_requests_are_carried_out(bucket):
+    objects = "".join(f"<Object><Key>{number:04}{'k' * 1020}</Key></Object>" for number in range(1000))
+    body = f"<Delete>{objects}</Delete>".encode()
+    body += b"<!--" + b" " * (8 * MIB - len(body) - 7) + b"-->"
+    assert unsigned("POST", presigned("POST", f"{bucket}?delete"), body=body).body.count(b"<Deleted>") == 1000
+
+    fields = S3.generate_presigned_post(bucket, "k")["fields"]
+    room = (64 << 10) - len(head_of_form(fields | {"x-ignore-a": ""}))
+    for more, size, code in ((0, 64 * MIB, None), (1, 0, "MalformedPOSTRequest"), (0, 64 * MIB + 1, "EntityTooLarge")):
+        body = head_of_form(fields | {"x-ignore-a": "a" * (room + more)}) + bytes(size) + b"\r\n--x--\r\n"
+        assert unsigned("POST", f"/{bucket}", FORM, body).code == code
+    assert S3.head_object(Bucket=bucket, Key="k")["ContentLength"] == 64 * MIB
+
+
+def test_an_unsigned_chunk_has_any_size(bucket):
+    """Some SDKs send a whole object as one."""
+    data = os.urandom(17 * MIB)
+    checksum = base64.b64encode(zlib.crc32(data).to_bytes(4, "big"))
+    for announced, status in ((len(data), 200), (1, 400)):
+        headers = {"x-amz-decoded-content-length": str(announced), "x-amz-trailer": "x-amz-checksum-crc32"}
+        request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k", headers)
+        request.context["checksum"] = {"request_algorithm": {"in": "trailer"}}
+        botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(request)
+        body = b"%x\r\n%b\r\n0\r\nx-amz-checksum-crc32:%b\r\n\r\n" % (len(data), data, checksum)
+        assert unsigned("PUT", request.url, request.headers.items(), body).status == status
+    assert content(bucket, "k") == data
+
+
+def test_many_large_bodies_at_once_stay_within_the_budget(bucket):
+    """Without a budget they would take 800 MiB."""
+    url, length = presigned("POST", f"{bucket}/k?uploadId=00"), 8 * MIB
+    body = (b"<CompleteMultipartUpload>" + b"<Part/>" * (length // 7))[:length]
+    waiting = [begun("POST", url, {"Content-Length": length}) for _ in range(100)]
+    put(bucket, "meanwhile")
+
+    def finish(connection):
+        connection.sendall(body)
+        return code_of(connection)
+
+    with concurrent.futures.ThreadPoolExecutor(len(waiting)) as pool:
+        codes = set(pool.map(finish, waiting))
+    assert "MalformedXML" in codes and codes <= {"MalformedXML", "SlowDown"}, codes
+    status = pathlib.Path(f"/proc/{os.environ['GATEWAY_PID']}/status").read_text()
+    assert int(status.split("VmHWM:")[1].split()[0]) < 500 << 10, status
+
+
+# --- What writers have stored ---
+
+
+def test_stored_values_stay_text(_bucket):
+    names = [f"file-{number}" for number in range(8)]
+    for path in ("forged?prefix=file", "forged?list-type=2&prefix=file", "forged?versions&prefix=file"):
+        assert texts(path, "Key") == names
+        assert set(texts(path, "StorageClass")) == {"STANDARD"}
+        assert all(len(etag) < 40 for etag in texts(path, "ETag"))
+    assert all(version.isalnum() for version in texts("forged?versions&prefix=file", "VersionId"))
+    for name in names:
+        for query in ("", "?partNumber=1", "?tagging", "?attributes"):
+            headers = {"x-amz-checksum-mode": "ENABLED"}
+            if query == "?attributes":
+                headers["x-amz-object-attributes"] = "ETag,Checksum,ObjectParts,StorageClass"
+            answer = send("GET", f"forged/{name}{query}", headers)
+            assert answer.status in (200, 206) and "injected" not in answer.headers, (name, query, answer.body)
+            assert answer.body == b"x" or xml.etree.ElementTree.fromstring(answer.body).find(".//{*}injected") is None
+        S3.copy_object(Bucket="forged", Key="copy", CopySource=f"forged/{name}")
+    assert texts("forged?uploads", "Key") == ["k\r"]
+    assert texts("forged/k%0D?uploadId=0a", "PartNumber") == ["1"]
+    assert texts("forged?tagging", "Value") == ["\ufffd\r<"]
+    assert texts("forged?lifecycle", "Prefix") == ["link/"]
+    assert "forged" in texts("", "Name")
+
+
+def test_each_key_is_listed_in_valid_xml(bucket):
+    names = ["a\x01", "a\x02", "a\r", "a\r\n", "ab", "a\uffff", "\ufffd%a", "\ufffd%b"]
+    shown = ["a\ufffd", "a\ufffd", "a\r", "a\r\n", "ab", "a\ufffd", "\ufffd%a", "\ufffd%b"]
+    put(bucket, *names)
+    for name in names:
+        S3.create_multipart_upload(Bucket=bucket, Key=name)
+    assert keys(bucket)[0] == names
+    for query, marker, element in (("max-keys=1", "marker", "NextMarker"), ("versions&max-keys=1", "key-marker", "NextKeyMarker"),
+                                   ("uploads&max-uploads=1", "key-marker", "NextKeyMarker")):
+        found, behind = [], ""
+        for _ in names:
+            path = f"{bucket}?{query}&{marker}={urllib.parse.quote(behind, safe='')}"
+            found += texts(path, "Key")
+            behind = "".join(texts(path, element))
+        assert found == shown, (query, found)
+    assert S3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a\r"}]})["Deleted"] == [{"Key": "a\r"}]
+    assert "a\r" not in keys(bucket)[0]
+
+
+# --- Quotas ---
+
+
+def test_uploads_count_for_the_quota(_bucket):
+    """The quota is 1 MiB."""
+    target, body = {"Bucket": "small", "Key": "k"}, bytes(400 << 10)
+    upload = target | {"UploadId": S3.create_multipart_upload(**target)["UploadId"]}
+    for number in (1, 2, 2):
+        S3.upload_part(**upload, PartNumber=number, Body=body)
+    refused("QuotaExceeded", 403, ONCE.upload_part, **upload, PartNumber=3, Body=body)
+    refused("QuotaExceeded", 403, ONCE.put_object, **target, Body=body)
+    S3.abort_multipart_upload(**upload)
+    for size in (MIB - 1, MIB):
+        S3.put_object(**target, Body=bytes(size))
+    refused("QuotaExceeded", 403, ONCE.put_object, **target, Body=bytes(MIB + 1))
+
+
+if __name__ == "__main__":
+    main(globals())
