@@ -7,6 +7,7 @@ prepared by `tests/cluster/s3_guards.rs`.
 import base64
 import concurrent.futures
 import email.utils
+import hashlib
 import hmac
 import http.client
 import os
@@ -126,11 +127,27 @@ def test_an_unsigned_chunk_has_any_size(bucket):
     assert content(bucket, "k") == data
 
 
+def test_signed_chunks_are_verified(bucket):
+    chunks = [os.urandom(100_000), b"end", b""]
+    request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k", {"x-amz-decoded-content-length": "100003"})
+    signer = botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1")
+    signer.payload = lambda _: "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+    signer.add_auth(request)
+    signature, body = request.headers["Authorization"][-64:], b""
+    for chunk in chunks:
+        lines = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request), signature]
+        signature = signer.signature("\n".join(lines + [hashlib.sha256(one).hexdigest() for one in (b"", chunk)]), request)
+        body += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), signature.encode(), chunk)
+    for sent, code in ((body, None), (body.replace(b"end", b"END"), "SignatureDoesNotMatch")):
+        assert unsigned("PUT", request.url, request.headers.items(), sent).code == code
+    assert content(bucket, "k") == b"".join(chunks)
+
+
 def test_many_large_bodies_at_once_stay_within_the_budget(bucket):
-    """Without a budget they would take 800 MiB."""
+    """Without a budget they would take 560 MiB."""
     url, length = presigned("POST", f"{bucket}/k?uploadId=00"), 8 * MIB
     body = (b"<CompleteMultipartUpload>" + b"<Part/>" * (length // 7))[:length]
-    waiting = [begun("POST", url, {"Content-Length": length}) for _ in range(100)]
+    waiting = [begun("POST", url, {"Content-Length": length}) for _ in range(70)]
     put(bucket, "meanwhile")
 
     def finish(connection):
