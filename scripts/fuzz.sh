@@ -1,18 +1,21 @@
 #!/usr/bin/env bash
-# Runs the fuzz targets (src/fuzzing.rs) with inputs from libFuzzer.
+# Runs the fuzz targets (fuzzing.rs in each crate) with inputs from libFuzzer.
 #
 #   scripts/fuzz.sh [--seconds N] [--seed N] [--asan] [TARGET...]
 #
 # Each target runs for N seconds (default 10). It starts with the inputs in fuzz/seeds/ and those that earlier runs found
 # useful (fuzz/corpus/, not in git). With the same seed it tries the same inputs, as far as the time allows. An input that
 # fails is saved in fuzz/artifacts/. Copy it to fuzz/seeds/ when the cause is fixed: then `cargo test` always tries it. The
-# script works with stable Rust. It compiles only this crate with coverage and takes everything else from the tests' build.
+# script works with stable Rust. It compiles the crates with targets with coverage, and takes the others from the tests' build.
+# An input fails if it panics, runs for 20 seconds, or allocates more than 64 MiB at once.
 # With --asan, cargo-fuzz compiles everything with nightly Rust and the address sanitizer, which takes minutes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 CARGO_FUZZ=0.13.2
-ALL=(path command snapshot peer_messages client_requests)
+# Each target has a directory of seeds.
+ALL=(fuzz/seeds/*)
+ALL=("${ALL[@]##*/}")
 
 usage() {
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'
@@ -62,7 +65,8 @@ for target in "${targets[@]}"; do
     mkdir -p "fuzz/corpus/$target" "fuzz/artifacts/$target"
     log=$(mktemp)
     status=0
-    "$programs/$target" -max_total_time="$seconds" -seed="$seed" -rss_limit_mb=2048 -timeout=20 \
+    MINFS_FUZZ_TARGET=$target "$programs/fuzz" -max_total_time="$seconds" -seed="$seed" \
+        -rss_limit_mb=2048 -malloc_limit_mb=64 -timeout=20 \
         -artifact_prefix="fuzz/artifacts/$target/" \
         "fuzz/corpus/$target" "fuzz/seeds/$target" >"$log" 2>&1 || status=$?
     if ((status == 0)); then

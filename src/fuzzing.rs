@@ -1,8 +1,8 @@
 //! The fuzz targets: functions that take any bytes and panic if an invariant is violated.
 //!
-//! `fuzz/` has a libFuzzer program for each target. `scripts/fuzz.sh` builds and runs them. The tests below run every
-//! input in `fuzz/seeds/`, so that a mended fault stays mended. Servers do not contain this module: it needs the
-//! feature `fuzzing`, or a test build.
+//! Other crates have such a module, too. `fuzz/` has the libFuzzer program for all targets, and `scripts/fuzz.sh` builds and runs
+//! it. The tests run every input in `fuzz/seeds/`, so that a mended fault stays mended. Servers do not contain these modules: they
+//! need the feature `fuzzing`, or a test build.
 
 use minfs_proto::codec::refused;
 use minfs_proto::dfs;
@@ -10,7 +10,7 @@ use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
 use prost::Message;
 use prost::bytes::Bytes;
 
-pub use crate::raft::fuzzing::peer_messages;
+pub use crate::raft::fuzzing::{log_tail, peer_messages};
 pub use crate::storage::fuzzing::{command, snapshot};
 
 use crate::actors::data_servers::block_report::BlockReport;
@@ -19,13 +19,14 @@ use crate::domain::command::RequestId;
 /// Takes any bytes. Panics if an invariant is violated.
 pub type Target = fn(&[u8]);
 
-/// All targets, by name.
-pub const TARGETS: [(&str, Target); 5] = [
+/// The targets of this crate, by name.
+pub const TARGETS: [(&str, Target); 6] = [
     ("path", path),
     ("command", command),
     ("snapshot", snapshot),
     ("peer_messages", peer_messages),
     ("client_requests", client_requests),
+    ("log_tail", log_tail),
 ];
 
 /// The longest message of a refusal, in bytes. gRPC sends it in a header.

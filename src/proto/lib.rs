@@ -21,6 +21,8 @@ mod convert;
 pub mod direct_reads;
 pub mod etcd;
 mod file_counts;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 pub mod heartbeat;
 pub mod ids;
 pub mod metadata;

@@ -7,6 +7,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, V
 use prost::Message;
 
 use super::convert::{FromProto, Span, ToProto, append_result, snapshot_from_meta};
+pub use super::log_store::fuzzing::log_tail;
 use super::log_store::record::Record;
 use super::types::{LogId, StoredMembership, TypeConfig, Vote};
 

@@ -75,6 +75,8 @@ mod cluster;
 mod endpoints;
 mod error;
 pub mod files;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod gather;
 mod legacy_server;
 mod moment;

@@ -19,6 +19,8 @@ mod admission;
 pub mod block_store;
 mod direct_reads;
 mod fetch;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod guard;
 mod heartbeat;
 mod identity;

@@ -10,6 +10,8 @@ pub mod accounts;
 mod authority;
 mod certificates;
 mod channel;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod guesses;
 mod hosts;
 mod identity;

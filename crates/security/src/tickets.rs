@@ -172,10 +172,14 @@ impl TicketOffice {
         if secret.len() != SECRET_BYTES {
             return Err(invalid("must have 32 bytes: copy it from another MetaServer"));
         }
-        Ok(TicketOffice {
-            secret: Some(Arc::new(hmac::Key::new(HMAC_SHA256, &secret))),
+        Ok(TicketOffice::with_secret(&secret, old_data_servers))
+    }
+
+    pub(crate) fn with_secret(secret: &[u8], old_data_servers: &[String]) -> TicketOffice {
+        TicketOffice {
+            secret: Some(Arc::new(hmac::Key::new(HMAC_SHA256, secret))),
             old_data_servers: old_data_servers.into(),
-        })
+        }
     }
 
     /// The ids of the DataServers that know neither tickets nor encryption.

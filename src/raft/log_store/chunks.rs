@@ -81,7 +81,7 @@ pub fn load(dir: &Path) -> io::Result<Index> {
                 ),
             ));
         }
-        replay(&mut index, &path, Some(chunk) == chunks.last())?;
+        replay(&mut index, (&path, read(&path)?), Some(chunk) == chunks.last())?;
     }
     let first = index.state.purged.next_index();
     if index.entries().start > first {
@@ -95,8 +95,8 @@ pub fn load(dir: &Path) -> io::Result<Index> {
 }
 
 /// Applies the records of one file.
-fn replay(index: &mut Index, path: &Path, is_newest: bool) -> io::Result<()> {
-    let (bytes, mut at) = (read(path)?, 0);
+pub(super) fn replay(index: &mut Index, (path, bytes): (&Path, Bytes), is_newest: bool) -> io::Result<()> {
+    let mut at = 0;
     index.begin_chunk();
     let error = loop {
         let (record, length) = match Record::decode(&bytes.slice(at..)) {

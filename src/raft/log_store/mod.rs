@@ -25,6 +25,8 @@ use tokio::sync::oneshot;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 pub(super) mod chunks;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzzing;
 mod index;
 pub(super) mod record;
 mod tail;

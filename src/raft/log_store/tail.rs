@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::record::{CHECKPOINT, COMMIT, ENTRY, Record, Unreadable, VOTE};
 
 /// The bytes that a disk writes at once.
-const SECTOR: usize = 512;
+pub const SECTOR: usize = 512;
 
 /// A complete record may begin with fewer zeros than this. So only this many zeros show that a sector is missing.
 const MIN_MISSING_ZEROS: usize = 4;

@@ -54,6 +54,8 @@ use self::index::{Blocks, Index, State};
 use self::layout::Layout;
 pub use self::packs::Compaction;
 use self::packs::Packs;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use self::packs::fuzzing::fuzz_pack;
 pub use self::read::{BlockReader, ReadError};
 pub use self::rescan::Rescanned;
 pub use self::space::{Space, space};

@@ -21,7 +21,7 @@ const MAX_RULES: usize = 1000;
 const MAX_CORS_RULES: usize = 100;
 
 /// Turns a configuration of s3s into that of the store, or back. Their fields have the same names.
-fn translated<T: DeserializeOwned>(from: impl Serialize) -> S3Result<T> {
+pub(crate) fn translated<T: DeserializeOwned>(from: impl Serialize) -> S3Result<T> {
     let translated = serde_json::to_value(from).and_then(serde_json::from_value);
     translated.map_err(|why| s3_error!(MalformedXML, "the configuration is not understood: {why}"))
 }

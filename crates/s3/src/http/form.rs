@@ -187,11 +187,11 @@ pub(crate) async fn answer(
 
 /// What comes before the file.
 #[derive(Debug, PartialEq, Eq)]
-struct Form {
+pub(crate) struct Form {
     /// With its two dashes.
     boundary: String,
     /// Names in lower case. The name of the file is in place of `${filename}`.
-    fields: Vec<(String, String)>,
+    pub(crate) fields: Vec<(String, String)>,
 }
 
 /// The value of `name` in a header such as `form-data; name="a"; filename="b"`.
@@ -247,7 +247,7 @@ impl Form {
     }
 
     /// The fields and what follows them. `None`: the file has not begun.
-    fn parse<'b>(begun: &'b [u8], boundary: &str) -> Option<(S3Result<Self>, &'b [u8])> {
+    pub(crate) fn parse<'b>(begun: &'b [u8], boundary: &str) -> Option<(S3Result<Self>, &'b [u8])> {
         let boundary = format!("--{boundary}");
         let between = format!("\r\n{boundary}\r\n");
         let mut rest = &begun[find(begun, &between.as_bytes()[2..])? + between.len() - 2..];
@@ -298,7 +298,7 @@ impl Form {
     }
 
     /// The form with some of its fields. `file`: its content.
-    fn body(
+    pub(crate) fn body(
         &self,
         is_wanted: impl Fn(&str) -> bool,
         file: impl Stream<Item = std::io::Result<Bytes>> + Send + Sync + 'static,
@@ -333,7 +333,7 @@ impl Form {
     }
 
     /// The headers of a put that means the same.
-    fn headers(&self) -> S3Result<HeaderMap> {
+    pub(crate) fn headers(&self) -> S3Result<HeaderMap> {
         let mut headers = HeaderMap::new();
         for (name, value) in &self.fields {
             let (name, value) = match name.as_str() {

@@ -156,7 +156,7 @@ const CORS_ELEMENTS: &[&str] = &[
     "CORSRule/MaxAgeSeconds#",
 ];
 
-const LIFECYCLE_ELEMENTS: &[&str] = &[
+pub(crate) const LIFECYCLE_ELEMENTS: &[&str] = &[
     "Rule/AbortIncompleteMultipartUpload/DaysAfterInitiation#",
     "Rule/Expiration/Date",
     "Rule/Expiration/Days#",

@@ -17,7 +17,7 @@ use crate::store::checksums::{StoredChecksum, is_checksum_value};
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
 /// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
-const PART_SIZES: &str = "s3.parts";
+pub(crate) const PART_SIZES: &str = "s3.parts";
 
 /// The most entries of [`OfContent::parts`] in JSON.
 const MAX_LISTED_SIZES: usize = 500;

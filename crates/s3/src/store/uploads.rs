@@ -25,7 +25,7 @@ use crate::store::session::Session;
 use crate::store::write::{self, Content, Stored};
 
 /// The extended attribute of an upload's directory, as JSON.
-const UPLOAD: &str = "s3.upload";
+pub(crate) const UPLOAD: &str = "s3.upload";
 
 /// What an upload is for.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -209,7 +209,9 @@ impl PackFile {
             found.push((head, good));
         }
         let last_flush = found.iter().map(|(head, _)| head.group).max().unwrap_or(HEADER);
-        found.retain(|(head, good)| *good || head.group < last_flush);
+        // A record of an earlier flush cannot reach beyond the file.
+        let is_inside = |head: &Head| u64::from(head.offset + head.size()) <= size;
+        found.retain(|(head, good)| *good || head.group < last_flush && is_inside(head));
         let ends = found.iter().map(|(head, _)| head.offset + head.size());
         Contents {
             end: ends.max().unwrap_or(HEADER),

@@ -114,7 +114,10 @@ impl Head {
         };
         // A file with another name than it had is no pack.
         let own = head.length.is_none() || head.before == (pack, head.offset);
-        own.then_some(head)
+        // A pack has less than 4 GiB, so no sum of a position and a size overflows.
+        let length = u64::from(head.length.unwrap_or(0));
+        let end = u64::from(head.offset) + (HEAD + 4 * chunks(length)) as u64 + length;
+        (own && end.next_multiple_of(8) <= u32::MAX.into()).then_some(head)
     }
 
     pub fn size(&self) -> u32 {
@@ -201,7 +204,18 @@ pub(super) fn read_footer(
         .chunks_exact(HEAD)
         .map(|bytes| Head::decode(bytes, pack, nonce))
         .collect();
-    Ok(heads.map(|heads| (heads, end)))
+    Ok(heads
+        .filter(|heads| are_in_order(heads, end))
+        .map(|heads| (heads, end)))
+}
+
+/// Whether the records follow each other, between the header and `end`.
+fn are_in_order(heads: &[Head], end: u32) -> bool {
+    let behind = |at, head: &Head| (head.offset >= at).then(|| head.offset + head.size());
+    heads
+        .iter()
+        .try_fold(HEADER, behind)
+        .is_some_and(|last| last <= end)
 }
 
 fn trailer(file: &File, size: u64) -> io::Result<Option<[u8; TRAILER]>> {

@@ -27,6 +27,8 @@ mod committer;
 mod compaction;
 mod file;
 mod format;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzzing;
 #[cfg(test)]
 mod tests;
 mod unpack;

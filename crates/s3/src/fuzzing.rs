@@ -1,0 +1,146 @@
+//! The fuzz targets of this crate. `minfs::fuzzing` explains them.
+
+use futures::executor::block_on;
+use futures::{TryStreamExt, stream};
+use minfs_client::proto::object_keys::ATTRIBUTES;
+use minfs_client::{Kind, Node};
+use s3s::dto::BucketLifecycleConfiguration;
+use s3s::xml::{Deserialize, Deserializer};
+
+use crate::handlers::configuration::translated;
+use crate::handlers::properties::{headers_of, metadata_in};
+use crate::http::form::Form;
+use crate::http::operations::LIFECYCLE_ELEMENTS;
+use crate::http::xml::plain_xml;
+use crate::store::attributes::{Attributes, MAX_PARTS, PART_SIZES, etag_of};
+use crate::store::rules::{DAY_MS, Expiration, RawRules, Rule};
+use crate::store::settings::{BucketSettings, bucket_attributes};
+use crate::store::uploads::{UPLOAD, Upload};
+
+type Target = fn(&[u8]);
+
+/// All targets, by name.
+pub const TARGETS: [(&str, Target); 3] = [
+    ("form", form),
+    ("attributes", attributes),
+    ("lifecycle", lifecycle),
+];
+
+/// The body of a form with the boundary `x`. s3s checks the policy with the fields as they are written again, so these must be
+/// the same.
+fn form(data: &[u8]) {
+    let Some((Ok(form), file)) = Form::parse(data, "x") else {
+        return;
+    };
+    let _ = form.headers();
+    let written: Vec<_> =
+        block_on(form.body(|_| true, stream::empty()).try_collect()).expect("it is in memory");
+    let written = written.concat();
+    let (again, _) = Form::parse(&written, "x").expect("a form that was written can be read");
+    // The written form names no file.
+    let fields = form
+        .fields
+        .iter()
+        .map(|(name, value)| (name.clone(), value.replace("${filename}", "")));
+    if let Ok(again) = again {
+        assert_eq!(again.fields, fields.collect::<Vec<_>>());
+    }
+    // The answer does not depend on how much of the file has arrived.
+    let (early, _) = Form::parse(&data[..data.len() - file.len()], "x").expect("the file has begun");
+    assert_eq!(early.ok(), Some(form));
+}
+
+/// What any writer can store with a file or a directory. The bytes behind the first NUL are the packed sizes of the parts.
+fn attributes(data: &[u8]) {
+    let mut parts = data.splitn(2, |byte| *byte == 0).map(<[u8]>::to_vec);
+    let (json, sizes) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let names = [
+        ATTRIBUTES,
+        UPLOAD,
+        bucket_attributes::CORS,
+        bucket_attributes::TAGS,
+    ];
+    let stored = names.into_iter().map(|name| (name.to_owned(), json.clone()));
+    let mut node = Node {
+        size: 10,
+        crc32c: Some(7),
+        extended: stored.chain([(PART_SIZES.to_owned(), sizes)]).collect(),
+        ..Node::default()
+    };
+    let directory = Node {
+        kind: Kind::Directory.into(),
+        ..node.clone()
+    };
+    let _ = (BucketSettings::of(&directory), Upload::of(&directory));
+    let read = Attributes::of(&node);
+    let _ = (headers_of(&read), metadata_in(&read), read.part_checksum(1));
+    let (etag, sizes) = (etag_of(&node, &read), read.part_sizes());
+    assert!(
+        !etag.contains(|c: char| c.is_control() || "<>&\"".contains(c)),
+        "{etag:?}"
+    );
+    assert!(
+        sizes.len() <= MAX_PARTS as usize && (sizes.is_empty() || sizes.iter().sum::<u64>() == node.size)
+    );
+
+    // A change of the tags stores all of them again. Runs of equal parts may be split then.
+    node.extended = read.change().set_extended;
+    let again = Attributes::of(&node);
+    assert_eq!(again.part_sizes(), sizes);
+    let [read, again] = [read, again].map(|mut attributes| {
+        attributes
+            .content
+            .iter_mut()
+            .for_each(|content| content.parts.clear());
+        attributes
+    });
+    assert_eq!(again, read);
+}
+
+/// Lifecycle rules as a client sends them (XML), or as they are stored (JSON). They mean the same after they were stored.
+fn lifecycle(data: &[u8]) {
+    let Some(raw) = sent_rules(data).or_else(|| stored_rules(data.to_vec())) else {
+        return;
+    };
+    let checked = |raw: &RawRules| {
+        raw.rules
+            .iter()
+            .map(|rule| rule.checked().ok())
+            .collect::<Vec<_>>()
+    };
+    let rules = checked(&raw);
+    rules.iter().flatten().for_each(deletes_nothing_at_once);
+    let stored = stored_rules(serde_json::to_vec(&raw).expect("rules can be stored"));
+    // JSON with very many levels is written, and not read.
+    assert!(stored.map_or(rules.contains(&None), |stored| checked(&stored) == rules));
+}
+
+fn sent_rules(body: &[u8]) -> Option<RawRules> {
+    let xml = plain_xml(body, LIFECYCLE_ELEMENTS).ok()?;
+    assert_eq!(
+        plain_xml(xml.as_bytes(), LIFECYCLE_ELEMENTS).ok().as_ref(),
+        Some(&xml)
+    );
+    let sent = BucketLifecycleConfiguration::deserialize(&mut Deserializer::new(xml.as_bytes()));
+    translated(sent.ok()?).ok()
+}
+
+fn stored_rules(json: Vec<u8>) -> Option<RawRules> {
+    let bucket = Node {
+        extended: [(bucket_attributes::LIFECYCLE.to_owned(), json)].into(),
+        ..Node::default()
+    };
+    BucketSettings::of(&bucket).lifecycle
+}
+
+fn deletes_nothing_at_once(rule: &Rule) {
+    match rule.expiration {
+        Some(Expiration::Days(days)) => assert!(days > 0),
+        Some(Expiration::Date(ms)) => assert_eq!(ms % DAY_MS, 0),
+        Some(Expiration::ExpiredDeleteMarker) | None => {}
+    }
+    assert!(rule.upload_days != Some(0) && rule.noncurrent.is_none_or(|noncurrent| noncurrent.days > 0));
+}
+
+#[cfg(test)]
+include!("../../../fuzz/replay.rs");

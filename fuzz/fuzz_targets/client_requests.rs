@@ -1,4 +1,0 @@
-//! See `minfs::fuzzing::client_requests`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| minfs::fuzzing::client_requests(data));

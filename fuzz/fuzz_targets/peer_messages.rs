@@ -1,4 +1,0 @@
-//! See `minfs::fuzzing::peer_messages`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| minfs::fuzzing::peer_messages(data));

@@ -1,4 +1,0 @@
-//! See `minfs::fuzzing::snapshot`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| minfs::fuzzing::snapshot(data));

@@ -1,0 +1,57 @@
+//! The fuzz targets of this crate. `minfs::fuzzing` explains them.
+
+use crate::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
+use crate::path::CleanPath;
+use crate::pem::{self, Block, Content};
+
+type Target = fn(&[u8]);
+
+/// All targets, by name.
+pub const TARGETS: [(&str, Target); 2] = [("object_key", object_key), ("pem", pem)];
+
+/// Each key has a clean path that leads back to it. `*` stands for 61 letters, so that short inputs have long parts.
+fn object_key(data: &[u8]) {
+    let text = String::from_utf8_lossy(data).replace('*', &"x".repeat(61));
+    let key = &text[..text.floor_char_boundary(MAX_KEY_BYTES)];
+    // Other programs store any name.
+    let _ = Meaning::of(key);
+    assert!(stamp_of(key).is_none_or(|stamp| version_id(stamp) == key));
+    if key.contains('\0') {
+        return;
+    }
+    let path = path_of(key);
+    assert_eq!(
+        CleanPath::parse(&path).as_ref().map(CleanPath::as_str),
+        Ok(&*path)
+    );
+    let names: Vec<_> = key.split('/').flat_map(names_of).collect();
+    assert_eq!(names, path[1..].split('/').collect::<Vec<_>>());
+    let parts = names.iter().map(|name| match Meaning::of(name) {
+        Meaning::Part(part) => format!("{part}/"),
+        Meaning::Beginning(piece) => piece.to_owned(),
+        Meaning::Itself | Meaning::Uploads => panic!("{key:?} has the name {name}"),
+    });
+    assert_eq!(parts.collect::<String>(), format!("{key}/"));
+}
+
+/// What was read is read again from its usual form. No block of an accepted file is lost.
+fn pem(data: &[u8]) {
+    for content in [
+        Content::Certificates,
+        Content::Chain,
+        Content::Key,
+        Content::Lists,
+    ] {
+        let Ok(blocks) = pem::parse(data, content) else {
+            continue;
+        };
+        let written: String = blocks.iter().map(Block::to_pem).collect();
+        assert!(pem::parse(written.as_bytes(), content).as_ref() == Ok(&blocks));
+        if matches!(content, Content::Certificates | Content::Lists) && !data.contains(&b'#') {
+            assert!(data.windows(6).filter(|six| six == b"-BEGIN").count() <= blocks.len());
+        }
+    }
+}
+
+#[cfg(test)]
+include!("../../fuzz/replay.rs");
