@@ -103,6 +103,7 @@ fn record(last: &mut LogId, commands: Vec<Command>) -> LogRecord {
 
 fn create(path: &str, kind: NewKind) -> Command {
     Command {
+        max_file_size: None,
         time_ms: chrono::Utc::now().timestamp_millis(),
         request_id: None,
         digest: 0,

@@ -195,6 +195,7 @@ impl TestState {
         let disk = &mut *self.0.borrow_mut();
         disk.index += 1;
         let command = Command {
+            max_file_size: None,
             time_ms: 1_700_000_000_000 + disk.index as i64,
             request_id: None,
             digest: 0,
@@ -261,6 +262,7 @@ pub fn expire_all() -> Op {
 /// Allocates blocks for a file as old clients do.
 pub fn allocate(path: &str, size: u64, plan: Option<AllocationPlan>) -> Op {
     Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target(path),
         size,
         plan,

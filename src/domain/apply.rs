@@ -1,45 +1,80 @@
-//! Applies a committed command to the state.
+//! Applies the commands of a committed log entry to the state.
 //!
-//! Every node calls [`apply`] for every committed command, in the order of the log. The result depends only on the
-//! state and the command, so all nodes get the same state and the same answers.
+//! Every node calls [`apply`] for every committed entry, in the order of the log. The result depends only on the
+//! state and the commands, so all nodes get the same state and the same answers.
 //!
-//! Invariant: a refused command changes nothing, except that its request id is recorded.
+//! Invariants:
+//! - A refused command changes nothing, except that its request id is recorded, and that a write which a quota refuses is
+//!   abandoned.
+//! - An entry takes a bounded amount of [`work`](super::work). A change that needs more is reverted.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::access::Access;
-use super::command::{
-    Applied, ClientOp, Command, Condition, Group, Op, Outcome, Refusal, RequestId, UpkeepOp,
-};
+use super::command::{Applied, ClientOp, Command, Condition, Group, Op, Outcome, Refusal, UpkeepOp};
 use super::past::Cause;
-use super::state::{Counters, Directory};
-use super::tables::{ReadTables, RequestRecord, Tables};
+use super::state::{Counters, Directory, WITH_LIMITS};
+use super::tables::{ReadTables, Tables};
+use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
-    compose, epoch, expiry, forget, format, inline, keys, namespace, replicas, restore, servers, users,
-    writes,
+    allocations, compose, epoch, expiry, forget, format, inline, keys, namespace, replicas, requests,
+    restore, servers, users, writes,
 };
 
-/// How long the answer to a request with an id is kept, in milliseconds of the leaders' clocks.
-pub const REQUEST_TTL_MS: i64 = 10 * 60 * 1000;
-
-/// The most requests whose answers are kept.
-pub const MAX_REQUESTS: u64 = 200_000;
-
-/// Applies one committed command.
+/// Applies the commands of one log entry.
 ///
 /// # Errors
 /// Only errors of the tables. The caller must then discard the whole batch.
-pub fn apply<T: Tables>(tables: &mut T, command: &Command) -> Result<Applied, T::Error> {
+pub fn apply<T: Tables>(tables: &mut T, commands: &[Command]) -> Result<Vec<Applied>, T::Error> {
+    let mut spent = 0;
+    let each = commands
+        .iter()
+        .map(|command| apply_once(tables, command, &mut spent));
+    each.collect()
+}
+
+/// Applies a command, unless it is a repeat. `spent`: the work of the entry so far.
+fn apply_once<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
     let Some(id) = &command.request_id else {
-        return perform(tables, command);
+        return perform_bounded(tables, command, spent);
     };
     if let Some(first) = tables.request(id)? {
         return Ok(first.answer(command.digest));
     }
-    let applied = perform(tables, command)?;
-    record_request(tables, id, command, &applied)?;
+    let applied = perform_bounded(tables, command, spent)?;
+    if applied != Ok(Outcome::Postponed) {
+        requests::record(tables, id, command, &applied)?;
+    }
     Ok(applied)
+}
+
+fn perform_bounded<T: Tables>(
+    tables: &mut T,
+    command: &Command,
+    spent: &mut u64,
+) -> Result<Applied, T::Error> {
+    let has_limits = tables.counters()?.format >= WITH_LIMITS;
+    let allowed = if has_limits { allowance(*spent) } else { u64::MAX };
+    // Upkeep comes in small commands, and a change of a user reads each user at most once. Neither may fail.
+    let limit = match &command.op {
+        Op::Client(_) | Op::Group(_) => allowed,
+        Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),
+        Op::User(_) | Op::Upkeep(_) => u64::MAX,
+    };
+    let mut metered = Metered::new(tables, limit, has_limits);
+    let result = match limit {
+        u64::MAX => perform(&mut metered, command),
+        _ => metered.whole(|tables| perform(tables, command)),
+    };
+    *spent = spent.saturating_add(metered.spent());
+    match result {
+        Ok(applied) => Ok(applied),
+        Err(Stop::Exhausted) if limit < MAX_WORK => Ok(Ok(Outcome::Postponed)),
+        Err(Stop::Exhausted) => Ok(Err(refusals::too_much_work().into())),
+        Err(Stop::Tables(error)) => Err(error),
+    }
 }
 
 /// A new state has a root without a time, because no clock is read. The first command sets the time.
@@ -66,14 +101,24 @@ pub fn root_without_time<T: ReadTables>(tables: &T) -> Result<Option<Directory>,
     Ok(root.filter(|root| root.mtime_ms == 0))
 }
 
-fn perform<T: Tables>(tables: &mut T, command: &Command) -> Result<Applied, T::Error> {
+fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<Applied, Stop<T::Error>> {
     let access = match Access::of(tables, &command.caller.subject, command.time_ms)? {
         Ok(access) => access,
         Err(refusal) => return Ok(Err(refusal)),
     };
     match &command.op {
         Op::Client(op) => perform_with_stamp(tables, command, &access, command.time_ms, op),
-        Op::Group(group) => perform_group(tables, command, &access, group),
+        Op::Group(Group { ops, atomic }) => {
+            let last_stamp = tables.counters()?.last_stamp;
+            let time_ms = last_stamp.ms_for_group(command.time_ms, ops.len() as u64);
+            let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
+                perform_with_stamp(tables, command, &access, time_ms, op)
+            };
+            match atomic {
+                true => perform_all(tables, ops, change),
+                false => perform_each(tables, ops, change),
+            }
+        }
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
         Op::User(op) => users::change(tables, command.time_ms, &access, op),
     }
@@ -81,12 +126,13 @@ fn perform<T: Tables>(tables: &mut T, command: &Command) -> Result<Applied, T::E
 
 /// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`.
 fn perform_with_stamp<T: Tables>(
-    tables: &mut T,
+    tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
     time_ms: i64,
     op: &ClientOp,
-) -> Result<Applied, T::Error> {
+) -> Result<Applied, Stop<T::Error>> {
+    tables.begin_change(op.size_hint())?;
     if access.only_rewrites() && !is_rewrite(op) {
         return Ok(Err(Refusal::permission_denied(
             "a DataServer may only replace the content of files that need it",
@@ -99,7 +145,7 @@ fn perform_with_stamp<T: Tables>(
         caller: &command.caller.name,
         access,
     };
-    let applied = perform_client_op(tables, cause, op)?;
+    let applied = perform_client_op(tables, cause, op, command.max_file_size)?;
     if applied.is_ok() {
         let counters = tables.counters()?;
         tables.put_counters(Counters {
@@ -114,6 +160,7 @@ fn perform_with_stamp<T: Tables>(
 fn is_rewrite(op: &ClientOp) -> bool {
     match op {
         ClientOp::Allocate { staged, .. } => *staged,
+        ClientOp::Abandon { .. } => true,
         ClientOp::Finalize { condition, .. } | ClientOp::Put { condition, .. } => {
             matches!(condition, Condition::Version(_))
         }
@@ -121,30 +168,50 @@ fn is_rewrite(op: &ClientOp) -> bool {
     }
 }
 
-/// Carries out several changes, each by itself or all or none.
-fn perform_group<T: Tables>(
-    tables: &mut T,
-    command: &Command,
-    access: &Access,
-    group: &Group,
-) -> Result<Applied, T::Error> {
-    let Group { ops, atomic } = group;
-    let last_stamp = tables.counters()?.last_stamp;
-    let time_ms = last_stamp.ms_for_group(command.time_ms, ops.len() as u64);
-    if *atomic {
-        tables.begin_part()?;
-    }
+/// Carries out all changes, or none.
+fn perform_all<'t, T: Tables>(
+    tables: &mut Metered<'t, T>,
+    ops: &[ClientOp],
+    change: impl Fn(&mut Metered<'t, T>, &ClientOp) -> Result<Applied, Stop<T::Error>>,
+) -> Result<Applied, Stop<T::Error>> {
+    tables.begin_part()?;
     let mut answers = Vec::with_capacity(ops.len());
     for op in ops {
-        let answer = perform_with_stamp(tables, command, access, time_ms, op)?;
-        if *atomic && answer.is_err() {
-            tables.roll_back()?;
-            return Ok(answer);
-        }
-        answers.push(answer);
+        let failure = match change(tables, op) {
+            Ok(Ok(Outcome::Unfinished)) => Err(Stop::Exhausted),
+            Ok(done @ Ok(_)) => {
+                answers.push(done);
+                continue;
+            }
+            failure => failure,
+        };
+        tables.roll_back()?;
+        return failure;
     }
-    if *atomic {
-        tables.keep_part();
+    tables.keep_part();
+    Ok(Ok(Outcome::Group(answers)))
+}
+
+/// Carries out changes each by itself, as many as the work allows.
+fn perform_each<'t, T: Tables>(
+    tables: &mut Metered<'t, T>,
+    ops: &[ClientOp],
+    change: impl Fn(&mut Metered<'t, T>, &ClientOp) -> Result<Applied, Stop<T::Error>>,
+) -> Result<Applied, Stop<T::Error>> {
+    let mut answers = Vec::with_capacity(ops.len());
+    for op in ops {
+        match tables.whole(|tables| change(tables, op)) {
+            Ok(Ok(Outcome::Unfinished)) => break,
+            Ok(answer) => answers.push(answer),
+            Err(Stop::Exhausted) if tables.limit() == MAX_WORK => {
+                // The first change had all the work that a change can get.
+                if answers.is_empty() {
+                    answers.push(Err(refusals::too_much_work().into()));
+                }
+                break;
+            }
+            Err(stop) => return Err(stop),
+        }
     }
     Ok(Ok(Outcome::Group(answers)))
 }
@@ -153,6 +220,7 @@ fn perform_client_op<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     op: &ClientOp,
+    max_size: Option<u64>,
 ) -> Result<Applied, T::Error> {
     match op {
         ClientOp::Create {
@@ -183,9 +251,19 @@ fn perform_client_op<T: Tables>(
         ClientOp::Allocate {
             target,
             size,
+            before,
             plan,
             staged,
-        } => writes::allocate(tables, cause, target, *size, plan.as_ref(), *staged),
+        } => {
+            let request = allocations::Request {
+                size: *size,
+                before: *before,
+                plan: plan.as_ref(),
+                staged: *staged,
+            };
+            allocations::allocate(tables, cause, target, request)
+        }
+        ClientOp::Abandon { inode, first } => allocations::give_up(tables, cause, *inode, *first),
         ClientOp::Finalize {
             target,
             inode,
@@ -234,6 +312,7 @@ fn perform_client_op<T: Tables>(
                 checksums,
                 attributes,
                 condition: *condition,
+                max_size,
             };
             compose::compose(tables, cause, target, composition)
         }
@@ -259,7 +338,9 @@ fn perform_client_op<T: Tables>(
 
 fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Result<Applied, T::Error> {
     match op {
-        UpkeepOp::AbandonWrites { runs } => writes::abandon(tables, now, runs),
+        UpkeepOp::AbandonWrites { runs } => allocations::abandon(tables, now, runs),
+        UpkeepOp::ReviewWrites { runs } => allocations::review(tables, now, runs),
+        UpkeepOp::ExpireEarly { entries } => expiry::expire_early(tables, now, entries),
         UpkeepOp::RecordDelivery { delivered, dropped } => {
             inline::record_delivery(tables, now, delivered, dropped)
         }
@@ -281,42 +362,4 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         UpkeepOp::BeginEpoch { skip } => epoch::begin(tables, *skip),
         UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),
     }
-}
-
-/// Records a request and its answer. Removes the oldest records beyond [`REQUEST_TTL_MS`] and [`MAX_REQUESTS`]: at
-/// most two per call, so that the table shrinks as steadily as it grew.
-fn record_request<T: Tables>(
-    tables: &mut T,
-    id: &RequestId,
-    command: &Command,
-    applied: &Applied,
-) -> Result<(), T::Error> {
-    let time_ms = command.time_ms;
-    let mut counters = tables.counters()?;
-    let sequence = counters.next_request;
-    tables.put_request(
-        id,
-        &RequestRecord {
-            sequence,
-            time_ms,
-            digest: command.digest,
-            applied: applied.clone(),
-        },
-    )?;
-    counters.next_request += 1;
-    for _ in 0..2 {
-        if counters.first_request + 1 >= counters.next_request {
-            break;
-        }
-        let Some((oldest, recorded_ms)) = tables.request_at(counters.first_request)? else {
-            break;
-        };
-        let too_many = counters.next_request - counters.first_request > MAX_REQUESTS;
-        if !too_many && time_ms.saturating_sub(recorded_ms) < REQUEST_TTL_MS {
-            break;
-        }
-        tables.remove_request(&oldest, counters.first_request)?;
-        counters.first_request += 1;
-    }
-    tables.put_counters(counters)
 }

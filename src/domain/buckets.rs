@@ -3,7 +3,7 @@
 //! It binds every client, not only the S3 gateway: whatever ends below such a directory stays as a noncurrent version.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, UPLOADS, VERSIONING};
+use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
 use serde::Deserialize;
 
 use super::state::{Directory, Entry, WITH_VERSIONS};
@@ -27,6 +27,16 @@ impl Versioning {
             _ => None,
         }
     }
+}
+
+/// Whether a change of a directory's extended attribute decides which versions stay. That needs the right to administer.
+pub(super) fn changes_setting(attribute: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> bool {
+    old != new
+        && match attribute {
+            VERSIONING => true,
+            LIFECYCLE => old.into_iter().chain(new).any(expires_versions),
+            _ => false,
+        }
 }
 
 /// The bucket with versioning that a name is in.

@@ -14,6 +14,7 @@ use std::fmt;
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 mod answer;
 mod caller;
@@ -40,6 +41,8 @@ pub struct Command {
     pub digest: u64,
     /// Who asks.
     pub caller: Caller,
+    /// The largest file that it may compose, in bytes. The leader fills it in. `None`: no limit.
+    pub max_file_size: Option<u64>,
     /// What to do.
     pub op: Op,
 }
@@ -52,6 +55,7 @@ impl Command {
             request_id: None,
             digest: 0,
             caller: Caller::default(),
+            max_file_size: None,
             op: op.into(),
         }
     }
@@ -154,6 +158,12 @@ impl Op {
         }
     }
 
+    /// Whether it composes a file.
+    pub fn composes(&self) -> bool {
+        let mut ops = self.client_ops().iter();
+        ops.any(|op| matches!(op, ClientOp::Compose { .. }))
+    }
+
     /// Whether it creates a snapshot.
     pub fn creates_snapshot(&self) -> bool {
         let mut ops = self.client_ops().iter();
@@ -197,6 +207,14 @@ impl RequestId {
             )));
         }
         Ok(RequestId(bytes.into()))
+    }
+
+    /// The id of a later command of the same request. The first one, 0, has this id.
+    pub fn of_round(self, round: u32) -> Self {
+        match round {
+            0 => self,
+            _ => RequestId(xxh3_128_with_seed(&self.0, round.into()).to_be_bytes().into()),
+        }
     }
 
     /// The id's bytes.

@@ -7,27 +7,26 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::limits::MAX_PIECES;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
 
+use super::allocations::{abandon_refused, place_to_write};
 use super::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
 use super::past::{Cause, has_versions};
 use super::pieces::{add_references_in, split_before};
 use super::placement::blocks_in;
+use super::quotas::Claim;
 use super::state::{Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};
 use super::tables::{ReadTables, Tables};
 use super::tree::{LastLink, allowed, assign_inode};
 use super::versions::place_at;
 use super::writes::{
-    Successor, check_condition, check_growth, check_room, close_run, next_version, place_to_write,
-    put_version, staged_run,
+    Successor, check_condition, check_growth, check_room, close_run, next_version, put_version, staged_run,
 };
 
-/// The most runs in a composed file. Each new version and each copy changes the records of all of them. An upload with S3 can
-/// have 10,000 parts.
-const MAX_RUNS: usize = 10_240;
-
-/// The same before the format [`MANY_RUNS`] of the state.
+/// The most runs in a composed file before the format [`MANY_RUNS`] of the state. Each new version and each copy changes the
+/// records of all of them.
 const FEW_RUNS: usize = 1024;
 const MANY_RUNS: u32 = 7;
 
@@ -37,6 +36,8 @@ pub(super) struct Composition<'a> {
     pub(super) checksums: &'a Checksums,
     pub(super) attributes: &'a AttributeChange,
     pub(super) condition: Condition,
+    /// The largest file, in bytes.
+    pub(super) max_size: Option<u64>,
 }
 
 /// What a composition takes from one run.
@@ -96,11 +97,12 @@ pub(super) fn compose<T: Tables>(
         checksums,
         attributes,
         condition,
+        max_size,
     } = composition;
     let place = allowed!(place_to_write(tables, cause, target)?);
     allowed!(check_condition(target, &place, condition));
     let most = match tables.counters()?.format >= MANY_RUNS {
-        true => MAX_RUNS,
+        true => MAX_PIECES,
         false => FEW_RUNS,
     };
     let mut slices = Vec::new();
@@ -112,7 +114,7 @@ pub(super) fn compose<T: Tables>(
                 slices.extend(slices_of(tables, &file, blocks)?);
             }
             Part::Write { inode, first, size } => {
-                let used = allowed!(staged_run(tables, target, &place, *inode, *first)?);
+                let used = allowed!(staged_run(tables, cause, target, &place, *inode, *first)?);
                 allowed!(check_room(target, *size, &used.run));
                 if !writes.insert(*first) {
                     let why = format!("two parts are the write that begins with block {first}: {target}");
@@ -133,7 +135,17 @@ pub(super) fn compose<T: Tables>(
         return Ok(Err(refusals::file_too_large(target).into()));
     }
     let successor = Successor::of(place.entry.as_ref(), size, checksums, attributes, condition);
-    allowed!(check_growth(tables, &place, size, successor)?);
+    // A file that is too large already may be cut, and rewritten.
+    if let Some(most) =
+        max_size.filter(|most| size > place.entry.as_ref().map_or(0, |old| old.size).max(*most))
+    {
+        return Ok(Err(refusals::beyond_largest_file(size, most, target).into()));
+    }
+    let claim = Claim::of(slices.iter().map(|slice| &slice.used));
+    if let Err(refusal) = check_growth(tables, &place, size, successor, claim)? {
+        abandon_refused(tables, cause.now_ms, &Vec::from_iter(writes))?;
+        return Ok(Err(refusal));
+    }
     let old = place.entry.as_ref();
     let inode = old.map_or(InodeId::NONE, |old| old.inode);
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
@@ -159,7 +171,7 @@ fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<()
                         split_before(tables, border)?;
                     }
                 }
-                add_references_in(tables, slice.blocks.clone())?;
+                add_references_in(tables, slice.blocks.clone(), 1)?;
             }
         }
     }

@@ -15,7 +15,8 @@ use minfs_proto::refusals;
 use super::adoption;
 use super::command::{Applied, Outcome, Refusal};
 use super::past::{Cause, check_readable, file_past, release, remove_past};
-use super::pieces::remove_references;
+use super::pieces::{release_more, remove_references};
+use super::quotas::count_older;
 use super::replicas::discard_open_writes;
 use super::state::{Change, Entry, PastEntry, Right, Role, Snapshot, Stamp};
 use super::tables::{ExpiryKey, ReadTables, Tables};
@@ -71,7 +72,10 @@ pub fn horizon_for_share<T: ReadTables>(tables: &T, share: f64) -> Result<Stamp,
 /// Those of the tables.
 pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Error> {
     let counters = tables.counters()?;
-    if counters.adoption.is_pending() {
+    if counters.adoption.is_pending()
+        || counters.uncounted_from.is_some()
+        || tables.last_unreleased()?.is_some()
+    {
         return Ok(true);
     }
     let horizon = horizon.max(counters.horizon);
@@ -99,44 +103,102 @@ pub(super) fn reclaim<T: Tables>(
     counters.horizon = counters.horizon.max(horizon.min(counters.last_stamp));
     tables.put_counters(counters)?;
     let mut records = 0;
-    while records < limit {
-        let done = match tables.first_expired_directory()? {
-            _ if tables.counters()?.adoption.is_pending() => {
-                adoption::step(tables)?;
-                true
-            }
-            Some((directory, deleted)) => {
-                remove_child(tables, now, directory, deleted)?;
-                true
-            }
-            None => expire_next(tables, now, counters.horizon)?,
-        };
-        if !done {
-            break;
-        }
+    while records < limit && !tables.has_done_enough() && reclaim_next(tables, now)? {
         records += 1;
     }
     let more = is_due(tables, counters.horizon)?;
     Ok(Ok(Outcome::Reclaimed { records, more }))
 }
 
+/// Does the next step of `reclaim`. Returns whether there was one.
+fn reclaim_next<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
+    let counters = tables.counters()?;
+    if counters.adoption.is_pending() {
+        adoption::step(tables)?;
+    } else if let Some(from) = counters.uncounted_from {
+        count_older(tables, from)?;
+    } else if let Some((directory, deleted)) = tables.first_expired_directory()? {
+        remove_child(tables, now, directory, deleted)?;
+    } else {
+        return Ok(release_more(tables, now)? || expire_next(tables, now, counters.horizon)?);
+    }
+    Ok(true)
+}
+
+/// The past entry with this key, unless a snapshot or versioning keeps it.
+pub(super) fn can_expire_early<T: ReadTables>(
+    tables: &T,
+    key: &ExpiryKey,
+) -> Result<Option<PastEntry>, T::Error> {
+    let past = tables.past_before(key.directory, &key.name, key.until)?;
+    let Some(past) = past.filter(|past| past.until == key.until && !past.role.kept) else {
+        return Ok(None);
+    };
+    let is_kept = tables.snapshot_in(past.entry.first(), past.until)?
+        || past.entry.is_directory()
+            && tables
+                .directory(past.entry.inode)?
+                .is_some_and(|record| record.retained);
+    Ok((!is_kept).then_some(past))
+}
+
+/// Lets these past entries expire, or as many as the work allows. The directory of each says from when on its past is whole.
+pub(super) fn expire_early<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    entries: &[ExpiryKey],
+) -> Result<Applied, T::Error> {
+    let mut records = 0;
+    for key in entries {
+        if tables.has_done_enough() {
+            break;
+        }
+        records += 1;
+        let mut counters = tables.counters()?;
+        if !counters.adoption.is_pending()
+            && let Some(past) = can_expire_early(tables, key)?
+            && let Some(mut record) = tables.directory(key.directory)?
+        {
+            record.horizon = record.horizon.max(key.until);
+            tables.put_directory(key.directory, &record)?;
+            counters.latest_horizon = counters.latest_horizon.max(key.until);
+            tables.put_counters(counters)?;
+            expire(tables, now, key, &past, false)?;
+        }
+    }
+    let more = (records as usize) < entries.len();
+    Ok(Ok(Outcome::Reclaimed { records, more }))
+}
+
 /// The mark of a directory that was deleted forever: all that the past has of its content goes, too.
 const FOREVER: Stamp = Stamp(0);
 
-/// Removes everything that the past has of a name, also under snapshots. Returns whether there was anything. What was below
-/// directories is removed by `reclaim`.
+/// How much of the past of a name was removed.
+pub(super) enum Forgotten {
+    /// There was none.
+    Nothing,
+    /// There is more than one command can remove.
+    Part,
+    /// All of it.
+    All,
+}
+
+/// Removes everything that the past has of a name, also under snapshots. What was below directories is removed by `reclaim`.
 pub(super) fn forget_name<T: Tables>(
     tables: &mut T,
     now: i64,
     directory: InodeId,
     name: &str,
-) -> Result<bool, T::Error> {
-    let mut any = false;
+) -> Result<Forgotten, T::Error> {
+    let mut forgotten = Forgotten::Nothing;
     while let Some(past) = tables.past_before(directory, name, Stamp::PRESENT)? {
+        if matches!(forgotten, Forgotten::All) && tables.has_done_enough() {
+            return Ok(Forgotten::Part);
+        }
         forget(tables, now, directory, name, &past)?;
-        any = true;
+        forgotten = Forgotten::All;
     }
-    Ok(any)
+    Ok(forgotten)
 }
 
 /// Removes a past entry. If it is a directory that was deleted there, everything that it ever had goes, too.
@@ -294,6 +356,10 @@ pub(super) fn create_snapshot<T: Tables>(
     allowed!(cause.access.check_path(Right::Administer, "/"));
     let at = at.min(cause.stamp);
     allowed!(check_readable(tables, at)?);
+    let latest = tables.counters()?.latest_horizon;
+    if at < latest && !tables.snapshot_in(at, Stamp(at.0 + 1))? {
+        return Ok(Err(refusals::past_expired(latest, at).into()));
+    }
     let snapshots = tables.snapshots()?;
     if snapshots.iter().any(|snapshot| snapshot.name == name) {
         return Ok(Err(Refusal::already_exists(format!(

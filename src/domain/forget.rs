@@ -9,10 +9,11 @@ use minfs_proto::refusals;
 use super::command::{Applied, Outcome, Refusal, Target};
 use super::past::{Cause, file_past, remove_past};
 use super::pieces::{add_references, remove_references};
+use super::quotas::check_quotas;
 use super::replicas::discard_open_writes;
 use super::state::{Change, Entry, EntryKind, PastEntry, Right, Stamp};
 use super::tables::Tables;
-use super::totals::{Growth, add_totals, check_quotas};
+use super::totals::{Growth, add_totals};
 use super::tree::{LastLink, Place, allowed, assign_inode, place_of};
 
 /// A name in a directory.

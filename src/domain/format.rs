@@ -3,9 +3,11 @@
 //!
 //! Invariant: the format never becomes lower.
 
+use minfs_proto::ids::InodeId;
+
 use super::access::SINCE_FORMAT;
 use super::command::{Applied, Outcome};
-use super::state::WITH_VERSIONS;
+use super::state::{WITH_LIMITS, WITH_VERSIONS};
 use super::tables::Tables;
 use super::{adoption, users};
 
@@ -17,6 +19,9 @@ pub(super) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T
     }
     if counters.format < WITH_VERSIONS && format >= WITH_VERSIONS {
         counters.adoption = adoption::begin(tables, &counters)?;
+    }
+    if counters.format < WITH_LIMITS && format >= WITH_LIMITS && counters.quotas {
+        counters.uncounted_from = Some(InodeId::ROOT);
     }
     counters.format = counters.format.max(format);
     tables.put_counters(counters)?;

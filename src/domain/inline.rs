@@ -11,12 +11,14 @@
 use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
 use minfs_proto::refusals;
 
+use super::allocations::place_to_write;
 use super::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use super::past::Cause;
+use super::quotas::Claim;
 use super::state::{BlockRun, Checksums, Piece, UNDELIVERED, UsedRun, WriteState};
 use super::tables::Tables;
 use super::tree::{allowed, assign_inode};
-use super::writes::{Successor, check_condition, check_growth, next_version, place_to_write, put_version};
+use super::writes::{Successor, check_condition, check_growth, next_version, put_version};
 
 /// The MetaServers keep up to so many bytes of contents that DataServers have, too. The oldest go first.
 pub const KEPT_BYTES: u64 = 64 << 20;
@@ -56,7 +58,7 @@ pub(super) fn put<T: Tables>(
         new.attributes,
         new.condition,
     );
-    allowed!(check_growth(tables, &place, size, successor)?);
+    allowed!(check_growth(tables, &place, size, successor, Claim::New)?);
     if tables.counters()?.next_block >= ID_LIMIT {
         return Ok(Err(refusals::no_block_numbers().into()));
     }

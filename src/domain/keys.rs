@@ -9,12 +9,14 @@ use minfs_proto::refusals;
 use super::access::Demand;
 use super::buckets::{Versioning, is_folder};
 use super::command::{Applied, Condition, Outcome, Refusal, Target};
+use super::depth::{check_new, place_directory};
 use super::past::{Cause, file_past, retire};
 use super::pieces::add_references;
+use super::quotas::check_quotas;
 use super::replicas::discard_open_writes;
 use super::state::{Attributes, Change, Directory, Entry, EntryKind, Origin, Right, Role, Stamp};
 use super::tables::{ReadTables, Tables};
-use super::totals::{Growth, add_totals, check_quotas};
+use super::totals::{Growth, add_totals};
 use super::tree::{LastLink, Place, allowed, place_of};
 use super::versioning::{deleted, erase, file_of_folder, make_implicit, unlist};
 use super::versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
@@ -43,7 +45,7 @@ impl Key {
     ) -> Result<Result<Key, Refusal>, T::Error> {
         let names = names_of_key(key);
         let mut target = bucket.clone();
-        target.path = names.iter().fold(target.path, |path, name| path.child(name));
+        target.path = target.path.descendant(names.iter().map(String::as_str));
         let place = place_of(tables, demand.to_see(), bucket, Stamp::PRESENT, LastLink::Follow)?;
         let place = allowed!(place.map_err(|missing| missing.or_not_found(bucket)));
         let Some(entry) = place.entry.filter(Entry::is_directory) else {
@@ -99,6 +101,9 @@ impl Way {
                 return Ok(Err(refusals::no_inode_numbers().into()));
             }
             let names = names[depth..key.names.len().max(depth + 1)].to_vec();
+            if names.len() > 1 {
+                allowed!(check_new(tables, directory, names.len() as u64 - 1)?);
+            }
             return Ok(Ok(Way {
                 directory,
                 names,
@@ -149,7 +154,7 @@ fn new_directory<T: Tables>(
         kind: EntryKind::Directory,
         origin: Origin::default(),
     };
-    tables.put_directory(entry.inode, &Directory::new(parent, name, cause.now_ms))?;
+    place_directory(tables, entry.inode, &Directory::new(parent, name, cause.now_ms))?;
     tables.put_entry(parent, name, &entry)?;
     let moved = file
         .as_ref()
@@ -207,6 +212,7 @@ pub(super) fn move_inside<T: Tables>(
         return Ok(Err(refusals::no_inode_numbers().into()));
     }
     if entry.is_file() {
+        allowed!(check_new(tables, place.directory, 1)?);
         new_directory(tables, cause, place.directory, &place.name, Some(entry))?;
         return Ok(Ok(Outcome::Changed));
     }

@@ -7,32 +7,37 @@
 //! - [`state`]: the records. [`command`]: the commands and their answers. [`tables`]: access to the records.
 //! - [`access`]: who may do what, and where. [`users`]: who there is.
 //! - [`spread`]: failure domains. [`placement`]: which DataServers get the blocks of a file.
+//! - [`tree`]: walks paths. `depth`: how deep they go. `totals`: what directories count. `quotas`: their limits. `buckets`: where
+//!   versioning applies.
 //! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`pieces`]: who has which blocks.
-//! - [`tree`]: walks paths. `totals`: what directories count, and their quotas. `buckets`: where versioning applies.
 //! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. `adoption`: finds the versions of
 //!   objects in the past of older formats. [`expiry`]: removes the past in the end.
 //! - [`versions`]: reads the versions of an object. `versioning`: makes and deletes them.
-//! - `restore`: brings back what was deleted. `namespace`: the rules of names. `writes`: the rules of a file's content.
+//! - `restore`: brings back what was deleted. `namespace`: the rules of names.
+//! - [`allocations`]: begins writes. `writes`: ends them.
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
 //! - [`keys`]: the commands that name an object by its key. [`objects`]: lists directories as an object store does.
 //! - [`epoch`]: the jump of all numbers after a recovery.
+//! - [`requests`]: keeps answers for repeats. [`work`]: counts what a command costs.
 //! - [`apply`]: applies a command. The same commands in the same order give the same state on every node.
 //!
 //! What the leader's upkeep does:
 //! - [`replica_map`]: the records next to what DataServers report. [`slices`]: reads the records in parts.
 //! - [`open_writes`]: finds abandoned writes. [`balance`]: plans which replicas move. [`fsck`] and [`gc`]: plan repairs and
-//!   deletions.
+//!   deletions. [`past_shares`]: finds whose past goes first.
 //!
 //! [`state_hash`] finds the node whose state differs from that of a majority.
 
 pub mod access;
 mod adoption;
+pub mod allocations;
 pub mod apply;
 pub mod balance;
 mod buckets;
 pub mod command;
 mod compose;
+mod depth;
 pub mod epoch;
 pub mod expiry;
 mod forget;
@@ -45,10 +50,13 @@ mod namespace;
 pub mod objects;
 pub mod open_writes;
 pub mod past;
+pub mod past_shares;
 pub mod pieces;
 pub mod placement;
+mod quotas;
 pub mod replica_map;
 pub mod replicas;
+pub mod requests;
 mod restore;
 mod servers;
 pub mod slices;
@@ -62,4 +70,5 @@ pub mod tree;
 pub mod users;
 mod versioning;
 pub mod versions;
+pub mod work;
 mod writes;

@@ -7,14 +7,19 @@ use minfs_proto::object_keys::IMPLICIT;
 use minfs_proto::refusals;
 
 use super::access::Demand;
+use super::buckets::changes_setting;
 use super::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replace, Target};
-use super::expiry::forget_name;
+use super::depth::{check_move, check_new, place_directory, put_in};
+use super::expiry::{Forgotten, forget_name};
 use super::past::{Cause, keep_as_it_was, replace, retire};
+use super::quotas::{check_may_end, check_quotas, count_change};
 use super::replicas::discard_open_writes;
-use super::state::{Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Stamp};
+use super::state::{
+    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Stamp, WITH_LIMITS,
+};
 use super::tables::{ReadTables, Tables};
-use super::totals::{Growth, add_totals, check_quotas, weight};
-use super::tree::{LastLink, Place, allowed, assign_inode, continued, place_of, put_in, with_those_above};
+use super::totals::{Growth, add_totals, weight};
+use super::tree::{LastLink, Place, allowed, assign_inode, continued, place_of, with_those_above};
 use super::versioning::{deleted, note_versioning, store, what_stays};
 
 /// The most extended attributes of one file or directory.
@@ -69,6 +74,9 @@ pub(super) fn new_entry<T: Tables>(
 ) -> Result<Result<Entry, Refusal>, T::Error> {
     let growth = Growth::new(0, 1);
     allowed!(check_quotas(tables, directory, growth, &[])?);
+    if kind == EntryKind::Directory {
+        allowed!(check_new(tables, directory, 1)?);
+    }
     let mut entry = Entry {
         inode: InodeId::NONE,
         since: cause.stamp,
@@ -82,7 +90,7 @@ pub(super) fn new_entry<T: Tables>(
     entry.inode = allowed!(assign_inode(tables)?);
     if entry.is_directory() {
         let record = Directory::new(directory, name, entry.mtime_ms);
-        tables.put_directory(entry.inode, &record)?;
+        place_directory(tables, entry.inode, &record)?;
     }
     store(tables, cause, (directory, name), &mut entry, attributes)?;
     add_totals(tables, directory, growth, Some(cause.now_ms))?;
@@ -111,8 +119,35 @@ pub(super) fn create<T: Tables>(
         NewKind::Directory => EntryKind::Directory,
         NewKind::Symlink(to) => EntryKind::Symlink { target: to.clone() },
     };
+    if kind == EntryKind::Directory {
+        let (place, new) = ((place.directory, place.name.as_str()), Attributes::new_for(&kind));
+        allowed!(check_settings(tables, cause, (target, place), &new, attributes)?);
+    }
     let entry = new_entry(tables, cause, place.directory, &place.name, kind, attributes)?;
     Ok(entry.map(|entry| Outcome::Created { inode: entry.inode }))
+}
+
+/// Checks that whoever changes the attributes `old` of a directory may change the settings among them.
+fn check_settings<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    (target, (directory, name)): (&Target, (InodeId, &str)),
+    old: &Attributes,
+    change: &AttributeChange,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let demand = cause.access.to(Right::Administer);
+    for (attribute, new) in &change.extended {
+        let old = old.extended.get(attribute).map(Vec::as_slice);
+        if changes_setting(attribute, old, new.as_deref())
+            && tables.counters()?.format >= WITH_LIMITS
+            && !demand.is_met(tables, directory, name, None)?
+        {
+            return Ok(Err(
+                demand.refusal(&format!("{target}, which the attribute {attribute} needs"))
+            ));
+        }
+    }
+    Ok(Ok(()))
 }
 
 /// An entry, with its directory and its name.
@@ -166,6 +201,7 @@ pub(super) fn delete<T: Tables>(
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
         return Ok(Err(refusals::not_empty(target).into()));
     }
+    allowed!(check_may_end(tables, cause.access, &entry, target)?);
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
     mark_deleted(tables, cause, &entry)?;
@@ -189,11 +225,13 @@ pub(super) fn delete_forever<T: Tables>(
     if exists && let Err(refusal) = delete(tables, cause, target, recursive)? {
         return Ok(Err(refusal));
     }
-    let had_past = forget_name(tables, cause.now_ms, place.directory, &place.name)?;
-    Ok(match exists || had_past {
-        true => Ok(Outcome::Deleted),
-        false => Err(not_found(target)),
-    })
+    Ok(
+        match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
+            Forgotten::Part => Ok(Outcome::Unfinished),
+            Forgotten::Nothing if !exists => Err(not_found(target)),
+            Forgotten::Nothing | Forgotten::All => Ok(Outcome::Deleted),
+        },
+    )
 }
 
 fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Error> {
@@ -240,6 +278,14 @@ pub(super) fn rename<T: Tables>(
     }
     let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
     allowed!(replacement);
+    allowed!(check_may_end(tables, cause.access, &source, from)?);
+    allowed!(check_move(tables, &source, place.directory)?);
+    if let Some(old) = &place.entry {
+        allowed!(check_may_end(tables, cause.access, old, to)?);
+        if mode == Replace::Exchange {
+            allowed!(check_move(tables, old, directory)?);
+        }
+    }
     let moved = weight(tables, &source)?;
     let replaced = match &place.entry {
         Some(old) => weight(tables, old)?,
@@ -383,6 +429,15 @@ pub(super) fn set_attributes<T: Tables>(
     change: &AttributeChange,
 ) -> Result<Applied, T::Error> {
     let (directory, name, old) = allowed!(existing(tables, cause.to_write(), target, LastLink::Follow)?);
+    if old.is_directory() {
+        allowed!(check_settings(
+            tables,
+            cause,
+            (target, (directory, &name)),
+            &old.attributes,
+            change
+        )?);
+    }
     let mut entry = Entry {
         since: cause.stamp,
         origin: continued(tables, &old)?,
@@ -424,12 +479,14 @@ pub(super) fn set_rules<T: Tables>(
     let Some(mut record) = tables.directory(entry.inode)? else {
         return Ok(Err(refusals::not_a_directory(target).into()));
     };
-    record.quota = quota.unwrap_or(record.quota);
+    let old = record.quota;
+    record.quota = quota.unwrap_or(old);
     record.keeps_versions = keeps_versions.unwrap_or(record.keeps_versions);
     tables.put_directory(entry.inode, &record)?;
     let mut counters = tables.counters()?;
     counters.quotas |= record.quota != Quota::default();
     counters.keeps_versions |= record.keeps_versions;
     tables.put_counters(counters)?;
+    count_change(tables, entry.inode, old, record.quota)?;
     Ok(Ok(Outcome::Changed))
 }

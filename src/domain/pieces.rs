@@ -3,13 +3,15 @@
 //! Invariants:
 //! - A piece begins and ends where runs do. Runs are split for that.
 //! - A run counts how often entries, present and past, have it. So a block becomes garbage when nothing readable has it.
+//!   An entry of very many runs gives them up in steps. Meanwhile the rest is an *unreleased* list of pieces.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 
 use super::replicas::discard_run;
-use super::state::{Entry, GarbageReason, UsedRun, WriteState};
+use super::state::{Entry, GarbageReason, Piece, UsedRun, WriteState};
 use super::tables::{ReadTables, Tables};
 
 /// The runs with an entry's content, in order.
@@ -37,19 +39,44 @@ fn runs_in<T: ReadTables>(tables: &T, blocks: Range<u64>) -> Result<Vec<UsedRun>
     Ok(runs)
 }
 
+/// The blocks of these pieces in the order of their numbers, each once, with the number of pieces that have them. So a file that
+/// repeats a piece costs no more than one that has it once.
+fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
+    if let [piece] = pieces {
+        return vec![(piece.blocks(), 1)];
+    }
+    let mut borders: BTreeMap<u64, i64> = BTreeMap::new();
+    for blocks in pieces.iter().map(|piece| piece.blocks()) {
+        *borders.entry(blocks.start).or_default() += 1;
+        *borders.entry(blocks.end).or_default() -= 1;
+    }
+    let (mut counted, mut start, mut times) = (Vec::new(), 0, 0_u64);
+    for (border, change) in borders {
+        if times > 0 {
+            counted.push((start..border, times));
+        }
+        (start, times) = (border, times.saturating_add_signed(change));
+    }
+    counted
+}
+
 /// Records that one more entry, present or past, has the content of `entry`.
 pub(super) fn add_references<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
-    for piece in entry.pieces() {
-        add_references_in(tables, piece.blocks())?;
+    for (blocks, times) in counted(entry.pieces()) {
+        add_references_in(tables, blocks, times)?;
     }
     Ok(())
 }
 
-/// The same for some blocks.
-pub(super) fn add_references_in<T: Tables>(tables: &mut T, blocks: Range<u64>) -> Result<(), T::Error> {
+/// The same for some blocks, which the entry has so many times.
+pub(super) fn add_references_in<T: Tables>(
+    tables: &mut T,
+    blocks: Range<u64>,
+    times: u64,
+) -> Result<(), T::Error> {
     for mut used in runs_in(tables, blocks)? {
         if let WriteState::Written { references, .. } = &mut used.write {
-            *references += 1;
+            *references += times;
             tables.put_run(&used)?;
         }
     }
@@ -58,12 +85,33 @@ pub(super) fn add_references_in<T: Tables>(tables: &mut T, blocks: Range<u64>) -
 
 /// Records that one entry less has the content of `entry`. Blocks that no entry has any more become garbage.
 pub(super) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
-    // A run may be in the content more than once, so each step reads it again.
-    for piece in entry.pieces() {
-        for mut used in runs_in(tables, piece.blocks())? {
+    release_pieces(tables, now, entry.pieces())
+}
+
+/// Goes on with an unreleased list. Returns whether there was one.
+pub(super) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
+    let Some(pieces) = tables.last_unreleased()? else {
+        return Ok(false);
+    };
+    tables.pop_unreleased()?;
+    release_pieces(tables, now, &pieces).map(|()| true)
+}
+
+fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Result<(), T::Error> {
+    let mut has_begun = false;
+    for (blocks, times) in counted(pieces) {
+        let mut next = blocks.start;
+        while next < blocks.end {
+            if std::mem::replace(&mut has_begun, true) && tables.has_done_enough() {
+                return tables.push_unreleased(&from_block(pieces, next));
+            }
+            let Some(mut used) = tables.run(BlockId(next))? else {
+                break;
+            };
+            next += used.run.count;
             match &mut used.write {
-                WriteState::Written { references, .. } if *references > 1 => {
-                    *references -= 1;
+                WriteState::Written { references, .. } if *references > times => {
+                    *references -= times;
                     tables.put_run(&used)?;
                 }
                 WriteState::Written { .. } | WriteState::Open(_) => {
@@ -73,6 +121,17 @@ pub(super) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Ent
         }
     }
     Ok(())
+}
+
+/// What the pieces have from this block number on.
+fn from_block(pieces: &[Piece], from: u64) -> Vec<Piece> {
+    let rest = |piece: &Piece| {
+        let first = piece.first.0.max(from);
+        let count = piece.blocks().end.saturating_sub(first);
+        let first = BlockId(first);
+        (count > 0).then_some(Piece { first, count })
+    };
+    pieces.iter().filter_map(rest).collect()
 }
 
 /// Lets a run begin with `block`, if a run has it. Both parts of a split run keep the references.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use minfs_proto::ids::{BlockId, ServerId};
 
 use super::command::{Applied, Orphan, Outcome, Refusal};
+use super::quotas::release;
 use super::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason};
 use super::tables::{ReadTables, Tables};
 
@@ -115,6 +116,7 @@ pub(super) fn discard_run<T: Tables>(
     reason: GarbageReason,
 ) -> Result<(), T::Error> {
     if let Some(used) = tables.run(first)? {
+        release(tables, &used)?;
         tables.remove_run(first)?;
         tables.remove_content(first)?;
         tables.put_garbage(&Garbage {

@@ -6,15 +6,16 @@
 use minfs_proto::ids::InodeId;
 
 use super::access::real_path;
+use super::buckets::changes_setting;
 use super::command::{Applied, AttributeChange, Outcome, Refusal, Target};
+use super::depth::{check_move, check_new, place_directory, put_in};
 use super::past::{Cause, check_readable, last_that_stood, release, replace, retire};
 use super::pieces::add_references;
-use super::state::{Change, Directory, Entry, Origin, Right, Stamp};
+use super::quotas::check_quotas;
+use super::state::{Change, Directory, Entry, Origin, Right, Stamp, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
-use super::totals::{Growth, add_totals, check_quotas, weight};
-use super::tree::{
-    LastLink, Place, allowed, assign_inode, entry_at, is_in_tree, place_of, put_in, with_those_above,
-};
+use super::totals::{Growth, add_totals, weight};
+use super::tree::{LastLink, Place, allowed, assign_inode, entry_at, is_in_tree, place_of, with_those_above};
 use super::versioning::{store, what_stays};
 
 /// The most versions of names that a search for something deleted looks at.
@@ -34,7 +35,7 @@ pub(super) fn copy<T: Tables>(
     }
     let source = place_of(tables, cause.access.to(Right::Read), from, at, LastLink::Keep)?;
     let source = allowed!(source.map_err(|missing| missing.or_not_found(from)));
-    let Some(source) = source.entry else {
+    let Some(mut source) = source.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
     let place = allowed!(place_of(
@@ -48,6 +49,17 @@ pub(super) fn copy<T: Tables>(
         && (!may_replace || old.is_directory() || source.is_directory())
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
+    }
+    // Like a quota, these settings are not part of a copy by somebody who may not set them.
+    if source.is_directory()
+        && tables.counters()?.format >= WITH_LIMITS
+        && !cause
+            .access
+            .to(Right::Administer)
+            .is_met(tables, place.directory, &place.name, None)?
+    {
+        let extended = &mut source.attributes.extended;
+        extended.retain(|name, value| !changes_setting(name, None, Some(value)));
     }
     Ok(put_copy(tables, cause, &source, place)?.map(|inode| Outcome::Created { inode }))
 }
@@ -71,6 +83,9 @@ fn put_copy<T: Tables>(
     let growth = Growth::new(source.size as i64, 1).minus(replaced);
     let stays = what_stays(tables, directory, &name, old.as_ref())?;
     allowed!(check_quotas(tables, directory, growth.plus(stays), &[])?);
+    if source.is_directory() {
+        allowed!(check_new(tables, directory, 1)?);
+    }
     let inode = allowed!(assign_inode(tables)?);
     add_references(tables, source)?;
     if let Some(old) = old {
@@ -82,7 +97,7 @@ fn put_copy<T: Tables>(
         ..source.clone().without_open_writes()
     };
     if copy.is_directory() {
-        tables.put_directory(inode, &Directory::new(directory, &name, cause.now_ms))?;
+        place_directory(tables, inode, &Directory::new(directory, &name, cause.now_ms))?;
     }
     store(
         tables,
@@ -266,6 +281,7 @@ fn put_back<T: Tables>(
         false => Vec::new(),
     };
     allowed!(check_quotas(tables, place.directory, growth, &counted)?);
+    allowed!(check_move(tables, &entry, place.directory)?);
     release(tables, inode)?;
     if !was_deleted_itself {
         // Until the deletion it was in the deleted directory, and no longer. If that comes back later, it comes without

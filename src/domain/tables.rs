@@ -5,7 +5,7 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::{Applied, Refusal, RequestId};
 use super::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
 };
 
 /// A request with an id, and its answer.
@@ -60,6 +60,8 @@ pub trait ReadTables {
     ) -> Result<Vec<(String, Entry)>, Self::Error>;
     /// The record of a directory.
     fn directory(&self, inode: InodeId) -> Result<Option<Directory>, Self::Error>;
+    /// Up to `limit` directories whose inode is `from` or later, in order.
+    fn directories_from(&self, from: InodeId, limit: usize) -> Result<Vec<InodeId>, Self::Error>;
     /// The first past entry of the directory `parent`, in the order of names and then of time, that is called `name` and
     /// ended after `after`, or that has a later name.
     fn next_past(
@@ -111,6 +113,8 @@ pub trait ReadTables {
     fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, Self::Error>;
     /// A directory whose deletion has expired and whose children still have records; and when it was deleted.
     fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
+    /// The newest list of pieces that no entry has any more, and whose runs still count it.
+    fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, Self::Error>;
     /// The first file to write anew behind this directory and name, in the order of both.
     fn next_rewrite(&self, after: &(InodeId, String)) -> Result<Option<(InodeId, String)>, Self::Error>;
     /// The record of the user with this name. [`user`](super::access::user) also knows the first user of a cluster.
@@ -119,13 +123,18 @@ pub trait ReadTables {
     fn users(&self) -> Result<Vec<User>, Self::Error>;
     /// The record of the request with this id.
     fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, Self::Error>;
-    /// The id of the request with this sequence number, and the time of its command in Unix milliseconds.
-    fn request_at(&self, sequence: u64) -> Result<Option<(RequestId, i64)>, Self::Error>;
+    /// The first request with this sequence number or a later one: its number, its id, and the time of its command in Unix
+    /// milliseconds.
+    fn request_from(&self, sequence: u64) -> Result<Option<(u64, RequestId, i64)>, Self::Error>;
 }
 
 /// Changes the state. Readers see the changes of a batch only after the whole batch is committed.
 pub trait Tables: ReadTables {
-    /// Begins a part that [`Tables::roll_back`] can revert. Such parts are not nested.
+    /// Whether the present change has taken so much work that it should leave the rest to a later command, if it can.
+    fn has_done_enough(&self) -> bool {
+        false
+    }
+    /// Begins a part that [`Tables::roll_back`] can revert. Such parts may be nested.
     fn begin_part(&mut self) -> Result<(), Self::Error>;
     /// Ends the part, and keeps its changes.
     fn keep_part(&mut self);
@@ -176,6 +185,10 @@ pub trait Tables: ReadTables {
     fn put_expired_directory(&mut self, directory: InodeId, deleted: Stamp) -> Result<(), Self::Error>;
     /// Removes the mark of a directory that has no children left.
     fn remove_expired_directory(&mut self, directory: InodeId) -> Result<(), Self::Error>;
+    /// Adds a list behind [`ReadTables::last_unreleased`].
+    fn push_unreleased(&mut self, pieces: &[Piece]) -> Result<(), Self::Error>;
+    /// Removes [`ReadTables::last_unreleased`].
+    fn pop_unreleased(&mut self) -> Result<(), Self::Error>;
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
     /// Removes the record of a user.

@@ -5,12 +5,12 @@
 use std::borrow::Cow;
 
 use minfs_proto::ids::{ID_LIMIT, InodeId};
-use minfs_proto::path::MAX_NAME_BYTES;
+use minfs_proto::path::{CleanPath, MAX_NAME_BYTES};
 use minfs_proto::refusals;
 
 use super::access::{Demand, real_path};
 use super::command::{Refusal, Target};
-use super::state::{Directory, Entry, EntryKind, Origin, Stamp, WITH_VERSIONS};
+use super::state::{Entry, EntryKind, Origin, Stamp, WITH_LIMITS, WITH_VERSIONS};
 use super::tables::{ReadTables, Tables};
 
 /// The most symbolic links on one path, as on Linux.
@@ -56,7 +56,7 @@ pub enum Missing {
     NotADirectory(String),
     /// The path leads through too many symbolic links.
     TooManyLinks(String),
-    /// Whoever asks may not do this there.
+    /// Whoever asks may not do this there, or the past has expired there.
     Denied(Refusal),
 }
 
@@ -97,19 +97,47 @@ pub fn place_of<T: ReadTables>(
 ) -> Result<Result<Place, Missing>, T::Error> {
     let mut walk = Walk::new(target);
     let found = walk.go(tables, demand, at, last_link)?;
-    if demand.is_unlimited() || matches!(found, Err(Missing::Denied(_))) {
-        return Ok(found);
-    }
     let is_met = match &found {
+        Err(Missing::Denied(_)) => return Ok(found),
+        _ if demand.is_unlimited() => true,
         Ok(place) => demand.is_met(tables, place.directory, &place.name, place.entry.as_ref())?,
         // What is missing is told only to those who would see it.
         Err(_) => demand
             .to_see()
             .is_met(tables, walk.directory(), &walk.name, None)?,
     };
-    Ok(match is_met {
-        true => found,
-        false => Err(Missing::Denied(demand.refusal(target))),
+    if !is_met {
+        return Ok(Err(Missing::Denied(demand.refusal(target))));
+    }
+    if let Ok(Place {
+        entry: Some(entry), ..
+    }) = &found
+        && entry.is_directory()
+    {
+        allowed!(check_horizon(tables, entry.inode, at)?);
+    }
+    Ok(found)
+}
+
+/// Checks that the children of a directory are still known as they were at `at`. They may have expired earlier than others.
+fn check_horizon<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    at: Stamp,
+) -> Result<Result<(), Missing>, T::Error> {
+    if at == Stamp::PRESENT {
+        return Ok(Ok(()));
+    }
+    let latest = tables.counters()?.latest_horizon;
+    if at >= latest || tables.snapshot_in(at, Stamp(at.0 + 1))? {
+        return Ok(Ok(()));
+    }
+    let horizon = tables
+        .directory(directory)?
+        .map_or(latest, |record| record.horizon);
+    Ok(match at >= horizon {
+        true => Ok(()),
+        false => Err(Missing::Denied(refusals::past_expired(horizon, at).into())),
     })
 }
 
@@ -160,6 +188,13 @@ impl<'t> Walk<'t> {
         while let Some(name) = self.names.pop() {
             let directory = self.directory();
             if name == ".." {
+                // Else a link that goes in and out of a directory would tell that it exists.
+                if !demand.is_unlimited()
+                    && tables.counters()?.format >= WITH_LIMITS
+                    && !demand.to_see().is_met(tables, directory, "", None)?
+                {
+                    return Ok(Err(Missing::Denied(demand.refusal(self.target))));
+                }
                 if self.way.pop().is_none() {
                     match parent_at(tables, directory, at)? {
                         Some(parent) => self.start = parent,
@@ -184,6 +219,7 @@ impl<'t> Walk<'t> {
             {
                 return Ok(Err(Missing::Denied(demand.refusal(self.target))));
             }
+            allowed!(check_horizon(tables, directory, at)?);
             match entry {
                 Some(Entry {
                     kind: EntryKind::Symlink { target: to },
@@ -243,12 +279,8 @@ impl<'t> Walk<'t> {
     fn walked(&self) -> String {
         let mut part = self.target.clone();
         if self.links == 0 {
-            for _ in &self.names {
-                part.path = part
-                    .path
-                    .split_last()
-                    .map_or(part.path.clone(), |(parent, _)| parent);
-            }
+            let walked = self.target.path.names().count().saturating_sub(self.names.len());
+            part.path = CleanPath::root().descendant(self.target.path.names().take(walked));
         }
         part.to_string()
     }
@@ -354,31 +386,6 @@ pub fn with_totals<T: ReadTables>(tables: &T, mut entry: Entry) -> Result<Entry,
 pub fn path_of<T: ReadTables>(tables: &T, directory: InodeId) -> Result<String, T::Error> {
     let path = real_path(tables, directory, "")?;
     Ok(path.unwrap_or_else(|| format!("directory {directory}")))
-}
-
-/// Files a directory under another name. Its record says the same. The caller adds the totals.
-pub(super) fn put_in<T: Tables>(
-    tables: &mut T,
-    stamp: Stamp,
-    directory: InodeId,
-    name: &str,
-    entry: Entry,
-) -> Result<(), T::Error> {
-    if let Some(record) = tables.directory(entry.inode)? {
-        let record = Directory {
-            parent: directory,
-            name: name.to_owned(),
-            deleted: None,
-            ..record
-        };
-        tables.put_directory(entry.inode, &record)?;
-    }
-    let entry = Entry {
-        since: stamp,
-        origin: continued(tables, &entry)?,
-        ..entry
-    };
-    tables.put_entry(directory, name, &entry)
 }
 
 /// [`Entry::continued`], if the format of the state has origins.

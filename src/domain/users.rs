@@ -7,7 +7,7 @@ use minfs_proto::refusals;
 
 use super::access::{Access, first_user, user};
 use super::command::{Applied, Outcome, Refusal, UserChange, UserOp};
-use super::state::{Key, Right, User};
+use super::state::{Key, Right, User, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
 
 /// The longest name, in bytes.
@@ -50,6 +50,17 @@ pub(super) fn change<T: Tables>(
     if *change == UserChange::Delete {
         tables.remove_user(name)?;
         return Ok(Ok(Outcome::Changed));
+    }
+    // A signature names only the id of its key.
+    if let UserChange::AddKey { id, .. } = change
+        && tables.counters()?.format >= WITH_LIMITS
+        && tables
+            .users()?
+            .iter()
+            .flat_map(|user| &user.keys)
+            .any(|key| key.id == *id)
+    {
+        return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
     if let Err(refusal) = edit(&mut user, now_ms, change) {
         return Ok(Err(refusal));

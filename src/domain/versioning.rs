@@ -110,6 +110,7 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
         return Ok(());
     }
     while versions.read() < MAX_SEARCHED
+        && !tables.has_done_enough()
         && let Some(older) = versions.next(tables)?
     {
         let is_null = match (&older.record.kind, older.entry()) {

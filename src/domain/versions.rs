@@ -13,7 +13,7 @@ use super::access::Demand;
 use super::buckets::{Versioning, id_of_gateway, is_folder};
 use super::command::{Refusal, Target};
 use super::past::check_readable;
-use super::state::{Entry, EntryKind, PastEntry, Stamp, WITH_VERSIONS};
+use super::state::{Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_VERSIONS};
 use super::tables::ReadTables;
 use super::tree::{LastLink, Place, allowed, place_of};
 
@@ -374,7 +374,7 @@ fn place_of_version<T: ReadTables>(
     target: &Target,
     stored: Stamp,
 ) -> Result<Result<Place, Refusal>, T::Error> {
-    let (start, names) = behind_links(tables, target)?;
+    let (start, names) = behind_links(tables, demand, target)?;
     if !demand.is_met(tables, start, &names.join("/"), None)? {
         return Ok(Err(demand.refusal(target)));
     }
@@ -391,10 +391,18 @@ fn place_of_version<T: ReadTables>(
 
 /// The directory to which the last link on the way to `target` leads at present, and the names behind that link. A bucket may
 /// be a link, or be below one.
-fn behind_links<T: ReadTables>(tables: &T, target: &Target) -> Result<(InodeId, Vec<String>), T::Error> {
+fn behind_links<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+) -> Result<(InodeId, Vec<String>), T::Error> {
     let names: Vec<String> = target.path.names().map(String::from).collect();
     let (mut start, mut behind) = (target.directory, 0);
     let mut directory = start;
+    let demand = match tables.counters()?.format >= WITH_LIMITS {
+        true => demand.to_see(),
+        false => Demand::UNCHECKED,
+    };
     for (index, name) in names.iter().enumerate().take(names.len().saturating_sub(1)) {
         let mut entry = tables.entry(directory, name)?;
         let is_link = entry
@@ -403,7 +411,7 @@ fn behind_links<T: ReadTables>(tables: &T, target: &Target) -> Result<(InodeId, 
         if is_link {
             let mut link = Target::from(directory);
             link.path = link.path.child(name);
-            let place = place_of(tables, Demand::UNCHECKED, &link, Stamp::PRESENT, LastLink::Follow)?;
+            let place = place_of(tables, demand, &link, Stamp::PRESENT, LastLink::Follow)?;
             entry = place.ok().and_then(|place| place.entry);
         }
         let Some(entry) = entry.filter(Entry::is_directory) else {

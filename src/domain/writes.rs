@@ -1,42 +1,31 @@
 //! The rules of a file's content. A client allocates blocks, writes them to DataServers and finalizes the write.
 //!
-//! [`super::apply`] calls these rules. An allocation does not change the content: when the write is finalized, the new
-//! blocks replace the old ones in one step. There are two kinds of allocations:
+//! [`super::apply`] calls these rules. When a write is finalized, its blocks replace the old ones in one step. FinalizeWrite names
+//! the first block of a staged [allocation](super::allocations). It does not name a plain one: [`plain_run`] finds that.
 //!
-//! - A *plain* allocation belongs to the file at the path. The file is created if it is missing, and keeps its inode.
-//!   FinalizeWrite does not name the allocation that it ends; [`plain_run`] finds it.
-//! - A *staged* allocation has a new inode, which is not in the tree until the write is finalized. FinalizeWrite names
-//!   its first block.
-//!
-//! Invariants: a run is [`WriteState::Open`] from its allocation until it is finalized. An open run names its entry, so
-//! the blocks of an abandoned write are freed without a search of the tree. The content of a file is
-//! [`WriteState::Written`].
+//! Invariant: the content of a file is [`WriteState::Written`].
 
-use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
+use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::refusals;
 
+use super::allocations::{abandon_refused, open_runs, requested_size};
 use super::buckets::versioning_at;
-use super::command::{
-    AllocationPlan, Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target,
-};
-use super::namespace::{new_entry, set_attributes_of};
+use super::command::{Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target};
+use super::namespace::set_attributes_of;
 use super::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
 use super::pieces::runs_of_file;
 use super::placement::blocks_in;
+use super::quotas::{Claim, check_claim, release};
 use super::replicas::{discard_open_writes, discard_run};
 use super::state::{
-    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, OpenWrite, Origin,
-    Piece, Right, Role, Stamp, UsedRun, WriteState,
+    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, Origin, Piece, Right,
+    Role, Stamp, UsedRun, WITH_LIMITS, WriteState,
 };
 use super::tables::{ReadTables, Tables};
 use super::thinning::is_unseen;
-use super::totals::{Growth, add_totals, check_quotas};
-use super::tree::{LastLink, Place, allowed, assign_inode, continued, place_of};
+use super::totals::{Growth, add_totals};
+use super::tree::{LastLink, Place, allowed, continued, place_of};
 use super::versioning::{store, what_stays};
-
-/// The most plain allocations of one file that are open at once. More are refused. The server must not drop an old one
-/// instead, because a client may still write it.
-pub const OPEN_MAX: usize = 8;
 
 /// The content that a client reports at the end of a write.
 pub(super) struct Content<'a> {
@@ -51,132 +40,6 @@ pub(super) struct Content<'a> {
 
 fn is_directory(target: &Target) -> Applied {
     Err(refusals::is_a_directory(target).into())
-}
-
-/// The place of a file that shall get new content. The file may be missing.
-pub(super) fn place_to_write<T: ReadTables>(
-    tables: &T,
-    cause: Cause<'_>,
-    target: &Target,
-) -> Result<Result<Place, Refusal>, T::Error> {
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        target,
-        Stamp::PRESENT,
-        LastLink::Follow
-    )?);
-    Ok(match place.entry.as_ref().is_some_and(Entry::is_directory) {
-        true => is_directory(target).map(|_| place),
-        false => Ok(place),
-    })
-}
-
-/// Allocates blocks for new content of a file. If a plain allocation of the same size is open, the answer is that
-/// allocation.
-pub(super) fn allocate<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
-    target: &Target,
-    size: u64,
-    plan: Option<&AllocationPlan>,
-    staged: bool,
-) -> Result<Applied, T::Error> {
-    let Some(plan) = plan.filter(|plan| plan.is_sound() && size > 0) else {
-        return Ok(Err(Refusal::invalid_argument(format!(
-            "allocation of {size} bytes without a sound plan: {target}"
-        ))));
-    };
-    let place = allowed!(place_to_write(tables, cause, target)?);
-    if let Some(file) = place.entry.as_ref().filter(|_| !staged) {
-        let open = open_runs(tables, file)?;
-        if let Some(same) = open.iter().find(|run| requested_size(run) == size) {
-            return Ok(Ok(Outcome::Allocated {
-                inode: file.inode,
-                blocks: same.run.clone(),
-            }));
-        }
-        if open.len() >= OPEN_MAX {
-            return Ok(Err(refusals::too_many_open_writes(OPEN_MAX, target).into()));
-        }
-    }
-    let count = blocks_in(size, plan.block_size);
-    let first = tables.counters()?.next_block;
-    if count >= ID_LIMIT - first {
-        return Ok(Err(refusals::no_block_numbers().into()));
-    }
-    let run = BlockRun {
-        first: BlockId(first),
-        count,
-        block_size: plan.block_size,
-        replication: plan.replication,
-        servers: plan.servers.clone(),
-    };
-    let Place {
-        directory,
-        name,
-        entry,
-    } = place;
-    let inode = if staged {
-        allowed!(assign_inode(tables)?)
-    } else {
-        allowed!(file_to_write(tables, cause, directory, &name, entry, run.first)?)
-    };
-    let mut counters = tables.counters()?;
-    counters.next_block = first + count;
-    tables.put_counters(counters)?;
-    tables.put_run(&UsedRun {
-        run: run.clone(),
-        write: WriteState::Open(OpenWrite {
-            inode,
-            since_ms: cause.now_ms,
-            size,
-            parent: directory,
-            name,
-            staged,
-        }),
-    })?;
-    Ok(Ok(Outcome::Allocated { inode, blocks: run }))
-}
-
-/// Adds an open allocation to a file. Creates the file if it is missing.
-fn file_to_write<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
-    directory: InodeId,
-    name: &str,
-    found: Option<Entry>,
-    first: BlockId,
-) -> Result<Result<InodeId, Refusal>, T::Error> {
-    let mut entry = match found {
-        Some(entry) => entry,
-        None => {
-            let (kind, attributes) = (EntryKind::empty_file(), AttributeChange::default());
-            allowed!(new_entry(tables, cause, directory, name, kind, &attributes)?)
-        }
-    };
-    if let EntryKind::File { open, .. } = &mut entry.kind {
-        open.push(first);
-    }
-    tables.put_entry(directory, name, &entry)?;
-    Ok(Ok(entry.inode))
-}
-
-/// The open plain allocations of a file, oldest first.
-fn open_runs<T: Tables>(tables: &T, file: &Entry) -> Result<Vec<UsedRun>, T::Error> {
-    let EntryKind::File { open, .. } = &file.kind else {
-        return Ok(Vec::new());
-    };
-    let runs = open.iter().map(|&first| tables.run(first));
-    runs.filter_map(Result::transpose).collect()
-}
-
-/// The bytes that the client asked for when it allocated the run. 0 if the run is written.
-fn requested_size(used: &UsedRun) -> u64 {
-    match &used.write {
-        WriteState::Open(open) => open.size,
-        WriteState::Written { .. } => 0,
-    }
 }
 
 /// Ends a write: the file at `target` gets this content. Of a staged write, the new inode replaces the file.
@@ -195,6 +58,7 @@ pub(super) fn finalize<T: Tables>(
     let ended = match content.staged {
         Some(first) => Some(allowed!(staged_run(
             tables,
+            cause,
             target,
             &place,
             content.inode,
@@ -218,7 +82,10 @@ pub(super) fn finalize<T: Tables>(
         Some(_) => Successor::of(old, size, checksums, attributes, content.condition),
         None => Successor::Modified,
     };
-    allowed!(check_growth(tables, &place, size, successor)?);
+    if let Err(refusal) = check_growth(tables, &place, size, successor, Claim::of(ended.iter()))? {
+        abandon_refused(tables, cause.now_ms, ended.map(|used| used.run.first).as_slice())?;
+        return Ok(Err(refusal));
+    }
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
     let first = match ended {
         Some(used) => {
@@ -276,13 +143,14 @@ pub(super) fn check_growth<T: ReadTables>(
     place: &Place,
     size: u64,
     successor: Successor<'_>,
+    claim: Claim,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let old = place.entry.as_ref();
     let stays = match successor {
         Successor::New(_) => what_stays(tables, place.directory, &place.name, old)?,
         Successor::Rewritten | Successor::Modified => Growth::default(),
     };
-    check_quotas(tables, place.directory, growth(old, size).plus(stays), &[])
+    check_claim(tables, place.directory, growth(old, size).plus(stays), &[], claim)
 }
 
 /// What the directory of a file has more when `size` bytes replace its version `old`.
@@ -403,6 +271,7 @@ fn plain_run<T: Tables>(
 /// The staged allocation whose first block is `first`, if it has this inode and is for this place.
 pub(super) fn staged_run<T: ReadTables>(
     tables: &T,
+    cause: Cause<'_>,
     target: &Target,
     place: &Place,
     inode: InodeId,
@@ -417,6 +286,12 @@ pub(super) fn staged_run<T: ReadTables>(
         return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
     };
     if (open.parent, &open.name) != (place.directory, &place.name) {
+        let to_read = cause.access.to(Right::Read);
+        if tables.counters()?.format >= WITH_LIMITS
+            && !to_read.is_met(tables, open.parent, &open.name, None)?
+        {
+            return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
+        }
         let staged_for = format!("{} in directory {}", open.name, open.parent);
         return Ok(Err(refusals::staged_for_other_file(
             first,
@@ -553,6 +428,7 @@ pub(super) fn close_run<T: Tables>(
         discard_run(tables, now, first, GarbageReason::Truncated)?;
         return Ok(None);
     }
+    release(tables, &used)?;
     tables.remove_run(first)?;
     if needed < used.run.count {
         let rest = used.run.split_off(needed);
@@ -570,34 +446,4 @@ pub(super) fn close_run<T: Tables>(
     tables.put_run(&used)?;
     let count = needed;
     Ok(Some(Piece { first, count }))
-}
-
-/// Frees the blocks of writes that were never finalized. The content of their files does not change. Runs that are
-/// already finalized or removed are skipped.
-pub(super) fn abandon<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> Result<Applied, T::Error> {
-    let mut abandoned = 0;
-    for &first in runs {
-        let Some(UsedRun {
-            write: WriteState::Open(open),
-            ..
-        }) = tables.run(first)?
-        else {
-            continue;
-        };
-        discard_run(tables, now, first, GarbageReason::Abandoned)?;
-        abandoned += 1;
-        if open.staged {
-            continue;
-        }
-        let Some(mut entry) = tables.entry(open.parent, &open.name)? else {
-            continue; // the directory was deleted and reclaimed
-        };
-        if let EntryKind::File { open: of_file, .. } = &mut entry.kind
-            && of_file.contains(&first)
-        {
-            of_file.retain(|open| *open != first);
-            tables.put_entry(open.parent, &open.name, &entry)?;
-        }
-    }
-    Ok(Ok(Outcome::WritesAbandoned { writes: abandoned }))
 }

@@ -2,6 +2,7 @@
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::object_keys::VERSION_MOMENTS;
+use minfs_proto::path::MAX_NAME_BYTES;
 use minfs_proto::raft as pb;
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation;
@@ -19,7 +20,8 @@ use crate::domain::command::{
     Applied, Caller, ClientOp, Command, Credential, Group, Op, Orphan, Outcome, Part, Refusal, RefusalKind,
     RequestId, Subject, UpkeepOp, UserChange,
 };
-use crate::domain::state::{Stamp, WITH_VERSIONS};
+use crate::domain::state::{Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::tables::ExpiryKey;
 
 /// Since this format, commands and records have the CRC-32C of a file's content, files can get more or fewer replicas, and
 /// single changes can be forgotten.
@@ -43,6 +45,7 @@ pub fn command_to_proto(command: &Command) -> pb::Command {
         digest: command.digest,
         caller: command.caller.name.clone(),
         subject: subject_to_proto(&command.caller.subject),
+        max_file_size: command.max_file_size.unwrap_or(0),
         op: Some(op_to_proto(&command.op)),
     }
 }
@@ -65,7 +68,8 @@ pub fn format_of(command: &Command) -> u32 {
         Subject::Anyone => OLDEST_FORMAT,
         Subject::User(_) | Subject::DataServer => SINCE_FORMAT,
     };
-    format_of_op(&command.op).max(of_subject)
+    let of_limit = command.max_file_size.map_or(OLDEST_FORMAT, |_| WITH_LIMITS);
+    format_of_op(&command.op).max(of_subject).max(of_limit)
 }
 
 fn format_of_op(op: &Op) -> u32 {
@@ -74,6 +78,7 @@ fn format_of_op(op: &Op) -> u32 {
             let formats = op.client_ops().iter().map(format_of_client_op);
             formats.max().unwrap_or(OLDEST_FORMAT)
         }
+        Op::Upkeep(UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. }) => WITH_LIMITS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
         Op::Upkeep(
             UpkeepOp::AbandonWrites { .. }
@@ -123,6 +128,7 @@ fn is_of_version(part: &Part) -> bool {
 
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::Abandon { .. } => WITH_LIMITS,
         ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
             WITH_VERSIONS
         }
@@ -144,7 +150,8 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
 /// one with a probability of 1 in 2^64. Never 0, except for upkeep, which clients do not repeat.
 ///
 /// It is the XXH3-64 of the encoded operations. The leader's plans and encrypted secrets are left out, because they differ
-/// at every attempt, and the CRC-32C, because old members do not see it. The replicated state stores the digest, so it must not change.
+/// at every attempt, and the CRC-32C and `before`, because old members do not see them. The replicated state stores the digest, so
+/// it must not change.
 pub fn digest(op: &Op) -> u64 {
     let mut bytes = match op {
         Op::Upkeep(_) => return 0,
@@ -161,7 +168,7 @@ pub fn digest(op: &Op) -> u64 {
     for op in op.client_ops() {
         let mut operation = operation_to_proto(op);
         match &mut operation.operation {
-            Some(Operation::Allocate(allocate)) => allocate.plan = None,
+            Some(Operation::Allocate(allocate)) => (allocate.plan, allocate.before) = (None, 0),
             Some(Operation::Put(put)) => {
                 put.plan = None;
                 // Its hash is as good, and the content is not copied.
@@ -192,6 +199,12 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
     match op {
         UpkeepOp::AbandonWrites { runs } => P::AbandonWrites(pb::AbandonWrites {
             blocks: first_blocks(runs),
+        }),
+        UpkeepOp::ReviewWrites { runs } => P::ReviewWrites(pb::AbandonWrites {
+            blocks: first_blocks(runs),
+        }),
+        UpkeepOp::ExpireEarly { entries } => P::ExpireEarly(pb::ExpireEarly {
+            entries: entries.iter().map(expiry_key_to_proto).collect(),
         }),
         UpkeepOp::RecordDelivery { delivered, dropped } => P::RecordDelivery(pb::RecordDelivery {
             delivered: first_blocks(delivered),
@@ -274,6 +287,7 @@ pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> 
             name: command.caller,
             subject: subject_from_proto(command.subject)?,
         },
+        max_file_size: (command.max_file_size != 0).then_some(command.max_file_size),
         op: op_from_proto(op)?,
     })
 }
@@ -292,6 +306,16 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         }),
         P::AbandonWrites(c) => Op::Upkeep(UpkeepOp::AbandonWrites {
             runs: first_blocks(c.blocks),
+        }),
+        P::ReviewWrites(c) => Op::Upkeep(UpkeepOp::ReviewWrites {
+            runs: first_blocks(c.blocks),
+        }),
+        P::ExpireEarly(c) => Op::Upkeep(UpkeepOp::ExpireEarly {
+            entries: c
+                .entries
+                .into_iter()
+                .map(expiry_key_from_proto)
+                .collect::<Result<_, _>>()?,
         }),
         P::RecordDelivery(c) => Op::Upkeep(UpkeepOp::RecordDelivery {
             delivered: first_blocks(c.delivered),
@@ -359,6 +383,8 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
         }),
         Ok(Outcome::Finalized { since }) => P::Finalized(since.0),
         Ok(Outcome::Changed) => P::Changed(done),
+        Ok(Outcome::Postponed) => P::Postponed(done),
+        Ok(Outcome::Unfinished) => P::Unfinished(done),
         Ok(Outcome::Restored { at, complete }) => P::Restored(v1::Restored {
             at: at.0,
             complete: *complete,
@@ -408,6 +434,8 @@ pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> 
             }
             P::Finalized(since) => Ok(Outcome::Finalized { since: Stamp(since) }),
             P::Changed(_) => Ok(Outcome::Changed),
+            P::Postponed(_) => Ok(Outcome::Postponed),
+            P::Unfinished(_) => Ok(Outcome::Unfinished),
             P::Restored(o) => Ok(Outcome::Restored {
                 at: Stamp(o.at),
                 complete: o.complete,
@@ -469,6 +497,25 @@ pub fn refusal_from_proto(refusal: pb::Refusal) -> Result<Refusal, DecodeError> 
         kind,
         message: refusal.message,
     })
+}
+
+fn expiry_key_to_proto(key: &ExpiryKey) -> pb::expire_early::Entry {
+    pb::expire_early::Entry {
+        until: key.until.0,
+        directory: key.directory.0,
+        name: key.name.clone(),
+    }
+}
+
+fn expiry_key_from_proto(entry: pb::expire_early::Entry) -> Result<ExpiryKey, DecodeError> {
+    match entry.name.len() <= MAX_NAME_BYTES {
+        true => Ok(ExpiryKey {
+            until: Stamp(entry.until),
+            directory: InodeId(entry.directory),
+            name: entry.name,
+        }),
+        false => Err(invalid("the name of a past entry is too long")),
+    }
 }
 
 fn orphan_to_proto(orphan: &Orphan) -> pb::discard_orphans::Orphan {

@@ -108,6 +108,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
         ClientOp::Allocate {
             target: at,
             size,
+            before,
             plan,
             staged,
         } => P::Allocate(v1::Allocate {
@@ -115,7 +116,11 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             size: *size,
             plain: !staged,
             plan: plan.as_ref().map(plan_to_proto),
-            before: 0, // the gateway has checked it
+            before: *before,
+        }),
+        ClientOp::Abandon { inode, first } => P::Abandon(v1::Abandon {
+            inode: inode.0,
+            first_block: first.0,
         }),
         ClientOp::Finalize {
             target: at,
@@ -267,6 +272,10 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             name: snapshot_name(delete.name)?,
         },
         P::Allocate(allocate) => allocate_from_proto(allocate)?,
+        P::Abandon(abandon) => ClientOp::Abandon {
+            inode: InodeId(abandon.inode),
+            first: BlockId(abandon.first_block),
+        },
         P::Finalize(finalize) => finalize_from_proto(finalize)?,
         P::Put(put) => put_from_proto(put)?,
         P::Compose(compose) => compose_from_proto(compose)?,
@@ -380,6 +389,7 @@ fn allocate_from_proto(allocate: v1::Allocate) -> Result<ClientOp, DecodeError> 
     Ok(ClientOp::Allocate {
         target: target_from_proto(allocate.target)?,
         size: allocate.size,
+        before: allocate.before,
         plan: allocate.plan.map(plan_from_proto),
         staged: !allocate.plain,
     })

@@ -231,6 +231,7 @@ fn commands_for_old_members_have_no_crc32c() {
 
 fn command_by(caller: Caller, op: Op) -> Command {
     Command {
+        max_file_size: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

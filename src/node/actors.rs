@@ -125,6 +125,7 @@ fn start_raft_node(
             name: core.settings.name.clone(),
             reads: config.reads,
             max_waiting: max_waiting(config),
+            max_file_size: config.cluster.max_file_size,
         },
         Openraft::new(core.raft.clone()),
         core.peers.clone().port(),
@@ -286,6 +287,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         min_write_replicas: config.cluster.min_write_replicas,
         backup_to: config.backup.to.clone(),
         max_file_size: config.cluster.max_file_size,
+        block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),
         security: core.security.clone(),
     }

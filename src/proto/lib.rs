@@ -25,6 +25,7 @@ mod file_counts;
 pub mod fuzzing;
 pub mod heartbeat;
 pub mod ids;
+pub mod limits;
 pub mod metadata;
 pub mod object_keys;
 pub mod old_servers;

@@ -92,6 +92,18 @@ impl CleanPath {
         Some((parent, name))
     }
 
+    /// The path that these names lead to from this directory. Each must be a single clean part.
+    pub fn descendant<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> CleanPath {
+        let mut path = self.as_str().to_owned();
+        for name in names {
+            if path != "/" {
+                path.push('/');
+            }
+            path.push_str(name);
+        }
+        CleanPath(path.into())
+    }
+
     /// The path of the entry `name` in this directory. `name` must be a single clean part.
     pub fn child(&self, name: &str) -> CleanPath {
         CleanPath(self.child_text(name).into())

@@ -58,6 +58,9 @@ wordings! {
         IntoItself: exchanged_into_itself(path) = "a directory cannot be moved into itself: {path}";
         TooManyLinks: too_many_links(path) = "too many symbolic links: {path}";
         QuotaExceeded: quota_exceeded(path, limit, unit) = "quota exceeded: {path} may have {limit} {unit}";
+        QuotaExceeded: quota_reserved(path, limit, unit, open) =
+            "quota exceeded: {path} may have {limit} {unit}, and unfinished writes have {open}";
+        QuotaExceeded: beyond_quota(size, path) = "quota exceeded: there is no room for {size} bytes: {path}";
         ConditionFailed: other_version_required(path) = "changed since the required version: {path}";
         ConditionFailed: other_version_written(path) =
             "the file has changed since the version that the write builds on: {path}";
@@ -97,6 +100,9 @@ wordings! {
         LimitReached: too_many_snapshots(most, text) =
             "there are {most} snapshots: delete one before {text} is created";
         LimitReached: too_many_of_user(most, what, text) = "a user can have at most {most} {what}: {text}";
+        LimitReached: too_deep(most, path) = "a tree can have at most {most} levels of directories: {path}";
+        LimitReached: too_much_work() =
+            "the change needs too much work for one step: send fewer operations, or use fewer levels, pieces or versions";
         LimitReached: too_many_bytes() = "all files together would have more than 2^63 bytes";
         LimitReached: no_inode_numbers() = "inode numbers are used up";
         LimitReached: no_block_numbers() = "block numbers are used up";

@@ -1,13 +1,14 @@
 //! The records' encoding, in protobuf. The keys are in [`super::tables`]. An incompatible change needs a new
 //! [`FORMAT`](encoding::FORMAT).
 
-use minfs_proto::ids::{InodeId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
 use prost::Message;
 
 use super::StorageError;
 use crate::domain::state::{
-    Adoption, BlockRun, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Stamp, UsedRun, WriteState,
+    Adoption, BlockRun, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Piece, Reservation, Stamp,
+    Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::RequestRecord;
 use crate::encoding;
@@ -42,8 +43,8 @@ struct RunRecord {
     written_ms: i64,
     #[prost(uint64, tag = "6")]
     size: u64,
-    #[prost(uint32, tag = "7")]
-    more_references: u32,
+    #[prost(uint64, tag = "7")]
+    more_references: u64,
     /// Absent: the write is finalized.
     #[prost(message, optional, tag = "8")]
     open: Option<OpenRecord>,
@@ -63,6 +64,22 @@ struct OpenRecord {
     size: u64,
     #[prost(uint64, tag = "6")]
     inode: u64,
+    /// Since format 12, like the next two. Empty: there is no reservation.
+    #[prost(uint64, repeated, tag = "7")]
+    reserved_in: Vec<u64>,
+    #[prost(uint64, tag = "8")]
+    growth_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    growth_files: u64,
+}
+
+/// Since format 12.
+#[derive(Clone, PartialEq, Message)]
+struct PiecesRecord {
+    #[prost(uint64, repeated, tag = "1")]
+    firsts: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    counts: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -131,6 +148,11 @@ struct CountersRecord {
     adoption_done: u64,
     #[prost(fixed64, tag = "14")]
     adoption_last: u64,
+    /// Since format 12, like the next one. 0: none.
+    #[prost(uint64, tag = "15")]
+    uncounted_from: u64,
+    #[prost(fixed64, tag = "16")]
+    latest_horizon: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -201,6 +223,15 @@ pub fn encode_run(used: &UsedRun) -> Vec<u8> {
             (record.written_ms, record.size, record.more_references) = (*at_ms, *size, references - 1);
         }
         WriteState::Open(open) => {
+            let reserved_in = open
+                .reservation
+                .iter()
+                .flat_map(|reservation| &reservation.directories);
+            let growth = open
+                .reservation
+                .as_ref()
+                .map(|reservation| reservation.growth)
+                .unwrap_or_default();
             record.open = Some(OpenRecord {
                 since_ms: open.since_ms,
                 parent: open.parent.0,
@@ -208,6 +239,9 @@ pub fn encode_run(used: &UsedRun) -> Vec<u8> {
                 staged: open.staged,
                 size: open.size,
                 inode: open.inode.0,
+                reserved_in: reserved_in.map(|directory| directory.0).collect(),
+                growth_bytes: growth.bytes,
+                growth_files: growth.files,
             });
         }
     }
@@ -242,9 +276,27 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
                 name: open.name,
                 staged: open.staged,
                 size: open.size,
+                reservation: (!open.reserved_in.is_empty()).then(|| Reservation {
+                    directories: open.reserved_in.into_iter().map(InodeId).collect(),
+                    growth: Totals {
+                        bytes: open.growth_bytes,
+                        files: open.growth_files,
+                    },
+                }),
             }),
         },
     })
+}
+
+pub fn encode_pieces(pieces: &[Piece]) -> Vec<u8> {
+    let (firsts, counts) = pieces.iter().map(|piece| (piece.first.0, piece.count)).unzip();
+    encode(&PiecesRecord { firsts, counts })
+}
+
+pub fn decode_pieces(bytes: &[u8]) -> Result<Vec<Piece>, StorageError> {
+    let PiecesRecord { firsts, counts } = decode("unreleased pieces", bytes)?;
+    let pieces = firsts.into_iter().map(BlockId).zip(counts);
+    Ok(pieces.map(|(first, count)| Piece { first, count }).collect())
 }
 
 /// Decodes a number in a key. `what` names the record in errors.
@@ -345,6 +397,8 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         epoch_from,
         format,
         adoption,
+        uncounted_from,
+        latest_horizon,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -361,6 +415,8 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         format,
         adoption_done: adoption.done.0,
         adoption_last: adoption.last.0,
+        uncounted_from: uncounted_from.map_or(0, |inode| inode.0),
+        latest_horizon: latest_horizon.0,
     })
 }
 
@@ -380,6 +436,8 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         format,
         adoption_done,
         adoption_last,
+        uncounted_from,
+        latest_horizon,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -398,6 +456,8 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
             done: Stamp(adoption_done),
             last: Stamp(adoption_last),
         },
+        uncounted_from: (uncounted_from != 0).then_some(InodeId(uncounted_from)),
+        latest_horizon: Stamp(latest_horizon),
     })
 }
 

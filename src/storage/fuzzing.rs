@@ -207,6 +207,7 @@ pub(crate) fn sample_commands() -> Vec<Command> {
     ]);
     ops.into_iter()
         .map(|op| Command {
+            max_file_size: None,
             time_ms: 1_700_000_000_000,
             request_id: None,
             digest: 0,
@@ -238,6 +239,7 @@ fn register(n: u32) -> Op {
 
 fn allocate(raw: &str, size: u64, staged: bool) -> Op {
     Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target(raw),
         size,
         plan: Some(AllocationPlan {

@@ -196,10 +196,7 @@ impl Storage {
                         what: format!("log entry {}", record.log_id.index),
                         source,
                     })?;
-                    commands
-                        .iter()
-                        .map(|command| apply(&mut txn, command))
-                        .collect::<Result<_, _>>()?
+                    apply(&mut txn, &commands)?
                 }
                 RecordContent::Membership(membership) => {
                     txn.put_membership(&pb::StoredMembership {

@@ -328,6 +328,7 @@ async fn a_full_state_refuses_new_files_until_some_are_deleted() {
 /// One log entry that creates many files with long names.
 fn files(index: u64) -> LogRecord {
     let commands = (0..200).map(|number| Command {
+        max_file_size: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

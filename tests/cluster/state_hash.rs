@@ -97,6 +97,7 @@ fn go_astray(data: &Path) -> u64 {
     .unwrap();
     let last = storage.progress().unwrap().applied.unwrap();
     let command = Command {
+        max_file_size: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

@@ -243,16 +243,18 @@ fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
             return Exit::LocalIo;
         }
     };
-    // An interrupted command still removes its temporary files. In an interactive shell SIGINT ends the
+    // An interrupted command still removes its temporary files and gives up its writes. In an interactive shell SIGINT ends the
     // command, not the shell.
     let interactive = matches!(arguments.command, Command::Shell) && shell::is_interactive();
     let environment = Environment::read();
     // The gateway waits for signals itself, and lets running requests finish.
     let exit = runtime.block_on(async {
-        tokio::select! {
+        let exit = tokio::select! {
             exit = run(arguments, &environment, out) => exit,
             exit = wait_for_signal(interactive), if !is_gateway => exit,
-        }
+        };
+        minfs_client::files::writes_given_up().await;
+        exit
     });
     // Do not wait for threads that are blocked on a pipe.
     runtime.shutdown_background();

@@ -17,7 +17,7 @@ use super::retry::OperationKind;
 use super::{Error, Operation, Outcome, Result};
 
 /// The most operations of one request.
-pub const MAX_OPERATIONS: usize = 1000;
+pub const MAX_OPERATIONS: usize = minfs_proto::limits::MAX_OPERATIONS;
 
 impl Client {
     /// Carries out one change.
@@ -256,9 +256,11 @@ impl Client {
     /// Makes room for `size` bytes (more than 0) of a new version of a file. The file changes when the write is
     /// finalized. The servers free the blocks if that never happens. [`Files`](crate::files::Files) does all of it.
     ///
+    /// The room counts for quotas at once. It may be less than `size`: see [`Allocate`].
+    ///
     /// # Errors
-    /// [`Error::NotFound`] (no parent), [`Error::FailedPrecondition`] (too few healthy DataServers, or a directory
-    /// is there), [`Error::InvalidArgument`] (no file may have so many bytes).
+    /// [`Error::NotFound`] (no parent), [`Error::FailedPrecondition`] (too few healthy DataServers, a directory
+    /// is there, or a quota is exceeded), [`Error::InvalidArgument`] (no file may have so many bytes).
     pub async fn allocate(&self, target: impl Into<Target>, size: u64) -> Result<Allocated> {
         self.allocate_behind(target, 0, size).await
     }

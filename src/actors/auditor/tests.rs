@@ -109,6 +109,7 @@ fn fixture(last: u64) -> Fixture {
     let mut storage = open(&dir).unwrap();
     for index in 1..=last {
         let command = Command {
+            max_file_size: None,
             time_ms: 1,
             request_id: None,
             digest: 0,

@@ -51,6 +51,7 @@ pub(super) async fn locate_or_allocate(
     let allocation = ClientOp::Allocate {
         target: path.clone().into(),
         size,
+        before: 0,
         plan: None, // the leader adds it
         staged: request.staged,
     };

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use minfs_daemon::record::{Author, Deed};
@@ -91,6 +91,8 @@ pub(super) struct Call {
     pub about: String,
     /// Its changes are in the record already.
     pub is_recorded: AtomicBool,
+    /// How many commands of this request have been applied.
+    round: AtomicU32,
     metadata: MetadataMap,
     connected_from: Option<IpAddr>,
     /// Whether it came over the port for old clients of a secured cluster.
@@ -122,6 +124,7 @@ impl Call {
             asker: extensions.remove().unwrap_or_else(nobody),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
+            round: AtomicU32::new(0),
             metadata,
             connected_from,
             is_from_old_client: extensions.get::<FromOldClient>().is_some(),
@@ -146,6 +149,7 @@ impl Call {
             asker: Asker::new(Rule::Anybody),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
+            round: AtomicU32::new(0),
             metadata: MetadataMap::new(),
             connected_from: None,
             is_from_old_client: false,
@@ -162,7 +166,13 @@ impl Call {
     /// The name is too long.
     pub fn request_id(&self) -> Result<Option<RequestId>, Refusal> {
         let id = self.metadata.get(metadata::REQUEST_ID);
-        id.map(|id| RequestId::new(id.as_bytes())).transpose()
+        let id = id.map(|id| RequestId::new(id.as_bytes())).transpose()?;
+        Ok(id.map(|id| id.of_round(self.round.load(Ordering::Relaxed))))
+    }
+
+    /// Begins the next command of a request that needs several. It has an id of its own, which a repeat gets, too.
+    pub fn begin_round(&self) {
+        self.round.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Who asks: the user and the client's address, and whose rights count.

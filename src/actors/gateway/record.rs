@@ -45,7 +45,10 @@ pub(super) fn write_changes(
     };
     for (number, deed) in deeds.iter().enumerate() {
         let outcome = match &answer {
-            Ok(Ok(Outcome::Group(answers))) => answers.get(number).map_or(String::new(), outcome),
+            Ok(Ok(Outcome::Group(answers))) => match answers.get(number) {
+                Some(applied) => outcome(applied),
+                None => break, // the others come with the next command
+            },
             Ok(applied) => outcome(applied),
             Err(why) => why.clone(),
         };
@@ -58,7 +61,7 @@ pub(super) fn write_changes(
             continue;
         }
         // These change no file.
-        if !["allocate", "require"].contains(&deed.operation.as_str()) || outcome != DONE {
+        if !["allocate", "abandon", "require"].contains(&deed.operation.as_str()) || outcome != DONE {
             recorder.write(author, deed, &outcome);
         }
     }
@@ -115,6 +118,7 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::CreateSnapshot { name, .. } => ("create_snapshot", name.clone(), None),
         ClientOp::DeleteSnapshot { name } => ("delete_snapshot", name.clone(), None),
         ClientOp::Allocate { target, .. } => ("allocate", path(target), None),
+        ClientOp::Abandon { first, .. } => ("abandon", format!("block {first}"), None),
         ClientOp::Finalize { target, .. } => ("finalize", path(target), None),
         ClientOp::Put { target, .. } => ("put", path(target), None),
         ClientOp::Compose { target, .. } => ("compose", path(target), None),

@@ -41,6 +41,8 @@ pub struct GatewaySettings {
     pub backup_to: Option<String>,
     /// The largest file, in bytes.
     pub max_file_size: u64,
+    /// The size of new blocks, in bytes.
+    pub block_size: u64,
     /// Since when this node has its data directory, in Unix milliseconds. The cluster is at least as old.
     pub member_since_ms: i64,
     /// Who may ask, and what is recorded.

@@ -14,7 +14,8 @@ use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::actors::unix_ms;
 use crate::config::ReadMode;
-use crate::domain::command::{AllocationPlan, ClientOp, Command, Refusal};
+use crate::domain::command::{AllocationPlan, ClientOp, Command, Outcome, Refusal};
+use crate::domain::state::WITH_LIMITS;
 use crate::encoding::{drop_newer_fields, encode_batch, format_of};
 use crate::raft::types::{Batch, BatchOutcome};
 
@@ -68,9 +69,11 @@ impl RaftNodeActor {
         while self.in_flight < ENTRIES_IN_FLIGHT {
             let now = Instant::now();
             let (planner, term) = (&mut self.planner, self.leadership.borrow().term);
-            let format = *self.format.borrow();
+            let (format, max_file_size) = (*self.format.borrow(), self.settings.max_file_size);
             let mut batch = self.queue.next_batch(now, |command| {
                 drop_newer_fields(command, format);
+                command.max_file_size =
+                    (format >= WITH_LIMITS && command.op.composes()).then_some(max_file_size);
                 check_format(command, format)?;
                 let mut shared = SharedPlan::default();
                 for op in command.op.client_ops_mut() {
@@ -117,9 +120,15 @@ impl RaftNodeActor {
         match result {
             Ok(outcomes) => {
                 debug_assert_eq!(outcomes.0.len(), batch.len());
+                let mut postponed = Vec::new();
                 for (proposal, applied) in batch.into_iter().zip(outcomes.0) {
-                    proposal.answer(Ok(applied));
+                    match applied {
+                        Ok(Outcome::Postponed) => postponed.push(proposal),
+                        applied => proposal.answer(Ok(applied)),
+                    }
                 }
+                postponed.iter().for_each(Proposal::mark_without_effect);
+                self.queue.put_back(postponed, "leadership was lost");
             }
             Err(WriteError::NotLeader) => {
                 batch.iter().for_each(Proposal::mark_without_effect);

@@ -63,6 +63,8 @@ pub struct RaftNodeSettings {
     pub reads: ReadMode,
     /// How many proposals may wait at a time, and how many reads.
     pub max_waiting: usize,
+    /// The largest file, in bytes. Only the state knows how large a composed file becomes, so the command carries the limit.
+    pub max_file_size: u64,
 }
 
 /// The Raft node actor. See the module's documentation.

@@ -18,6 +18,10 @@ use crate::encoding::digest_by;
 /// How many commands share a log entry at most.
 pub const MAX_COMMANDS: usize = 1024;
 
+/// How many changes share a log entry at most. With more, the entry would have too little work left for its last commands, and
+/// these would be written into the log twice.
+const MAX_CHANGES: usize = 2000;
+
 /// How many bytes of commands share a log entry at most. A single larger command gets an entry of its own.
 pub const MAX_BYTES: usize = 1 << 20;
 
@@ -71,6 +75,7 @@ impl Proposal {
             request_id,
             digest: 0,
             caller,
+            max_file_size: None,
             op,
         };
         let proposal = Proposal {
@@ -230,7 +235,7 @@ impl Queue {
         mut prepare: impl FnMut(&mut Command) -> Result<(), Refusal>,
     ) -> Vec<Proposal> {
         let mut taken = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut changes) = (0, 0);
         while taken.len() < MAX_COMMANDS {
             let Some(mut proposal) = self.pop_first() else {
                 break;
@@ -243,7 +248,8 @@ impl Queue {
                 continue;
             }
             bytes += FIXED_BYTES + proposal.command.op.size_hint();
-            if bytes > MAX_BYTES && !taken.is_empty() {
+            changes += proposal.command.op.client_ops().len();
+            if (bytes > MAX_BYTES || changes > MAX_CHANGES) && !taken.is_empty() {
                 self.push_first(proposal);
                 break;
             }

@@ -151,6 +151,7 @@ fn fixture(reads: ReadMode) -> Fixture {
         name: "meta-1".into(),
         reads,
         max_waiting: 4,
+        max_file_size: 1 << 40,
     };
     let node = RaftNodeActor::new(
         settings,

@@ -3,7 +3,8 @@
 //! | file | upkeep |
 //! |---|---|
 //! | this file | tells `data_servers` to check the health of the DataServers |
-//! | `reclaim` | lets the past expire, and frees its records |
+//! | `reclaim`, `heavy_past` | let the past expire, and free its records |
+//! | `quotas` | reviews the open writes below quotas |
 //! | `fsck`, `gc` | run the passes of FSCK and of garbage collection |
 //! | `abandoned` | deletes the blocks of abandoned writes between these passes |
 //!
@@ -21,9 +22,11 @@
 mod abandoned;
 mod fsck;
 mod gc;
+mod heavy_past;
 pub mod messages;
 mod passes;
 mod proposals;
+mod quotas;
 mod reclaim;
 #[cfg(test)]
 mod tests;
@@ -41,6 +44,7 @@ use self::messages::{
     EarlyPassCheckDue, FsckDue, GcDue, GetUpkeepStatus, HealthCheckDue, ReclaimDue, UpkeepStatus,
 };
 use self::passes::PassSources;
+use self::quotas::ReviewState;
 use self::reclaim::ReclaimState;
 use super::data_servers::messages::{CheckHealth, GetDataServerReports, RemoveGarbage, RepairReplicas};
 use super::notify_every;
@@ -108,6 +112,7 @@ pub struct SchedulerActor {
     neighbours: SchedulerNeighbours,
     leadership: LeadershipChanged,
     reclaiming: ReclaimState,
+    review: ReviewState,
     fsck: FsckState,
     gc: GcState,
     abandoned: AbandonedState,
@@ -131,6 +136,7 @@ impl SchedulerActor {
             neighbours,
             leadership: LeadershipChanged::UNKNOWN,
             reclaiming: ReclaimState::default(),
+            review: ReviewState::default(),
             fsck: FsckState::default(),
             gc: GcState::default(),
             abandoned: AbandonedState::default(),

@@ -2,7 +2,7 @@
 //!
 //! Past entries expire when leaders have served for `history.keep` since they ended. The leader measures that time with
 //! its monotonic clock and puts it into the log from time to time. They expire earlier, the oldest first, when the
-//! DataServers or this node lack space: so the past never makes a write fail.
+//! DataServers or this node lack space: so the past never makes a write fail. The past of heavy directories goes before the rest.
 //!
 //! Invariant: at most one `Reclaim` command is under way. After each one, the log is free for clients for at least as
 //! long as the command took.
@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 
-use super::SchedulerActor;
 use super::messages::ReclaimDue;
+use super::{SchedulerActor, heavy_past};
 use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::apply::root_without_time;
 use crate::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
 use crate::domain::expiry::{horizon_for, horizon_for_share, is_due, share_for_space};
-use crate::domain::state::Stamp;
+use crate::domain::past_shares::Shortage;
+use crate::domain::state::{Stamp, WITH_LIMITS};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -77,8 +78,12 @@ impl ReclaimState {
 struct Expired {
     /// It ended at this stamp or before.
     until: Stamp,
+    /// Up to here it has expired by its age.
+    by_age: Stamp,
     /// Whether it expires early, because space is short.
     early: bool,
+    /// What is short, and which share of the past must go, if the past of some directories may go first.
+    below_quotas: Option<(Shortage, f64)>,
 }
 
 impl SchedulerActor {
@@ -91,7 +96,24 @@ impl SchedulerActor {
         self.release_old_backup(ctx);
         match self.state.read(|view| self.expired(view)) {
             Ok(None) => {}
-            Ok(Some(Expired { until, early })) => {
+            Ok(Some(Expired {
+                until,
+                by_age,
+                below_quotas: Some((shortage, share)),
+                ..
+            })) => {
+                self.reclaiming.freed = Some(0);
+                let expired = heavy_past::expire(self.state.clone(), self.proposer.clone(), shortage, share);
+                ctx.spawn(expired.into_actor(self).map(move |any, actor, ctx| {
+                    if any {
+                        (actor.reclaiming.share_for_space, actor.reclaiming.space_follows) = (0.0, true);
+                        return actor.reclaim(by_age, ctx);
+                    }
+                    actor.expires_early(until);
+                    actor.reclaim(until, ctx);
+                }));
+            }
+            Ok(Some(Expired { until, early, .. })) => {
                 if early {
                     self.expires_early(until);
                 }
@@ -149,9 +171,17 @@ impl SchedulerActor {
         let by_space = horizon_for_share(view, share)?;
         let until = by_age.max(by_space);
         let due = is_due(view, until)? || root_without_time(view)?.is_some();
+        let shortage = match self.reclaiming.share_for_space > 0.0 {
+            true => Shortage::Blocks,
+            false => Shortage::Records,
+        };
+        let counters = view.counters()?;
+        let is_short = by_space > by_age && counters.quotas && counters.format >= WITH_LIMITS;
         Ok(due.then_some(Expired {
             until,
+            by_age,
             early: by_space > by_age,
+            below_quotas: is_short.then_some((shortage, share)),
         }))
     }
 
@@ -245,5 +275,6 @@ impl Handler<ReclaimDue> for SchedulerActor {
 
     fn handle(&mut self, _: ReclaimDue, ctx: &mut Context<Self>) {
         self.begin_reclaiming(ctx);
+        self.begin_review(ctx);
     }
 }

@@ -39,6 +39,7 @@ fn entry(index: u64, paths: &[&str]) -> Entry {
     let commands: Vec<_> = paths
         .iter()
         .map(|path| Command {
+            max_file_size: None,
             time_ms: 1,
             request_id: None,
             digest: 0,
@@ -63,6 +64,7 @@ fn snapshot_entry(index: u64, name: &str) -> Entry {
         at: Stamp::PRESENT,
     };
     let command = Command {
+        max_file_size: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

@@ -76,8 +76,13 @@ pub enum Outcome {
     },
     /// The time is recorded.
     ServedTimeAdded,
-    /// What each change of a [`Group`](super::Group) did, in their order.
+    /// What each change of a [`Group`](super::Group) did, in their order. If the group is not atomic and needs much work, these
+    /// are the first changes only. The others need another command.
     Group(Vec<Applied>),
+    /// A part of the change is done. Another command with the same change goes on with it.
+    Unfinished,
+    /// Nothing was done, and the request id is not recorded: the log entry had no work left. The leader proposes it again.
+    Postponed,
 }
 
 /// The answer to a command. The command is committed in both cases.

@@ -98,10 +98,19 @@ pub enum ClientOp {
         target: Target,
         /// Bytes to make room for; more than 0.
         size: u64,
+        /// Bytes in earlier allocations for the same version.
+        before: u64,
         /// The leader fills it in. A command without a plan never enters the log.
         plan: Option<AllocationPlan>,
         /// Keeps the blocks and their inode outside the tree until they are finalized.
         staged: bool,
+    },
+    /// Gives up a staged write, and frees its blocks.
+    Abandon {
+        /// The inode of the allocation.
+        inode: InodeId,
+        /// Its first block.
+        first: BlockId,
     },
     /// Ends a write: sets the file's size and MD5, and frees the blocks beyond the size.
     Finalize {
@@ -325,12 +334,14 @@ impl ClientOp {
             | ClientOp::SetReplicas { .. }
             | ClientOp::Restore { .. }
             | ClientOp::DeleteSnapshot { .. }
+            | ClientOp::Abandon { .. }
             | ClientOp::Finalize { .. } => false,
         }
     }
 
-    pub(super) fn size_hint(&self) -> usize {
+    pub(in crate::domain) fn size_hint(&self) -> usize {
         match self {
+            ClientOp::Abandon { .. } => 0,
             ClientOp::Create {
                 target,
                 kind,

@@ -3,6 +3,7 @@
 use minfs_proto::ids::{BlockId, ServerId};
 
 use crate::domain::state::{ServerMode, ServerStatus, Stamp};
+use crate::domain::tables::ExpiryKey;
 
 /// A change that keeps the cluster in order.
 #[derive(Clone, Debug, PartialEq)]
@@ -11,6 +12,17 @@ pub enum UpkeepOp {
     AbandonWrites {
         /// The first block of each write.
         runs: Vec<BlockId>,
+    },
+    /// Lets plain writes count for quotas, because DataServers have blocks of them. Abandons writes that hold a quota although their
+    /// directory is deleted.
+    ReviewWrites {
+        /// The first block of each write.
+        runs: Vec<BlockId>,
+    },
+    /// Lets these past entries expire before older ones of other directories, or the first of them.
+    ExpireEarly {
+        /// The oldest first.
+        entries: Vec<ExpiryKey>,
     },
     /// Records that DataServers have stored blocks whose content the MetaServers have, and removes such content.
     RecordDelivery {
@@ -126,7 +138,10 @@ impl UpkeepOp {
             UpkeepOp::RegisterDataServer { id, addr, .. } => id.len() + addr.len(),
             UpkeepOp::SetDataServerZone { zone, .. } => zone.len(),
             UpkeepOp::RecordDelivery { delivered, dropped } => 10 * (delivered.len() + dropped.len()),
-            UpkeepOp::ReleaseGarbage { runs } | UpkeepOp::AbandonWrites { runs } => 10 * runs.len(),
+            UpkeepOp::ReleaseGarbage { runs }
+            | UpkeepOp::AbandonWrites { runs }
+            | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
+            UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
             UpkeepOp::DiscardOrphans { orphans } => {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()
             }

@@ -7,8 +7,8 @@ use prost::Message;
 
 use super::{USUAL_BLOCK_SIZE, decode, encode, required};
 use crate::domain::state::{
-    Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Role, Stamp,
-    Totals,
+    Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Reserved,
+    Role, Stamp, Totals,
 };
 use crate::storage::StorageError;
 
@@ -151,6 +151,21 @@ struct DirectoryRecord {
     version_files: u64,
     #[prost(bool, tag = "12")]
     retained: bool,
+    /// Since format 12, like all that follow.
+    #[prost(uint64, tag = "13")]
+    height: u64,
+    #[prost(uint64, tag = "14")]
+    quotas: u64,
+    #[prost(fixed64, tag = "15")]
+    horizon: u64,
+    #[prost(uint64, tag = "16")]
+    reserved_bytes: u64,
+    #[prost(uint64, tag = "17")]
+    reserved_files: u64,
+    #[prost(uint64, tag = "18")]
+    open_bytes: u64,
+    #[prost(uint64, tag = "19")]
+    open_writes: u64,
 }
 
 fn entry_to_record(entry: &Entry) -> EntryRecord {
@@ -382,6 +397,10 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         retained,
         quota,
         keeps_versions,
+        reserved,
+        quotas,
+        height,
+        horizon,
     } = directory;
     encode(&DirectoryRecord {
         parent: parent.0,
@@ -396,6 +415,13 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         version_bytes: versions.bytes,
         version_files: versions.files,
         retained: *retained,
+        height: *height,
+        quotas: *quotas,
+        horizon: horizon.0,
+        reserved_bytes: reserved.growth.bytes,
+        reserved_files: reserved.growth.files,
+        open_bytes: reserved.all.bytes,
+        open_writes: reserved.all.files,
     })
 }
 
@@ -420,5 +446,18 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
             files: record.quota_files,
         },
         keeps_versions: record.keeps_versions,
+        reserved: Reserved {
+            growth: Totals {
+                bytes: record.reserved_bytes,
+                files: record.reserved_files,
+            },
+            all: Totals {
+                bytes: record.open_bytes,
+                files: record.open_writes,
+            },
+        },
+        quotas: record.quotas,
+        height: record.height,
+        horizon: Stamp(record.horizon),
     })
 }

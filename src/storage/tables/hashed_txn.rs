@@ -106,19 +106,36 @@ pub(super) struct HashedTxn<'e> {
     deferred_table: Table,
     deferred: Vec<DeferredRecord>,
     scratch: Vec<u8>,
-    /// What a part of the transaction has changed, so that it can be reverted; `None` outside of such a part.
-    part: Option<Part>,
+    undo: UndoLog,
     /// Computes no hash, for a benchmark.
     #[cfg(test)]
     off: bool,
 }
 
-/// The changes of a part of the transaction.
-struct Part {
-    /// The state hash before it.
+/// The old values of records, so that changes can be reverted. Every command of a client fills it, so it reuses its memory.
+#[derive(Default)]
+struct UndoLog {
+    is_on: bool,
+    /// Oldest first: the table, where the key begins in `bytes`, and where the old value does, if there was one.
+    changes: Vec<(Table, usize, Option<usize>)>,
+    bytes: Vec<u8>,
+}
+
+impl UndoLog {
+    fn remember(&mut self, table: Table, key: &[u8], old: Option<&[u8]>) {
+        if self.is_on {
+            let start = self.bytes.len();
+            self.changes.push((table, start, old.map(|_| start + key.len())));
+            self.bytes.extend_from_slice(key);
+            self.bytes.extend_from_slice(old.unwrap_or_default());
+        }
+    }
+}
+
+/// A point of the transaction to which it can go back.
+pub(super) struct Savepoint {
     hash: u128,
-    /// The old values, oldest change first; `None`: there was no record.
-    old: Vec<(Table, Vec<u8>, Option<Vec<u8>>)>,
+    changes: usize,
 }
 
 #[cfg(test)]
@@ -158,7 +175,7 @@ impl<'e> HashedTxn<'e> {
             deferred_table,
             deferred,
             scratch,
-            part: None,
+            undo: UndoLog::default(),
             #[cfg(test)]
             off: HASHING_IS_OFF.get(),
         })
@@ -194,51 +211,47 @@ impl<'e> HashedTxn<'e> {
         };
     }
 
-    /// Begins a part that can be reverted. Deferred records must not change in it.
-    pub(super) fn begin_part(&mut self) {
-        self.part = Some(Part {
+    /// From here on changes can be reverted, except those of deferred records.
+    pub(super) fn savepoint(&mut self) -> Savepoint {
+        self.undo.is_on = true;
+        Savepoint {
             hash: self.hash,
-            old: Vec::new(),
-        });
+            changes: self.undo.changes.len(),
+        }
     }
 
-    pub(super) fn keep_part(&mut self) {
-        self.part = None;
+    /// Ends all savepoints.
+    pub(super) fn forget_old_values(&mut self) {
+        self.undo.is_on = false;
+        self.undo.changes.clear();
+        self.undo.bytes.clear();
     }
 
-    pub(super) fn roll_back(&mut self) -> Result<(), StorageError> {
-        let Some(part) = self.part.take() else {
-            return Ok(());
-        };
-        for (table, key, value) in part.old.into_iter().rev() {
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) -> Result<(), StorageError> {
+        let UndoLog { changes, bytes, .. } = &mut self.undo;
+        for (table, key, value) in changes.drain(savepoint.changes..).rev() {
             match value {
-                Some(value) => table.db.put(&mut self.txn, &key, &value)?,
-                None => drop(table.db.delete(&mut self.txn, &key)?),
+                Some(value) => table.db.put(&mut self.txn, &bytes[key..value], &bytes[value..])?,
+                None => drop(table.db.delete(&mut self.txn, &bytes[key..])?),
             }
+            bytes.truncate(key);
         }
-        self.hash = part.hash;
-        Ok(())
-    }
-
-    fn remember(&mut self, table: Table, key: &[u8]) -> Result<(), StorageError> {
-        if let Some(part) = &mut self.part {
-            let old = table.db.get(&self.txn, key)?.map(<[u8]>::to_vec);
-            part.old.push((table, key.to_vec(), old));
-        }
+        self.hash = savepoint.hash;
         Ok(())
     }
 
     pub(super) fn put(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        self.remember(table, key)?;
         #[cfg(test)]
         if self.off {
             return Ok(table.db.put(&mut self.txn, key, value)?);
         }
         // Most records are new. For those, one search of the tree is enough.
-        if let Some(old) = table.db.get_or_put(&mut self.txn, key, value)? {
-            if old == value {
-                return Ok(());
-            }
+        let old = table.db.get_or_put(&mut self.txn, key, value)?;
+        if old == Some(value) {
+            return Ok(());
+        }
+        self.undo.remember(table, key, old);
+        if let Some(old) = old {
             let old = record_hash(table.number, key, old, &mut self.scratch);
             self.hash = self.hash.wrapping_sub(old);
             table.db.put(&mut self.txn, key, value)?;
@@ -249,13 +262,13 @@ impl<'e> HashedTxn<'e> {
     }
 
     pub(super) fn delete(&mut self, table: Table, key: &[u8]) -> Result<(), StorageError> {
-        self.remember(table, key)?;
         #[cfg(test)]
         if self.off {
             table.db.delete(&mut self.txn, key)?;
             return Ok(());
         }
         if let Some(old) = table.db.get(&self.txn, key)? {
+            self.undo.remember(table, key, Some(old));
             let old = record_hash(table.number, key, old, &mut self.scratch);
             self.hash = self.hash.wrapping_sub(old);
             table.db.delete(&mut self.txn, key)?;
@@ -263,14 +276,14 @@ impl<'e> HashedTxn<'e> {
         Ok(())
     }
 
-    /// Removes every record from `start` (inclusive) to `end` (exclusive). Not in a part that can be reverted.
+    /// Removes every record from `start` (inclusive) to `end` (exclusive). Not after a savepoint.
     pub(super) fn delete_range(
         &mut self,
         table: Table,
         start: &[u8],
         end: &[u8],
     ) -> Result<(), StorageError> {
-        debug_assert!(self.part.is_none(), "clients' changes remove no ranges");
+        debug_assert!(!self.undo.is_on, "clients' changes remove no ranges");
         let range = (Bound::Included(start), Bound::Excluded(end));
         let mut found = false;
         for item in table.db.range(&self.txn, &range)? {

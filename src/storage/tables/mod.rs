@@ -20,7 +20,7 @@
 //! | `contents` | block | the content of a small block; states of older formats lack this table |
 //! | `requests` | request id | the outcome that the request had |
 //! | `request_order` | sequence number | time, request id |
-//! | `meta` | name | counters, applied index, membership, how far the past has expired; `user/NAME`: a user |
+//! | `meta` | name | counters, applied index, membership, how far the past has expired; `user/NAME`: a user; `~unreleased/NUMBER`: pieces whose references are still to be removed |
 //! | `hashes` | `newest`, or a slot of a ring | the current state hash, or the one after a log entry (see `hashed_txn`) |
 //!
 //! The state hash covers every table except `hashes`. [`view`] has the read transaction and `write` the write
@@ -57,6 +57,9 @@ const EXPIRY_POSITION: &[u8] = b"expiry_position";
 
 /// The beginning of the keys of users. They are few, and every state has this table.
 const USERS: &str = "user/";
+
+/// The beginning of the keys of unreleased lists. There are nearly always none.
+const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
 /// the order.
@@ -307,6 +310,18 @@ fn parse_expiry_key(bytes: &[u8]) -> Result<ExpiryKey, StorageError> {
 
 fn user_key(name: &str) -> Vec<u8> {
     [USERS, name].concat().into_bytes()
+}
+
+fn unreleased_key(number: u64) -> Vec<u8> {
+    [UNRELEASED, &number.to_be_bytes()].concat()
+}
+
+/// The number and the record of the newest unreleased list.
+fn last_unreleased<'t>(meta: Table, txn: &'t RoTxn<'_>) -> Result<Option<(u64, &'t [u8])>, StorageError> {
+    let found = meta.get_lower_than_or_equal_to(txn, &unreleased_key(u64::MAX))?;
+    let found = found.and_then(|(key, record)| Some((key.strip_prefix(UNRELEASED)?, record)));
+    let numbered = |(number, record)| Ok((codec::be_u64("unreleased pieces", number)?, record));
+    found.map(numbered).transpose()
 }
 
 fn snapshot_key(snapshot: &Snapshot) -> Vec<u8> {

@@ -8,11 +8,11 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use super::codec::be_u64;
 use super::{
     COUNTERS, EXPIRY_POSITION, StateTxn, StateView, USERS, codec, decode_counters, entry_key, entry_name,
-    expiry_key, parse_expiry_key, parse_past_key, parse_snapshot_key, past_key, user_key,
+    expiry_key, last_unreleased, parse_expiry_key, parse_past_key, parse_snapshot_key, past_key, user_key,
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord};
 use crate::storage::StorageError;
@@ -62,6 +62,13 @@ macro_rules! read_tables {
 
             fn directory(&$self, $inode: InodeId) -> Result<Option<Directory>, StorageError> {
                 $directory
+            }
+
+            fn directories_from(&self, from: InodeId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
+                let start = from.0.to_be_bytes();
+                let range = (Bound::Included(&start[..]), Bound::Unbounded);
+                let found = self.layout.directories.range(self.txn(), &range)?.take(limit);
+                found.map(|item| be_u64("directory", item?.0).map(InodeId)).collect()
             }
 
             fn next_past(
@@ -239,6 +246,11 @@ macro_rules! read_tables {
                     .transpose()
             }
 
+            fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, StorageError> {
+                let found = last_unreleased(self.layout.meta, self.txn())?;
+                found.map(|(_, record)| codec::decode_pieces(record)).transpose()
+            }
+
             fn next_rewrite(&self, after: &(InodeId, String)) -> Result<Option<(InodeId, String)>, StorageError> {
                 let key = entry_key(after.0, &after.1);
                 let found = self.layout.rewrites.get_greater_than(self.txn(), &key)?;
@@ -273,14 +285,16 @@ macro_rules! read_tables {
                 found.map(codec::decode_request).transpose()
             }
 
-            fn request_at(&self, sequence: u64) -> Result<Option<(RequestId, i64)>, StorageError> {
-                let Some(value) = self.layout.request_order.get(self.txn(), &sequence.to_be_bytes())? else {
+            fn request_from(&self, sequence: u64) -> Result<Option<(u64, RequestId, i64)>, StorageError> {
+                let order = self.layout.request_order;
+                let Some((key, value)) = order.get_greater_than_or_equal_to(self.txn(), &sequence.to_be_bytes())? else {
                     return Ok(None);
                 };
+                let sequence = be_u64("stored request", key)?;
                 let corrupt = || StorageError::Corrupt(format!("stored request {sequence}: invalid record"));
                 let (time, id) = value.split_first_chunk::<8>().ok_or_else(corrupt)?;
                 let id = RequestId::new(id).map_err(|_| corrupt())?;
-                Ok(Some((id, i64::from_be_bytes(*time))))
+                Ok(Some((sequence, id, i64::from_be_bytes(*time))))
             }
         }
     };

@@ -11,7 +11,7 @@ use minfs_proto::state_hash::record_hash;
 pub use super::codec::{FileSummary, Listed};
 use super::hashed_txn::HASHES_KEPT;
 use super::{Layout, codec, entry_key, entry_name, progress};
-use crate::domain::state::{Entry, EntryKind};
+use crate::domain::state::{Entry, EntryKind, UsedRun};
 use crate::domain::state_hash::{Hashes, StateHash};
 use crate::domain::tables::ReadTables;
 use crate::storage::{Progress, StorageError};
@@ -172,6 +172,22 @@ impl<'e> StateView<'e> {
         let end = (directory.0 + 1).to_be_bytes(); // cannot overflow: inode numbers are below 2^63
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         Ok(self.layout.entries.range(&self.txn, &range)?)
+    }
+
+    /// Up to `limit` open writes whose first block is `from` or later, in order.
+    ///
+    /// # Errors
+    /// Those of LMDB, or a record cannot be decoded.
+    pub fn open_writes_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
+        let start = from.0.to_be_bytes();
+        let range = (Bound::Included(&start[..]), Bound::Unbounded);
+        let found = self.layout.writes.range(&self.txn, &range)?.take(limit);
+        found
+            .map(|item| {
+                item.map_err(StorageError::from)
+                    .and_then(|(key, run)| codec::decode_run(key, run))
+            })
+            .collect()
     }
 
     /// The number of garbage records.

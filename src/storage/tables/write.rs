@@ -7,14 +7,15 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
 
 use super::codec::be_u64;
-use super::hashed_txn::HashedTxn;
+use super::hashed_txn::{HashedTxn, Savepoint};
 use super::{
     APPLIED, COUNTERS, EXPIRY_POSITION, Layout, MEMBERSHIP, codec, decode_counters, entry_key, expiry_key,
-    past_key, snapshot_key, user_key,
+    last_unreleased, past_key, snapshot_key, unreleased_key, user_key,
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Snapshot, Stamp, UsedRun, User, WriteState,
+    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
+    WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
@@ -35,12 +36,24 @@ pub struct StateTxn<'e> {
     /// The directories that the transaction has changed. Nearly every command changes all those above its path, so they
     /// are encoded once per entry, too.
     directories: BTreeMap<InodeId, ChangedDirectory>,
-    /// The counters, and the number of changed names, before the part that can be reverted.
-    before: (Counters, usize),
+    /// The parts that can be reverted, the innermost last.
+    parts: Vec<Part>,
+    /// What `directories` had before each change in these parts, oldest change first.
+    old_directories: Vec<(InodeId, Option<ChangedDirectory>)>,
     /// The names that the present log entry has changed.
     changed: Vec<(InodeId, String)>,
     /// The names that earlier entries of the transaction have changed.
     changes: Vec<ChangedNames>,
+}
+
+/// How things were when a part began.
+struct Part {
+    tables: Savepoint,
+    counters: Counters,
+    /// The length of `changed`.
+    changed: usize,
+    /// The length of `old_directories`.
+    old_directories: usize,
 }
 
 struct ChangedDirectory {
@@ -58,7 +71,8 @@ impl<'e> StateTxn<'e> {
             txn,
             counters,
             directories: BTreeMap::new(),
-            before: (counters, 0),
+            parts: Vec::new(),
+            old_directories: Vec::new(),
             changed: Vec::new(),
             changes: Vec::new(),
         })
@@ -71,6 +85,20 @@ impl<'e> StateTxn<'e> {
         }
         let found = self.layout.directories.get(self.txn(), &inode.0.to_be_bytes())?;
         found.map(codec::decode_directory).transpose()
+    }
+
+    fn remember_directory(&mut self, inode: InodeId, old: Option<ChangedDirectory>) {
+        if !self.parts.is_empty() {
+            self.old_directories.push((inode, old));
+        }
+    }
+
+    /// Nothing can be reverted any more when the outermost part has ended.
+    fn forget_if_outermost(&mut self) {
+        if self.parts.is_empty() {
+            self.old_directories.clear();
+            self.txn.forget_old_values();
+        }
     }
 
     /// Writes the changed directories into their table.
@@ -147,22 +175,35 @@ impl<'e> StateTxn<'e> {
 
 impl Tables for StateTxn<'_> {
     fn begin_part(&mut self) -> Result<(), StorageError> {
-        self.put_directories()?;
-        self.before = (self.counters, self.changed.len());
-        self.txn.begin_part();
+        self.parts.push(Part {
+            tables: self.txn.savepoint(),
+            counters: self.counters,
+            changed: self.changed.len(),
+            old_directories: self.old_directories.len(),
+        });
         Ok(())
     }
 
     fn keep_part(&mut self) {
-        self.txn.keep_part();
+        self.parts.pop();
+        self.forget_if_outermost();
     }
 
     fn roll_back(&mut self) -> Result<(), StorageError> {
-        self.directories.clear();
-        let changed;
-        (self.counters, changed) = self.before;
-        self.changed.truncate(changed);
-        self.txn.roll_back()
+        let Some(part) = self.parts.pop() else {
+            return Ok(());
+        };
+        for (inode, old) in self.old_directories.drain(part.old_directories..).rev() {
+            match old {
+                Some(old) => self.directories.insert(inode, old),
+                None => self.directories.remove(&inode),
+            };
+        }
+        self.counters = part.counters;
+        self.changed.truncate(part.changed);
+        self.txn.roll_back(part.tables)?;
+        self.forget_if_outermost();
+        Ok(())
     }
 
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), StorageError> {
@@ -190,12 +231,14 @@ impl Tables for StateTxn<'_> {
             directory: directory.clone(),
             is_newer: true,
         };
-        self.directories.insert(inode, changed);
+        let old = self.directories.insert(inode, changed);
+        self.remember_directory(inode, old);
         Ok(())
     }
 
     fn remove_directory(&mut self, inode: InodeId) -> Result<(), StorageError> {
-        self.directories.remove(&inode);
+        let old = self.directories.remove(&inode);
+        self.remember_directory(inode, old);
         self.txn.delete(self.layout.directories, &inode.0.to_be_bytes())
     }
 
@@ -320,6 +363,20 @@ impl Tables for StateTxn<'_> {
 
     fn remove_expired_directory(&mut self, directory: InodeId) -> Result<(), StorageError> {
         self.txn.delete(self.layout.expired, &directory.0.to_be_bytes())
+    }
+
+    fn push_unreleased(&mut self, pieces: &[Piece]) -> Result<(), StorageError> {
+        let last = last_unreleased(self.layout.meta, self.txn())?;
+        let key = unreleased_key(last.map_or(0, |(number, _)| number + 1));
+        self.txn
+            .put(self.layout.meta, &key, &codec::encode_pieces(pieces))
+    }
+
+    fn pop_unreleased(&mut self) -> Result<(), StorageError> {
+        match last_unreleased(self.layout.meta, self.txn())?.map(|(number, _)| number) {
+            Some(number) => self.txn.delete(self.layout.meta, &unreleased_key(number)),
+            None => Ok(()),
+        }
     }
 
     fn put_user(&mut self, user: &User) -> Result<(), StorageError> {

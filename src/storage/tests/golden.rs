@@ -11,8 +11,8 @@ use super::*;
 use crate::domain::command::Refusal;
 use crate::domain::state::{
     ALL_OWN, Adoption, Attributes, Change, Counters, DataServer, Directory, Entry, EntryKind, Garbage,
-    GarbageReason, Key, OpenWrite, PastEntry, Piece, Quota, Right, Role, ServerMode, ServerStatus, Totals,
-    User, WriteState,
+    GarbageReason, Key, OpenWrite, PastEntry, Piece, Quota, Reservation, Reserved, Right, Role, ServerMode,
+    ServerStatus, Totals, User, WriteState,
 };
 use crate::encoding::FORMAT;
 use crate::storage::codec;
@@ -275,6 +275,63 @@ fn the_encoding_of_versions_does_not_change() {
 }
 
 #[test]
+fn the_encoding_of_limits_does_not_change() {
+    let totals = |bytes, files| Totals { bytes, files };
+    let directory = Directory {
+        height: 1,
+        quotas: 2,
+        horizon: Stamp(3),
+        reserved: Reserved {
+            growth: totals(4, 5),
+            all: totals(6, 7),
+        },
+        ..Directory::new(InodeId(1), "", 0)
+    };
+    // 13 height, 14 quotas, 15 horizon, 16 reserved_bytes, 17 reserved_files, 18 open_bytes, 19 open_writes
+    let golden =
+        b"\x08\x01\x68\x01\x70\x02\x79\x03\0\0\0\0\0\0\0\x80\x01\x04\x88\x01\x05\x90\x01\x06\x98\x01\x07";
+    assert_eq!(codec::encode_directory(&directory), golden, "{BUMP}");
+    assert_eq!(codec::decode_directory(golden).unwrap(), directory);
+
+    let counters = Counters {
+        uncounted_from: Some(InodeId(4)),
+        latest_horizon: Stamp(5),
+        ..Counters::default()
+    };
+    // 15 uncounted_from, 16 latest_horizon
+    let golden = b"\x08\x02\x10\x01\x18\x01\x78\x04\x81\x01\x05\0\0\0\0\0\0\0";
+    assert_eq!(codec::encode_counters(counters), golden, "{BUMP}");
+    assert_eq!(codec::decode_counters(golden).unwrap(), counters);
+
+    let write = WriteState::Open(OpenWrite {
+        inode: InodeId(0),
+        since_ms: 0,
+        size: 0,
+        parent: InodeId(0),
+        name: String::new(),
+        staged: false,
+        reservation: Some(Reservation {
+            directories: vec![InodeId(2), InodeId(3)],
+            growth: totals(4, 1),
+        }),
+    });
+    let open = UsedRun { run: run(), write };
+    // 8 open { 7 reserved_in, packed, 8 growth_bytes, 9 growth_files }
+    let golden = b"\x08\x04\x10\x04\x22\x03\x09\xc8\x01\x42\x08\x3a\x02\x02\x03\x40\x04\x48\x01";
+    assert_eq!(codec::encode_run(&open), golden, "{BUMP}");
+    assert_eq!(codec::decode_run(&300_u64.to_be_bytes(), golden).unwrap(), open);
+
+    let pieces = [Piece {
+        first: BlockId(7),
+        count: 2,
+    }];
+    // 1 firsts, 2 counts, both packed
+    let golden = b"\x0a\x01\x07\x12\x01\x02";
+    assert_eq!(codec::encode_pieces(&pieces), golden, "{BUMP}");
+    assert_eq!(codec::decode_pieces(golden).unwrap(), pieces);
+}
+
+#[test]
 fn the_encoding_of_runs_and_garbage_does_not_change() {
     let key = 300_u64.to_be_bytes();
     let written = UsedRun {
@@ -293,6 +350,7 @@ fn the_encoding_of_runs_and_garbage_does_not_change() {
 
     let mut open = UsedRun {
         write: WriteState::Open(OpenWrite {
+            reservation: None,
             inode: InodeId(7),
             since_ms: 150,
             size: 9,
@@ -373,7 +431,7 @@ fn the_encoding_of_other_records_does_not_change() {
         keeps_versions: true,
         epoch_from: 9,
         format: 6,
-        adoption: Adoption::default(),
+        ..Counters::default()
     };
     // The fields in their order, 1 to 12.
     let stamp = &SINCE.1[1..];

@@ -264,6 +264,7 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
 fn writes() -> Vec<(ClientOp, Vec<u8>)> {
     let first = &target_bytes(0x0a, "/a");
     let allocate = |staged| ClientOp::Allocate {
+        before: 0,
         target: target("/a"),
         size: 300,
         plan: Some(AllocationPlan {
@@ -596,6 +597,51 @@ fn the_encoding_of_log_entries_does_not_change() {
     }
 }
 
+#[test]
+fn the_encoding_of_limits_in_log_entries_does_not_change() {
+    let key = crate::domain::tables::ExpiryKey {
+        until: Stamp(3),
+        directory: InodeId(4),
+        name: "f".to_owned(),
+    };
+    let abandon = ClientOp::Abandon {
+        inode: InodeId(7),
+        first: BlockId(8),
+    };
+    let cases: [(Op, _, &[u8]); 3] = [
+        // 5 client { 21 abandon { 1 inode, 2 first_block } }, 25 max_file_size
+        (
+            abandon.into(),
+            Some(9),
+            b"\x2a\x07\xaa\x01\x04\x08\x07\x10\x08\xc8\x01\x09",
+        ),
+        // 26 review_writes { 1 blocks, packed }
+        (
+            UpkeepOp::ReviewWrites {
+                runs: vec![BlockId(7)],
+            }
+            .into(),
+            None,
+            b"\xd2\x01\x03\x0a\x01\x07",
+        ),
+        // 27 expire_early { 1 entries { 1 until, 2 directory, 3 name } }
+        (
+            UpkeepOp::ExpireEarly { entries: vec![key] }.into(),
+            None,
+            b"\xda\x01\x10\x0a\x0e\x09\x03\0\0\0\0\0\0\0\x10\x04\x1a\x01f",
+        ),
+    ];
+    for (op, max_file_size, golden) in cases {
+        let command = Command {
+            max_file_size,
+            ..at(0, op)
+        };
+        let golden = joined(&[b"\x08\x0c", &nested(0x12, &[b"\x22\x04anna", golden])]);
+        assert_eq!(encoding::encode_batch([&command]), golden, "{command:?}: {BUMP}");
+        assert_eq!(encoding::decode_batch(&golden).unwrap(), [command]);
+    }
+}
+
 /// Changes of users, with the rights of a limited token.
 #[test]
 fn the_encoding_of_users_in_log_entries_does_not_change() {
@@ -727,6 +773,8 @@ fn answers() -> Vec<(Applied, Vec<u8>)> {
         (Ok(Outcome::SnapshotCreated { at: stamp }), at(b"\x79")),
         (Ok(Outcome::SnapshotDeleted), b"\x82\x01\x00".to_vec()),
         (Ok(Outcome::ServedTimeAdded), b"\x8a\x01\x00".to_vec()),
+        // 20 unfinished {}
+        (Ok(Outcome::Unfinished), b"\xa2\x01\x00".to_vec()),
     ]
 }
 

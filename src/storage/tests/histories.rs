@@ -127,6 +127,7 @@ impl Player {
     /// Applies a command and checks its answers.
     fn command(&mut self, request_id: Option<RequestId>, caller: Caller, op: Op) {
         let command = Command {
+            max_file_size: None,
             time_ms: self.now,
             request_id,
             digest: encoding::digest(&op),
@@ -156,11 +157,14 @@ impl Player {
             }
             _ => None,
         };
+        let writes = self.model.present.writes.len();
         let (is_repeat, expected) = self.model.apply(&command, &answers, restored.as_ref());
         assert_eq!(answers, expected, "{command:?}");
         self.count(is_repeat, &command.op, &answers);
 
+        // A quota that refuses a write ends it.
         if command.request_id.is_none()
+            && self.model.present.writes.len() == writes
             && answers.len() == 1
             && answers[0].is_err()
             && self.model.trees.len() > 1

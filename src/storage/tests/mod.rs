@@ -5,6 +5,7 @@
 //!   the tables.
 //! - [`past`], [`links`], [`rules`], [`writes`], [`upkeep`], [`users`]: the rules by example, and cases that random histories do not
 //!   reach.
+//! - [`limits`], [`quotas`]: what one user can take.
 //! - [`versions`]: the versions of objects, beside a model of their own.
 //! - [`scans`], [`walk`], [`objects`]: range reads over the tables, the walk over all files, and lists of objects.
 //! - [`directories`]: crashes, restarts and snapshots. [`damage`]: changed and missing bytes.
@@ -35,11 +36,13 @@ mod golden;
 mod golden_commands;
 mod hashes;
 mod histories;
+mod limits;
 mod links;
 mod model;
 mod objects;
 mod past;
 mod pieces;
+mod quotas;
 mod rules;
 mod scans;
 mod size;
@@ -146,6 +149,7 @@ fn id(text: &str) -> RequestId {
 /// A command at this time, without a request id.
 fn at(time_ms: i64, op: Op) -> Command {
     Command {
+        max_file_size: None,
         time_ms,
         request_id: None,
         digest: 0,
@@ -156,6 +160,7 @@ fn at(time_ms: i64, op: Op) -> Command {
 
 fn with_id(name: &str, time_ms: i64, op: Op) -> Command {
     Command {
+        max_file_size: None,
         time_ms,
         request_id: Some(id(name)),
         digest: encoding::digest(&op),
@@ -249,6 +254,7 @@ fn reclaim(limit: u32, horizon: Stamp) -> Op {
 
 fn allocate(raw: &str, size: u64, block_size: u64, servers: &[u32]) -> Op {
     Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target(raw),
         size,
         plan: Some(AllocationPlan {

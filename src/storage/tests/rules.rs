@@ -4,8 +4,8 @@
 use minfs_proto::ids::ID_LIMIT;
 
 use super::*;
-use crate::domain::apply::{MAX_REQUESTS, REQUEST_TTL_MS};
 use crate::domain::command::RefusalKind;
+use crate::domain::requests::{MAX_REQUESTS, REQUEST_TTL_MS};
 use crate::domain::state::Counters;
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::encoding::digest;
@@ -240,6 +240,7 @@ fn a_refusal_changes_only_the_applied_index() {
         apply_op(&mut storage, op).unwrap();
     }
     let unplanned = Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target("/a"),
         size: 1,
         plan: None,
@@ -482,6 +483,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
         servers: vec![ServerId(1), ServerId(2)],
     };
     let allocate = Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target("/f"),
         size: 2,
         plan: Some(plan),
@@ -653,6 +655,7 @@ fn names_and_paths_of_maximum_length_can_be_stored() {
     }
     assert_eq!(deep.len(), 4096);
     let command = Command {
+        max_file_size: None,
         time_ms: 1,
         request_id: Some(RequestId::new(&[0xff; RequestId::MAX_BYTES]).unwrap()),
         digest: 0,

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::domain::state::{
-    BlockRun, DataServer, Directory, EntryKind, OpenWrite, PastEntry, Snapshot, Totals, WriteState,
+    BlockRun, DataServer, Directory, EntryKind, OpenWrite, PastEntry, Quota, Reserved, Snapshot, Totals,
+    WITH_LIMITS, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord};
 use crate::storage::codec;
@@ -166,6 +167,7 @@ impl Decoded {
         self.assert_each_directory_has_its_place();
         self.assert_the_past_has_its_directories(gone_forever);
         self.assert_totals();
+        self.assert_limits();
         self.assert_the_past_is_in_order();
         self.assert_one_place_at_a_moment();
         self.assert_references();
@@ -254,6 +256,40 @@ impl Decoded {
         }
     }
 
+    /// What directories record for their limits.
+    fn assert_limits(&self) {
+        let is_counted = self.counters.format >= WITH_LIMITS && self.counters.uncounted_from.is_none();
+        for (inode, record) in &self.directories {
+            let below = self
+                .directories
+                .values()
+                .filter(|below| below.parent.0 == *inode && below.deleted.is_none());
+            let quotas =
+                u64::from(record.quota != Quota::default()) + below.map(|below| below.quotas).sum::<u64>();
+            assert!(
+                !is_counted || record.quotas == quotas,
+                "directory {inode}: {record:?}"
+            );
+            let mut reserved = Reserved::default();
+            for used in self.runs.values() {
+                if let WriteState::Open(OpenWrite {
+                    reservation: Some(reservation),
+                    size,
+                    ..
+                }) = &used.write
+                    && reservation.directories.contains(&InodeId(*inode))
+                {
+                    reserved.growth = reserved.growth.plus(reservation.growth);
+                    reserved.all = reserved.all.plus(Totals {
+                        bytes: *size,
+                        files: 1,
+                    });
+                }
+            }
+            assert_eq!(record.reserved, reserved, "directory {inode}");
+        }
+    }
+
     fn assert_the_past_is_in_order(&self) {
         let mut keys = Vec::new();
         for ((directory, name), versions) in &self.past {
@@ -313,7 +349,7 @@ impl Decoded {
     }
 
     fn assert_references(&self) {
-        let mut references: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut references: BTreeMap<u64, u64> = BTreeMap::new();
         let past = self.past.values().flatten().map(|past| &past.entry);
         for entry in past.chain(self.entries.values()) {
             let mut size = 0;

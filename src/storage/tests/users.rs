@@ -1,5 +1,7 @@
 //! The rules of users and their rights by example: who may change whom, and tricks with paths.
 
+use minfs_proto::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
+
 use super::*;
 use crate::domain::access::{ADMIN, Access};
 use crate::domain::command::{Caller, Credential, Subject, UserChange, UserOp};
@@ -31,7 +33,7 @@ fn add_key(name: &str, id: &str) -> Op {
     user(name, UserChange::AddKey { id, sealed })
 }
 
-fn subject(name: &str) -> Subject {
+pub fn subject(name: &str) -> Subject {
     Subject::User(Credential {
         user: name.to_owned(),
         ..Credential::default()
@@ -39,7 +41,7 @@ fn subject(name: &str) -> Subject {
 }
 
 /// What a command gives when this subject asks for it.
-fn by(storage: &mut Storage, subject: Subject, op: Op) -> Applied {
+pub fn by(storage: &mut Storage, subject: Subject, op: Op) -> Applied {
     let last = storage.progress().unwrap().applied.map_or(0, |last| last.index);
     let mut command = at(1_000 + last as i64, op);
     command.caller = Caller {
@@ -50,7 +52,7 @@ fn by(storage: &mut Storage, subject: Subject, op: Op) -> Applied {
 }
 
 #[track_caller]
-fn assert_denied(storage: &mut Storage, name: &str, ops: Vec<Op>) {
+pub fn assert_denied(storage: &mut Storage, name: &str, ops: Vec<Op>) {
     for op in ops {
         let before = dump(storage);
         let refused = by(storage, subject(name), op.clone()).unwrap_err();
@@ -60,7 +62,7 @@ fn assert_denied(storage: &mut Storage, name: &str, ops: Vec<Op>) {
 }
 
 /// A state with the users `anna`, who writes `/a`, and `bert`, who administers `/b`.
-fn with_users(dir: &Path) -> Storage {
+pub fn with_users(dir: &Path) -> Storage {
     let mut storage = with_servers(dir);
     let begin = Op::Upkeep(UpkeepOp::RaiseFormat { format: FORMAT });
     let users = [begin, add("anna"), add("bert"), grant("anna", "/a", Right::Write)];
@@ -380,4 +382,108 @@ fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
             );
         }
     }
+}
+
+#[test]
+fn the_id_of_a_key_belongs_to_one_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_users(dir.path());
+    by(&mut storage, subject("bert"), add_key("bert", "K")).unwrap();
+    let refusal = by(&mut storage, subject("anna"), add_key("anna", "K")).unwrap_err();
+    assert_eq!(refusal.message, "key already exists: K");
+    by(&mut storage, subject("anna"), add_key("anna", "L")).unwrap();
+}
+
+#[test]
+fn links_and_writes_do_not_tell_whether_a_hidden_name_exists() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_users(dir.path());
+    apply_op(&mut storage, link("/b/to-a", "/a")).unwrap();
+    let stored = find(&storage, "/a/f").unwrap().stored();
+    let mut of_version = join("/a/new", &["/a/link/f"]);
+    if let Op::Client(ClientOp::Compose { parts, .. }) = &mut of_version
+        && let Part::File { at, .. } = &mut parts[0]
+    {
+        *at = Stamp(VERSION_MOMENTS.start + stored.0);
+    }
+    for probe in [
+        chmod("/a/link/f", 0),
+        copy("/a/link/f", Stamp::PRESENT, "/a/new"),
+        of_version,
+    ] {
+        let hidden = [
+            "/b/nothing/../../a",
+            "/b/d/../../a",
+            "/b/f/../../a",
+            "../b/d/../../a",
+            "/b/to-a",
+        ];
+        let answers = hidden.map(|to| {
+            apply_op(&mut storage, link("/a/link", to)).unwrap();
+            let answer = by(&mut storage, subject("anna"), probe.clone());
+            apply_op(&mut storage, remove("/a/link", false)).unwrap();
+            answer.unwrap_err()
+        });
+        assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
+    }
+    apply_op(&mut storage, link("/a/link", "d/../../a")).unwrap();
+    by(&mut storage, subject("anna"), chmod("/a/link/f", 0)).unwrap();
+
+    let (inode, first) = allocated(apply_op(&mut storage, stage("/b/secret", 1, 1, &[1, 2])));
+    let finalize = finalize_staged("/a/x", inode, 1, first);
+    let while_open = by(&mut storage, subject("anna"), finalize.clone());
+    apply_op(&mut storage, abandon(&[first])).unwrap();
+    assert_eq!(while_open, by(&mut storage, subject("anna"), finalize));
+}
+
+#[test]
+fn settings_about_versions_need_the_right_to_administer() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_users(dir.path());
+    let change = |name: &str, value: Option<&str>| AttributeChange {
+        extended: [(name.to_owned(), value.map(|value| value.as_bytes().to_vec()))].into(),
+        ..AttributeChange::default()
+    };
+    let set = |raw, name, value| {
+        let (target, attributes) = (target(raw), change(name, value));
+        Op::Client(ClientOp::SetAttributes { target, attributes })
+    };
+    let (of_objects, of_versions) = (Some(r#"[{"days":1}]"#), Some(r#"[{"noncurrent_days":1}]"#));
+    by(&mut storage, subject("anna"), set("/a/d", LIFECYCLE, of_objects)).unwrap();
+    by(
+        &mut storage,
+        subject("bert"),
+        set("/b/d", VERSIONING, Some("Enabled")),
+    )
+    .unwrap();
+    apply_op(&mut storage, set("/a/d", VERSIONING, Some("Enabled"))).unwrap();
+    apply_op(&mut storage, set("/a", LIFECYCLE, of_versions)).unwrap();
+    let create = Op::Client(ClientOp::Create {
+        target: target("/a/d/inner"),
+        kind: NewKind::Directory,
+        attributes: change(VERSIONING, Some("Suspended")),
+    });
+    let changes = vec![
+        set("/a/d", VERSIONING, Some("Suspended")),
+        set("/a/d", VERSIONING, None),
+        set("/a/d", LIFECYCLE, of_versions),
+        set("/a", LIFECYCLE, of_objects),
+        set("/a", LIFECYCLE, None),
+        create,
+    ];
+    assert_denied(&mut storage, "anna", changes);
+    by(
+        &mut storage,
+        subject("anna"),
+        set("/a/d", VERSIONING, Some("Enabled")),
+    )
+    .unwrap();
+    by(
+        &mut storage,
+        subject("anna"),
+        copy("/a/d", Stamp::PRESENT, "/a/copy"),
+    )
+    .unwrap();
+    let copied = find(&storage, "/a/copy").unwrap().attributes.extended;
+    assert_eq!(Vec::from_iter(copied.keys()), [LIFECYCLE]);
 }

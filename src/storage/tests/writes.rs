@@ -51,6 +51,7 @@ fn a_staged_allocation_writes_only_its_run_and_the_counters() {
         let used = run_at(&storage, first).unwrap();
         assert_eq!(used.run.count, 3);
         let open = OpenWrite {
+            reservation: None,
             inode: InodeId(inode),
             since_ms: 5_000,
             size: 9,
@@ -69,6 +70,7 @@ fn a_staged_allocation_is_refused_for_an_invalid_path() {
     apply_op(&mut storage, mkdir("/d")).unwrap();
     apply_op(&mut storage, touch("/f")).unwrap();
     let unplanned = Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target("/g"),
         size: 1,
         plan: None,
@@ -534,6 +536,7 @@ fn a_plain_write_is_open_until_it_is_finalized() {
     let state = |storage: &Storage, first| run_at(storage, first).unwrap().write;
     let open = |since_ms, size| {
         WriteState::Open(OpenWrite {
+            reservation: None,
             inode: InodeId(2),
             since_ms,
             size,

@@ -8,6 +8,7 @@ use minfs_proto::v1::{Block, Compose, Condition, FilePart, Part, Target, part};
 
 use super::content::{Content, Source};
 use super::get::{Located, read_block};
+use super::open_writes::settled;
 use super::write::Written;
 use super::{Files, Progress, TransferError};
 use crate::{Error, Reason};
@@ -113,6 +114,21 @@ impl Files {
         content: Content,
         progress: Progress<'_>,
     ) -> Result<u64, TransferError> {
+        settled(
+            self.write_and_compose(path, located, replaced, content, progress)
+                .await,
+        )
+        .await
+    }
+
+    async fn write_and_compose(
+        &self,
+        path: &str,
+        located: &Located,
+        replaced: Range<u64>,
+        content: Content,
+        progress: Progress<'_>,
+    ) -> Result<u64, TransferError> {
         let Located {
             node,
             blocks,
@@ -153,7 +169,12 @@ impl Files {
             })),
             ..Compose::default()
         };
-        match self.client.compose(path, compose).await {
+        match self
+            .client
+            .compose(path, compose)
+            .await
+            .inspect(|_| written.keep())
+        {
             Ok(_) => Ok(node.size - (replaced.end - replaced.start) + written.size - kept),
             Err(error) if error.reason() == Some(Reason::ConditionFailed) => Err(TransferError::Changed(
                 format!("somebody else changed it: {path}"),

@@ -17,6 +17,7 @@
 //! - `edit`: changes of a part of a file
 //! - `copy`: from a file in one cluster to another cluster
 //! - `stream`: content that arrives piece by piece. `range`: content that is read piece by piece
+//! - `open_writes`: gives up what does not become a file
 //! - `temporary`: a local file that appears only when it is complete
 //! - `error`: the errors of a transfer
 
@@ -30,6 +31,7 @@ mod error;
 mod get;
 mod hash;
 mod local_path;
+mod open_writes;
 mod put;
 mod range;
 mod reader;
@@ -55,6 +57,7 @@ pub use self::destination::Destination;
 pub use self::error::TransferError;
 pub use self::get::Fetched;
 pub use self::local_path::{LocalPath, set_attributes};
+pub use self::open_writes::writes_given_up;
 pub use self::put::Stored;
 pub use self::range::Opened;
 use self::requests::Requests;

@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use super::content::Content;
 use super::destination::Destination;
 use super::hash::ContentHash;
+use super::open_writes::settled;
 use super::reader::{ContentReader, Payload};
 use super::write::Written;
 use super::{Files, Progress, TransferError, hex, joined};
@@ -58,6 +59,15 @@ impl Files {
     /// # Errors
     /// Those of [`Self::put`].
     pub async fn put_to(
+        &self,
+        content: Content,
+        to: &Destination,
+        progress: Progress<'_>,
+    ) -> Result<Stored, TransferError> {
+        settled(self.write_and_publish(content, to, progress).await).await
+    }
+
+    async fn write_and_publish(
         &self,
         mut content: Content,
         to: &Destination,
@@ -237,7 +247,9 @@ impl Files {
                 condition,
             }))
         };
-        self.commit(to, condition, write).await
+        self.commit(to, condition, write)
+            .await
+            .inspect(|_| written.keep())
     }
 
     /// Reads the written blocks back and compares them, before the file becomes visible.

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{Allocated, LocateResponse, Target};
 use tokio::time::{Duration, Instant};
 
+use super::open_writes::OpenWrite;
 use super::rounds::Rounds;
 use crate::changes::{allocated, allocation, checked};
 use crate::client::missing_content;
@@ -74,9 +75,11 @@ impl Requests {
         target: impl Into<Target>,
         before: u64,
         size: u64,
-    ) -> Result<Allocated> {
+    ) -> Result<(Allocated, OpenWrite)> {
         let allocate = allocation(target, before, size)?;
-        allocated(self.change(client, vec![allocate]).await?)
+        let allocated = allocated(self.change(client, vec![allocate]).await?)?;
+        let open = OpenWrite::new(client, &allocated);
+        Ok((allocated, open))
     }
 
     /// Carries out a few changes, each by itself, with no other change between them. Returns the result of the last.

@@ -9,12 +9,14 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use md5::{Digest, Md5};
+use minfs_proto::refusals;
 use minfs_proto::v1::Allocated;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::hash::combined;
+use super::open_writes::OpenWrite;
 use super::reader::Payload;
-use super::write::{Written, set_sizes};
+use super::write::{Written, room_of, set_sizes};
 use super::{Files, TransferError, hex};
 
 /// The blocks of one file that are in transfer at once.
@@ -27,7 +29,7 @@ const HASHED_HERE: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Begun {
     /// `None`: the content is small, and goes to the MetaServers.
-    allocated: Option<Allocated>,
+    allocated: Option<(Allocated, OpenWrite)>,
     /// In bytes.
     size: u64,
 }
@@ -126,11 +128,14 @@ impl Files {
     /// # Errors
     /// Those of [`Client::allocate`](crate::Client::allocate).
     pub async fn begin(&self, path: &str, size: u64) -> crate::Result<Begun> {
-        // An empty file replaces another one in the same way: its write uses none of the blocks.
-        let mut allocated = self.requests.allocate(&self.client, path, 0, size.max(1)).await?;
+        let (mut allocated, open) = self.allocate_known(&path.into(), 0, size).await?;
+        let room = room_of(&allocated);
+        if room < size {
+            return Err(refusals::beyond_largest_file(size, room, path).into());
+        }
         set_sizes(&mut allocated, size);
         Ok(Begun {
-            allocated: Some(allocated),
+            allocated: Some((allocated, open)),
             size,
         })
     }
@@ -141,8 +146,8 @@ impl Files {
         self.goes_inline(size).then_some(Begun { allocated, size })
     }
 
-    /// Writes the content of a write that has begun. The file changes with [`Self::finish`]. If that never happens, the
-    /// servers free the blocks.
+    /// Writes the content of a write that has begun. The file changes with [`Self::finish`]. If the result is dropped before
+    /// that, the write is given up.
     ///
     /// # Errors
     /// Those of `source`, and [`TransferError`]. [`TransferError::Damaged`]: there are fewer or more bytes.
@@ -160,15 +165,17 @@ impl Files {
         };
         let (mut inline, mut missing) = (None, 0);
         match &allocated {
-            Some(allocated) => missing = self.write_arriving(allocated, &mut arriving).await?,
+            Some((allocated, _)) => missing = self.write_arriving(allocated, &mut arriving).await?,
             None => {
                 let length = usize::try_from(size).unwrap_or(usize::MAX);
                 inline = Some(arriving.next(length).await?.data);
             }
         }
         let (crc32c, md5) = arriving.end().await?;
+        let (allocations, open) = allocated.into_iter().unzip();
         Ok(Written {
-            allocations: allocated.into_iter().collect(),
+            allocations,
+            open,
             inline,
             size,
             md5,

@@ -1,5 +1,5 @@
 //! Writes new blocks: sends several at once to DataServers. They belong to writes that are invisible until they are
-//! finalized. If that never happens, nothing has changed, and the servers free the blocks.
+//! finalized. If that never happens, nothing has changed, and the write is given up.
 //!
 //! A block counts as written when two DataServers have it (one, if the replication is 1). With fewer copies,
 //! the loss of one machine could lose an acknowledged file. The servers' upkeep creates the missing replicas
@@ -12,10 +12,13 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use minfs_proto::blocks::{MAX_INLINE_BYTES, QUORUM};
+use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART};
+use minfs_proto::refusals;
 use minfs_proto::v1::{Allocated, Block, Part, Target, WritePart, part};
 use tokio::task::spawn_blocking;
 
 use super::content::Source;
+use super::open_writes::OpenWrite;
 use super::reader::{ContentReader, Payload};
 use super::{Files, Progress, TransferError, joined};
 use crate::Error;
@@ -23,7 +26,7 @@ use crate::Error;
 /// Content whose size is not known is written in parts. The first has this many bytes, and each later one as many as all
 /// before it, so there are few. Content of less than a 64th of it is read before it is written, so that its allocation has
 /// the right size.
-pub(super) const PART: u64 = 1 << 30;
+pub(super) const PART: u64 = STREAM_PART;
 
 /// The number of attempts with all DataServers of a block.
 const ROUNDS: u32 = 3;
@@ -33,6 +36,8 @@ const ROUNDS: u32 = 3;
 pub struct Written {
     /// One allocation, or several if the size was not known. None, if the content is `inline`.
     pub(super) allocations: Vec<Allocated>,
+    /// They are given up when this is dropped.
+    pub(super) open: Vec<OpenWrite>,
     /// The content of a small file. It goes to the MetaServers when the file gets it.
     pub(super) inline: Option<Bytes>,
     /// The size in bytes.
@@ -64,6 +69,11 @@ impl Written {
     /// Whether nothing was sent yet: the content is small and goes to the MetaServers with [`Files::finish`].
     pub fn is_small(&self) -> bool {
         self.inline.is_some()
+    }
+
+    /// A file has got the content.
+    pub(super) fn keep(&self) {
+        self.open.iter().for_each(OpenWrite::keep);
     }
 
     /// All blocks, with their sizes.
@@ -126,16 +136,15 @@ impl Files {
         let mut reader = ContentReader::new(source, size);
         let mut written = Written::default();
         loop {
-            let mut allocated = match size {
-                // An empty file replaces another one in the same way: its write uses none of the blocks.
+            let before = reader.read();
+            let (mut allocated, open) = match size {
                 Some(size) => {
-                    self.requests
-                        .allocate(&self.client, file.clone(), 0, size.max(1))
+                    self.allocate_known(file, before, size.saturating_sub(before))
                         .await?
                 }
-                None => self.allocate_part(file, reader.read()).await?,
+                None => self.allocate_part(file, before).await?,
             };
-            let before = reader.read();
+            written.open.push(open);
             let missing;
             (reader, missing) = self.write_blocks(reader, name, &allocated, progress).await?;
             set_sizes(&mut allocated, reader.read() - before);
@@ -154,10 +163,7 @@ impl Files {
 
     /// Gives DataServers the content of a small file, which is in memory.
     pub(super) async fn write_small(&self, file: &Target, small: &Written) -> Result<Written, TransferError> {
-        let mut allocated = self
-            .requests
-            .allocate(&self.client, file.clone(), 0, small.size.max(1))
-            .await?;
+        let (mut allocated, open) = self.allocate_known(file, 0, small.size).await?;
         set_sizes(&mut allocated, small.size);
         let (mut rest, mut missing) = (small.inline.clone().unwrap_or_default(), 0);
         for block in allocated.blocks.iter().filter(|block| block.size > 0) {
@@ -172,6 +178,7 @@ impl Files {
         }
         Ok(Written {
             allocations: vec![allocated],
+            open: vec![open],
             inline: None,
             md5: small.md5.clone(),
             under_replicated_blocks: missing,
@@ -201,8 +208,31 @@ impl Files {
         Ok((source, (length < most).then_some(length)))
     }
 
+    /// Makes room for the last `size` bytes of a file, or for as many as one allocation can have.
+    pub(super) async fn allocate_known(
+        &self,
+        file: &Target,
+        before: u64,
+        size: u64,
+    ) -> crate::Result<(Allocated, OpenWrite)> {
+        // An empty file replaces another one in the same way: its write uses none of the blocks.
+        let (allocated, open) = self
+            .requests
+            .allocate(&self.client, file.clone(), before, size.max(1))
+            .await?;
+        // The servers may take it for content whose size is not known, and give less.
+        match room_of(&allocated) >= size || allocated.blocks.len() as u64 >= MAX_ALLOCATED_BLOCKS {
+            true => Ok((allocated, open)),
+            false => Err(refusals::beyond_quota(size, &file.path).into()),
+        }
+    }
+
     /// Makes room for the next part of a file that has `before` bytes already. The room is less if no file may have so many.
-    async fn allocate_part(&self, file: &Target, before: u64) -> Result<Allocated, TransferError> {
+    async fn allocate_part(
+        &self,
+        file: &Target,
+        before: u64,
+    ) -> Result<(Allocated, OpenWrite), TransferError> {
         let mut room = self.part.max(before);
         loop {
             match self
@@ -390,6 +420,11 @@ impl BlockWrite<'_> {
         self.files.data_servers.mark_failed(addr);
         self.errors.push(format!("{addr}: {message}"));
     }
+}
+
+/// The bytes that fit into the blocks of an allocation.
+pub(super) fn room_of(allocated: &Allocated) -> u64 {
+    allocated.blocks.iter().map(|block| block.size).sum()
 }
 
 /// Keeps the blocks that were written, with what each has of `size` bytes.

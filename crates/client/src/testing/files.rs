@@ -41,6 +41,7 @@ fn described(operation: &Operation) -> (&'static str, String) {
         Operation::DeleteForever(delete) => ("DeleteForever", path(&delete.target)),
         Operation::Require(require) => ("Require", path(&require.target)),
         Operation::ForgetChange(forget) => ("ForgetChange", path(&forget.target)),
+        Operation::Abandon(_) => ("Abandon", String::new()),
         Operation::MoveInside(moved) => ("MoveInside", path(&moved.target)),
         Operation::DeleteObject(delete) => ("DeleteObject", path(&delete.bucket)),
         Operation::DeleteVersion(delete) => ("DeleteVersion", path(&delete.bucket)),

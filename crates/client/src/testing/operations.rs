@@ -65,6 +65,7 @@ impl State {
                 ))),
             },
             Operation::ForgetChange(_)
+            | Operation::Abandon(_)
             | Operation::MoveInside(_)
             | Operation::DeleteObject(_)
             | Operation::DeleteVersion(_) => {

@@ -1,6 +1,7 @@
-//! Change: one command for all operations of a request.
+//! Change: one command for all operations of a request. If they are not atomic and need much work, several commands.
 
 use minfs_proto::ids::BlockId;
+use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_OPERATIONS};
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
 
@@ -12,12 +13,9 @@ use crate::actors::gateway::files::refused;
 use crate::actors::gateway::locator::allocated_bytes;
 use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::ProposeError;
-use crate::domain::command::{ClientOp, Group, Op, Outcome, Part, Refusal};
+use crate::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
 use crate::domain::tables::ReadTables;
 use crate::encoding::{digest_by, moment_to_proto, operation_from_proto};
-
-/// The most operations of one request. They share a log entry.
-const MAX_OPERATIONS: usize = 1000;
 
 /// Carries out the operations.
 pub(super) async fn change(
@@ -31,7 +29,7 @@ pub(super) async fn change(
         return Err(Refusal::invalid_argument(why).into());
     }
     let decode = |operation| decode(operation, backend.settings.max_file_size);
-    let mut ops = request
+    let ops = request
         .operations
         .into_iter()
         .map(decode)
@@ -46,17 +44,8 @@ pub(super) async fn change(
         return Err(Refusal::invalid_argument(why).into());
     }
     let sizes: Vec<u64> = ops.iter().map(allocated_size).collect();
-    let op = match ops.len() {
-        1 => Op::Client(ops.remove(0)),
-        _ => Op::Group(Group {
-            ops,
-            atomic: request.atomic,
-        }),
-    };
-    let outcomes = match propose(backend, call, op).await? {
-        Outcome::Group(answers) => answers,
-        single => vec![Ok(single)],
-    };
+    check_blocks(&ops, backend.settings.block_size)?;
+    let outcomes = carry_out(backend, call, ops, request.atomic).await?;
     let mut results = Vec::with_capacity(outcomes.len());
     for (outcome, size) in outcomes.into_iter().zip(sizes) {
         let result = match outcome {
@@ -68,12 +57,69 @@ pub(super) async fn change(
     Ok(v1::ChangeResponse { results })
 }
 
+/// The answer lists every block. It has room for the largest allocation beside a small one for each operation.
+fn check_blocks(ops: &[ClientOp], block_size: u64) -> Result<(), Refusal> {
+    const MOST: u64 = MAX_ALLOCATED_BLOCKS + MAX_OPERATIONS as u64;
+    let blocks = ops.iter().map(|op| match op {
+        ClientOp::Allocate { size, .. } => size.div_ceil(block_size).min(MAX_ALLOCATED_BLOCKS),
+        _ => 0,
+    });
+    match blocks.sum() {
+        0..=MOST => Ok(()),
+        blocks => Err(Refusal::invalid_argument(format!(
+            "a request can allocate {MOST} blocks, not {blocks}"
+        ))),
+    }
+}
+
+/// Proposes commands until each operation has its answer. Other clients' commands come in between.
+async fn carry_out(
+    backend: &Backend,
+    call: &Call,
+    ops: Vec<ClientOp>,
+    atomic: bool,
+) -> Result<Vec<Applied>, Failure> {
+    let first = match ops.as_slice() {
+        [single] => Op::Client(single.clone()),
+        _ => Op::Group(Group {
+            ops: ops.clone(),
+            atomic,
+        }),
+    };
+    let mut answers = answers_of(propose(backend, call, first).await?);
+    let mut done = answers.len();
+    while answers.len() < ops.len() {
+        call.begin_round();
+        // What does not fit would be written into the log again and again.
+        let next = ops[answers.len()..].iter().take(2 * done + 1).cloned().collect();
+        let next = Op::Group(Group {
+            ops: next,
+            atomic: false,
+        });
+        let more = answers_of(propose(backend, call, next).await.map_err(|failure| {
+            let why = format!(
+                "{} of {} operations have their result, and the next failed: {failure}",
+                answers.len(),
+                ops.len()
+            );
+            Failure::Propose(ProposeError::Unknown(why))
+        })?);
+        done = more.len();
+        answers.extend(more);
+    }
+    Ok(answers)
+}
+
+fn answers_of(outcome: Outcome) -> Vec<Applied> {
+    match outcome {
+        Outcome::Group(answers) => answers,
+        Outcome::Unfinished => Vec::new(),
+        single => vec![Ok(single)],
+    }
+}
+
 /// Decodes an operation, and refuses what only other parts of the cluster may ask for.
 fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Failure> {
-    let before = match &operation.operation {
-        Some(v1::operation::Operation::Allocate(allocate)) => allocate.before,
-        _ => 0,
-    };
     let op = operation_from_proto(operation)?;
     let refused = |why: String| Err(Refusal::invalid_argument(why).into());
     match &op {
@@ -81,12 +127,18 @@ fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Fail
             refused(format!("a write needs a size of more than 0 bytes: {target}"))
         }
         ClientOp::Allocate {
-            target, plan, staged, ..
+            before: 0,
+            target,
+            plan,
+            staged,
+            ..
         } if plan.is_some() || !staged => {
             refused(format!("`plain` and `plan` are not for clients: {target}"))
         }
-        ClientOp::Allocate { target, size, .. } => {
-            check_size(size.saturating_add(before), max_file_size, target)?;
+        ClientOp::Allocate {
+            target, size, before, ..
+        } => {
+            check_size(size.saturating_add(*before), max_file_size, target)?;
             Ok(op)
         }
         ClientOp::Put {
@@ -109,7 +161,7 @@ fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Fail
         ClientOp::Compose { target, parts, .. } => {
             let written = parts.iter().map(|part| match part {
                 Part::Write { size, .. } => *size,
-                Part::File { .. } => 0, // whoever wrote it was checked
+                Part::File { .. } => 0, // only the state knows its size
             });
             check_size(written.fold(0, u64::saturating_add), max_file_size, target)?;
             Ok(op)
@@ -188,6 +240,8 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: u64) 
         | Outcome::OrphansDiscarded { .. }
         | Outcome::Reclaimed { .. }
         | Outcome::ServedTimeAdded
+        | Outcome::Unfinished
+        | Outcome::Postponed
         | Outcome::Group(_)) => return Err(Failure::reused_request_id(&other)),
     })
 }

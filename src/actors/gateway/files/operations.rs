@@ -4,7 +4,7 @@ use minfs_proto::v1::ChangeRequest;
 use minfs_proto::v1::operation::Operation as O;
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 21] = [
+pub(in crate::actors::gateway) const OPERATIONS: [&str; 22] = [
     "create",
     "delete",
     "rename",
@@ -16,6 +16,7 @@ pub(in crate::actors::gateway) const OPERATIONS: [&str; 21] = [
     "create_snapshot",
     "delete_snapshot",
     "allocate",
+    "abandon",
     "finalize",
     "compose",
     "delete_forever",
@@ -46,6 +47,7 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::CreateSnapshot(_) => "create_snapshot",
             O::DeleteSnapshot(_) => "delete_snapshot",
             O::Allocate(_) => "allocate",
+            O::Abandon(_) => "abandon",
             O::Finalize(_) => "finalize",
             O::Compose(_) => "compose",
             O::DeleteForever(_) => "delete_forever",

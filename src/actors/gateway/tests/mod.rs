@@ -164,6 +164,7 @@ impl Neighbour {
     fn apply_ops(&mut self, ops: Vec<Op>) -> Vec<Applied> {
         let time_ms = 1000 + self.applied as i64;
         let command = |op| Command {
+            max_file_size: None,
             time_ms,
             request_id: None,
             digest: 0,
@@ -192,6 +193,7 @@ impl Neighbour {
             *plan = Some(planned.ok_or_else(too_few)?);
         }
         let command = Command {
+            max_file_size: None,
             time_ms: 1000 + self.applied as i64,
             digest: digest(&proposal.op),
             request_id: proposal.request_id,
@@ -467,6 +469,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         min_write_replicas: 2,
         backup_to: None,
         max_file_size: LARGEST,
+        block_size: 4 << 20,
         member_since_ms: 0,
         security: Default::default(),
     }

@@ -311,6 +311,7 @@ async fn the_proposal_of_a_staged_write_is_marked() {
     let proposals = rig.with(|neighbour, _| neighbour.proposals.clone()).await;
     let ops: Vec<_> = proposals.into_iter().map(|proposal| proposal.op).collect();
     let allocate = Op::Client(ClientOp::Allocate {
+        before: 0,
         target: target("/f"),
         size: 5,
         plan: None,

@@ -273,6 +273,7 @@ impl Fixture {
             name: "meta-1".into(),
             reads: ReadMode::Linearizable,
             max_waiting: 100,
+            max_file_size: 1 << 40,
         };
         let role = match leader_answer {
             None => Role::Leader,

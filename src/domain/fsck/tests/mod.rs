@@ -35,6 +35,7 @@ fn written(run: BlockRun, at_ms: i64) -> UsedRun {
 
 fn open(run: BlockRun) -> UsedRun {
     let write = OpenWrite {
+        reservation: None,
         inode: InodeId(7),
         since_ms: LONG_AGO,
         size: 1,

@@ -192,6 +192,7 @@ impl Paths<'_> {
                 plan,
                 staged,
             } => ClientOp::Allocate {
+                before: 0,
                 target: self.target(&at),
                 size,
                 plan,
@@ -322,6 +323,7 @@ impl Paths<'_> {
         };
         let (inode, first) = (self.model.present.next_inode, self.model.present.next_block);
         let allocate = ClientOp::Allocate {
+            before: 0,
             target: target.clone(),
             size: size.max(1),
             plan: Some(plan),

@@ -82,7 +82,9 @@ impl Model {
                 size,
                 plan,
                 staged,
+                ..
             } => self.allocate(moment, target, *size, plan.as_ref(), *staged),
+            ClientOp::Abandon { .. } => panic!("tested by example"),
             ClientOp::Finalize { .. } => self.finalize(moment, op),
             ClientOp::Put { .. } => self.put_content(moment, op),
             ClientOp::Compose { .. } => self.compose(moment, op),
@@ -94,7 +96,7 @@ impl Model {
             }
         };
         let (outcome, new) = changed?;
-        self.check_quotas(&new)?;
+        self.check_change(op, &new)?;
         match (&outcome, op) {
             (Outcome::Allocated { blocks, .. }, _) => self.place_replicas(blocks),
             (_, ClientOp::Put { plan: Some(plan), .. }) => {
@@ -105,25 +107,6 @@ impl Model {
         }
         self.take_over(stamp, new);
         Ok(outcome)
-    }
-
-    /// No directory may grow beyond its quota. One that comes back may be beyond it already.
-    pub(super) fn check_quotas(&self, new: &Present) -> Result<(), RefusalKind> {
-        fn fits(old: &Node, new: &Node) -> bool {
-            let Some(folder) = new.folder() else { return true };
-            let (has, had) = (new.totals(), old.find(new.inode).map(Node::totals));
-            let grows =
-                |limit: Option<u64>, has: u64, had: u64| limit.is_some_and(|limit| has > limit.max(had));
-            let exceeded = had.is_some_and(|had| {
-                grows(folder.quota.bytes, has.bytes, had.bytes)
-                    || grows(folder.quota.files, has.files, had.files)
-            });
-            !exceeded && folder.children.values().all(|child| fits(old, child))
-        }
-        match fits(&self.present.tree, &new.tree) {
-            true => Ok(()),
-            false => Err(RefusalKind::FailedPrecondition),
-        }
     }
 
     fn create(&self, at: Moment, target: &Target, kind: &NewKind, change: &AttributeChange) -> Changed {
@@ -164,6 +147,7 @@ impl Model {
         if !recursive && node.folder().is_some_and(|folder| !folder.children.is_empty()) {
             return Err(RefusalKind::FailedPrecondition);
         }
+        self.may_end(&way, &node)?;
         new.take(&way, at.now);
         new.end_writes_of(&node);
         Ok((Outcome::Deleted, new))
@@ -197,6 +181,8 @@ impl Model {
                 _ => return Err(FailedPrecondition),
             },
         }
+        self.may_end(&old_way, &source)?;
+        replaced.iter().try_for_each(|old| self.may_end(&way, old))?;
         let moved = |node: &Rc<Node>| {
             Rc::new(Node {
                 since: at.stamp,

@@ -3,7 +3,7 @@
 //!
 //! - [`tree`]: the tree, of which the model keeps a copy for every moment. A read of the past is a read of that copy.
 //! - [`changes`], [`writes`], [`restores`], [`forever`]: what clients ask for. [`upkeep`]: what the cluster does.
-//! - [`rights`]: who may do that.
+//! - [`rights`]: who may do that. [`quotas`]: how much.
 //!
 //! The model has no records of the past, so it does not know how far the state has reclaimed it. [`Model::observe`] learns
 //! that from the tables, and checks that nothing went that is still needed.
@@ -13,10 +13,11 @@ use std::rc::Rc;
 
 use super::soundness::Decoded;
 use super::*;
-use crate::domain::state::{BlockRun, ServerMode, ServerStatus, WriteState};
+use crate::domain::state::{BlockRun, ServerMode, ServerStatus, Totals, WriteState};
 
 mod changes;
 mod forever;
+mod quotas;
 mod restores;
 pub mod rights;
 pub mod tree;
@@ -55,6 +56,8 @@ pub struct Write {
     pub run: BlockRun,
     /// Of a staged write: the directory and the name for which it is.
     pub staged: Option<(u64, String)>,
+    /// The directories with a quota for which it counts, and with how much.
+    pub reserved: Vec<(u64, Totals)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -70,7 +70,7 @@ impl Viewer {
     }
 
     /// `need`: `None` is to see that something is there.
-    fn may(&self, place: &Way, need: Option<Right>) -> bool {
+    pub(super) fn may(&self, place: &Way, need: Option<Right>) -> bool {
         let Some(grants) = &self.grants else { return true };
         let below = self.below.clone().unwrap_or_default();
         grants.iter().any(|(top, right)| {
@@ -90,7 +90,7 @@ impl Viewer {
 
 impl Model {
     /// Where a directory is, or was when it was deleted.
-    fn place_of(&self, directory: u64) -> Option<Way> {
+    pub(super) fn place_of(&self, directory: u64) -> Option<Way> {
         if directory == 1 {
             return Some(Way::new());
         }

@@ -272,6 +272,9 @@ pub fn way_of(
     let mut links = 0;
     while let Some(name) = rest.pop_front() {
         if name == ".." {
+            if !allows(get(root, &way).unwrap().inode, None, None, None) {
+                return Err(RefusalKind::PermissionDenied);
+            }
             way.pop();
             continue;
         }

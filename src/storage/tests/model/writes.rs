@@ -85,6 +85,7 @@ impl Model {
             let file = Node::new(inode, at.stamp, at.now, Kind::File(Content::default()));
             new.put(&way, Rc::new(file), at.now);
         }
+        let reserved = self.reserve(above, found.as_deref(), size, staged)?;
         let run = run(new.next_block, size.div_ceil(plan.block_size), plan);
         new.next_block += run.count;
         let write = Write {
@@ -93,6 +94,7 @@ impl Model {
             since_ms: at.now,
             run: run.clone(),
             staged: staged.then_some(place),
+            reserved,
         };
         new.writes.insert(run.first.0, write);
         let (inode, blocks) = (InodeId(inode), run);
@@ -160,6 +162,7 @@ impl Model {
         let above = get(&self.present.tree, above).unwrap().inode;
         match (above, last) == (*directory, name) {
             true => Ok(first),
+            false if !self.may_read(*directory, name) => Err(RefusalKind::NotFound),
             false => Err(RefusalKind::FailedPrecondition),
         }
     }

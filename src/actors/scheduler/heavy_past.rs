@@ -1,0 +1,80 @@
+//! Lets the past of [heavy](crate::domain::past_shares) directories expire before that of others, when space is short.
+
+use crate::actors::proposer::Proposer;
+use crate::domain::command::{Outcome, UpkeepOp};
+use crate::domain::past_shares::{Share, Shares, Shortage, Sums};
+use crate::domain::tables::ExpiryKey;
+use crate::storage::{StateReader, StorageError};
+
+/// The past entries that one read transaction looks at.
+const SLICE: usize = 2000;
+
+/// The most slices of a search: a few seconds. Space is short meanwhile.
+const MAX_SLICES: usize = 500;
+
+/// The most entries that expire after one search.
+const MAX_ENTRIES: usize = 100_000;
+
+/// The most entries of one command.
+const ENTRIES_PER_COMMAND: usize = 512;
+
+/// Lets the oldest `share` of the past of heavy directories expire. Returns whether there was any.
+pub(super) async fn expire(state: StateReader, proposer: Proposer, shortage: Shortage, share: f64) -> bool {
+    let entries = match tokio::task::spawn_blocking(move || oldest(&state, shortage, share)).await {
+        Ok(Ok(entries)) => entries,
+        Ok(Err(error)) => {
+            log::error!("the past cannot be read: {error}");
+            return false;
+        }
+        Err(_) => return false, // the node stops
+    };
+    let mut rest = entries.as_slice();
+    while !rest.is_empty() {
+        let entries = rest[..rest.len().min(ENTRIES_PER_COMMAND)].to_vec();
+        match proposer.propose(UpkeepOp::ExpireEarly { entries }).await {
+            Ok(Ok(Outcome::Reclaimed {
+                records: done @ 1.., ..
+            })) => rest = rest.get(done as usize..).unwrap_or_default(),
+            other => {
+                log::warn!("the past stops expiring for now: {other:?}");
+                break;
+            }
+        }
+    }
+    if !entries.is_empty() {
+        log::info!(
+            "space is short: {} past entries below quotas expire early",
+            entries.len() - rest.len()
+        );
+    }
+    !entries.is_empty()
+}
+
+fn oldest(state: &StateReader, shortage: Shortage, share: f64) -> Result<Vec<ExpiryKey>, StorageError> {
+    let mut sums = Sums::default();
+    search(state, shortage, |found| sums.add(&found))?;
+    let Some((heavy, weight)) = sums.heavy() else {
+        return Ok(Vec::new());
+    };
+    let (mut entries, mut missing) = (Vec::new(), ((weight as f64 * share) as u64).max(1));
+    search(state, shortage, |found| {
+        let is_heavy = found
+            .owner
+            .is_some_and(|(directory, _)| heavy.contains(&directory));
+        if is_heavy && missing > 0 && entries.len() < MAX_ENTRIES {
+            missing = missing.saturating_sub(found.weight);
+            entries.push(found.key);
+        }
+    })?;
+    Ok(entries)
+}
+
+fn search(state: &StateReader, shortage: Shortage, mut visit: impl FnMut(Share)) -> Result<(), StorageError> {
+    let mut shares = Shares::new(shortage);
+    for _ in 0..MAX_SLICES {
+        if !state.read(|view| shares.read(view, SLICE, &mut visit))? {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! The upkeep of quotas: lets the writes of old clients count, and frees what writes in deleted directories have reserved.
+//!
+//! It looks at some open writes at each poll, and only if a directory has a quota. At most one review is under way.
+
+use actix::fut::{ActorFutureExt, WrapFuture};
+use actix::{AsyncContext, Context};
+use minfs_proto::ids::BlockId;
+
+use super::SchedulerActor;
+use super::passes::{PassError, PassSources, reports};
+use crate::actors::proposer::Proposer;
+use crate::domain::allocations::needs_review;
+use crate::domain::command::UpkeepOp;
+use crate::domain::replica_map::ReplicaMap;
+use crate::domain::state::{BlockRun, WITH_LIMITS, WriteState};
+use crate::domain::tables::ReadTables;
+
+/// The open writes that one review looks at.
+const WRITES_PER_REVIEW: usize = 512;
+
+/// What the actor keeps between reviews.
+#[derive(Default)]
+pub(super) struct ReviewState {
+    is_running: bool,
+    /// The first block of the write with which the next review begins.
+    next: u64,
+}
+
+impl SchedulerActor {
+    /// Begins a review if this node leads, and open writes may count for a quota.
+    pub(super) fn begin_review(&mut self, ctx: &mut Context<Self>) {
+        let is_due = self.state.read(|view| {
+            let counters = view.counters()?;
+            Ok(counters.quotas
+                && counters.format >= WITH_LIMITS
+                && !view.open_writes_from(BlockId(0), 1)?.is_empty())
+        });
+        if !self.leadership.is_leader() || self.review.is_running || !is_due.is_ok_and(|is_due| is_due) {
+            return;
+        }
+        self.review.is_running = true;
+        let reviewed = review(
+            self.pass_sources(),
+            self.proposer.clone(),
+            BlockId(self.review.next),
+        );
+        ctx.spawn(reviewed.into_actor(self).map(|next, actor, _| {
+            actor.review.is_running = false;
+            match next {
+                Ok(next) => actor.review.next = next,
+                Err(error) => error.log("the review of open writes"),
+            }
+        }));
+    }
+}
+
+/// Reviews the writes from a block on. Returns where the next review begins.
+async fn review(sources: PassSources, proposer: Proposer, from: BlockId) -> Result<u64, PassError> {
+    let replica_map = ReplicaMap::from(&reports(sources.reports).await?);
+    let state = sources.state;
+    // A write may lie deep in the tree.
+    let found = tokio::task::spawn_blocking(move || {
+        state.read(|view| {
+            let writes = view.open_writes_from(from, WRITES_PER_REVIEW)?;
+            let last = writes.get(WRITES_PER_REVIEW - 1);
+            let mut runs = Vec::new();
+            for used in &writes {
+                if let WriteState::Open(write) = &used.write
+                    && needs_review(view, write, is_reported(&replica_map, &used.run))?
+                {
+                    runs.push(used.run.first);
+                }
+            }
+            Ok((runs, last.map_or(0, |last| last.run.first.0 + 1)))
+        })
+    });
+    let (runs, next) = found.await??;
+    if !runs.is_empty()
+        && let Err(error) = proposer.propose(UpkeepOp::ReviewWrites { runs }).await
+    {
+        log::debug!("open writes are not reviewed: {error}");
+    }
+    Ok(next)
+}
+
+fn is_reported(replica_map: &ReplicaMap, run: &BlockRun) -> bool {
+    replica_map.servers().iter().any(|server| {
+        let first = server.blocks.partition_point(|block| *block < run.first.0);
+        server
+            .blocks
+            .get(first)
+            .is_some_and(|block| run.contains(BlockId(*block)))
+    })
+}

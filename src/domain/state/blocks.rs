@@ -1,0 +1,147 @@
+//! The records of blocks: runs, open writes and garbage.
+
+use std::ops::Range;
+
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
+
+use super::Reservation;
+
+/// Consecutive blocks of one file, and the rule that places their replicas.
+///
+/// The record stores the rule, not a list of blocks: it stays small for a file of any size. Replicas that were moved
+/// later have records of their own: [`ReadTables::moved`](crate::domain::tables::ReadTables::moved).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockRun {
+    /// Block `i` of the file has the number `first + i`.
+    pub first: BlockId,
+    /// The number of blocks; more than 0.
+    pub count: u64,
+    /// Bytes per block. The last block may be shorter.
+    pub block_size: u64,
+    /// Replicas per block. With fewer `servers`, a block has one replica on each of them.
+    pub replication: u32,
+    /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
+    pub servers: Vec<ServerId>,
+}
+
+/// A [`BlockRun`] that has a use. Its key is the run's first block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsedRun {
+    /// Its blocks.
+    pub run: BlockRun,
+    /// Whether they are written.
+    pub write: WriteState,
+}
+
+/// The state of the write for which a run was allocated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WriteState {
+    /// Allocated, not finalized. DataServers may not have the blocks yet.
+    Open(OpenWrite),
+    /// A file has it. Every replica should exist.
+    Written {
+        /// When DataServers got it, Unix milliseconds by the leader's clock. [`UNDELIVERED`]: they have not yet.
+        at_ms: i64,
+        /// The content's size in bytes. The last block may be shorter than the others.
+        size: u64,
+        /// How often entries, present and past, have this content; at least 1.
+        references: u64,
+    },
+}
+
+/// The time of a write whose content only the MetaServers have, see [`inline`](crate::domain::inline). No report of a DataServer is
+/// newer, so nobody takes the missing replicas for lost ones.
+pub const UNDELIVERED: i64 = i64::MAX;
+
+impl UsedRun {
+    /// Whether only the MetaServers have the content.
+    pub fn is_undelivered(&self) -> bool {
+        matches!(
+            self.write,
+            WriteState::Written {
+                at_ms: UNDELIVERED,
+                ..
+            }
+        )
+    }
+
+    /// Records that the file of an open write has another place.
+    pub fn move_to(&mut self, directory: InodeId, file_name: &str) {
+        if let WriteState::Open(OpenWrite { parent, name, .. }) = &mut self.write {
+            *parent = directory;
+            file_name.clone_into(name);
+        }
+    }
+
+    /// The size of `block` in bytes. `block` must be in the run. While the write is open, this is the block size.
+    pub fn bytes_of(&self, block: BlockId) -> u64 {
+        self.bytes_in(block.0..block.0 + 1)
+    }
+
+    /// The size of some of its blocks together, in bytes.
+    pub fn bytes_in(&self, blocks: Range<u64>) -> u64 {
+        let before = |block: u64| (block - self.run.first.0).saturating_mul(self.run.block_size);
+        let size = match self.write {
+            WriteState::Open(_) => u64::MAX,
+            WriteState::Written { size, .. } => size,
+        };
+        before(blocks.end).min(size) - before(blocks.start).min(size)
+    }
+
+    /// Cuts a written run after `kept` blocks (fewer than its count). Returns the others, with the same references.
+    pub fn split_off(&mut self, kept: u64) -> UsedRun {
+        let mut rest = self.clone();
+        rest.run = self.run.split_off(kept);
+        if let (WriteState::Written { size, .. }, WriteState::Written { size: of_rest, .. }) =
+            (&mut self.write, &mut rest.write)
+        {
+            let all = *size;
+            *size = all.min(kept.saturating_mul(self.run.block_size));
+            *of_rest = all - *size;
+        }
+        rest
+    }
+}
+
+/// A write that is not finalized, and the entry that it is for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenWrite {
+    /// The inode of the file.
+    pub inode: InodeId,
+    /// When the blocks were allocated, Unix milliseconds by the leader's clock.
+    pub since_ms: i64,
+    /// The bytes that the client asked for.
+    pub size: u64,
+    /// The inode of the directory.
+    pub parent: InodeId,
+    /// The file's name in the directory.
+    pub name: String,
+    /// The file's inode is not in the tree until the write is finalized.
+    pub staged: bool,
+    /// What it has reserved of quotas. `None`: it counts for none.
+    pub reservation: Option<Reservation>,
+}
+
+/// Blocks that no entry, present or past, has any more. The key is the first block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Garbage {
+    /// The blocks, and where they were placed.
+    pub run: BlockRun,
+    /// The reason. No block is deleted without a replicated reason.
+    pub reason: GarbageReason,
+    /// When the blocks became garbage, Unix milliseconds by the leader's clock.
+    pub since_ms: i64,
+}
+
+/// Why blocks became garbage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GarbageReason {
+    /// The last past entry with this content has expired.
+    Expired,
+    /// The file was finalized with fewer bytes than were allocated.
+    Truncated,
+    /// The write was not finalized for `scheduler.write_lease`, or its file was deleted.
+    Abandoned,
+    /// A DataServer held the block for `scheduler.orphan_grace`, and no record named it.
+    Orphaned,
+}

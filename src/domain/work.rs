@@ -1,0 +1,252 @@
+//! Counts the work of a command while it is applied, and stops a command that needs too much.
+//!
+//! [`super::apply`] wraps the tables in [`Metered`], so the rules need not count. Each access has a price that follows from the
+//! records alone. So every node stops at the same access. The prices are part of the format: never change one.
+
+use std::cell::Cell;
+
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
+
+use super::command::RequestId;
+use super::state::{
+    Counters, DataServer, Directory, Entry, EntryKind, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun,
+    User,
+};
+use super::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
+
+/// The most work of one command. `docs/limits.md` says how long that takes.
+pub const MAX_WORK: u64 = 400_000;
+
+/// A command may take [`MAX_WORK`] if those before it in its log entry have taken at most so much.
+const SHARED_WORK: u64 = 150_000;
+
+/// What each later command of the entry may take. So a small change need not wait for the next entry.
+const SMALL_WORK: u64 = 500;
+
+/// Work that can go on in a later command stops when a change has taken so much.
+const STEP_WORK: u64 = 100_000;
+
+const READ: u64 = 3;
+const WRITE: u64 = 8;
+/// A write transaction keeps the directories that it has changed in memory.
+const READ_DIRECTORY: u64 = 2;
+const WRITE_DIRECTORY: u64 = 2;
+/// What a change costs beside its accesses.
+const CHANGE: u64 = 16;
+
+/// The work that the next command of a log entry may take, if those before it have taken `spent`.
+pub(super) fn allowance(spent: u64) -> u64 {
+    match spent <= SHARED_WORK {
+        true => MAX_WORK,
+        false => SMALL_WORK.min((SHARED_WORK + MAX_WORK).saturating_sub(spent)),
+    }
+}
+
+/// Why a rule did not come to its end.
+pub(super) enum Stop<E> {
+    /// It needs more work than it may take.
+    Exhausted,
+    /// An error of the tables.
+    Tables(E),
+}
+
+/// The tables, with a limit of work.
+pub(super) struct Metered<'t, T> {
+    tables: &'t mut T,
+    limit: u64,
+    spent: Cell<u64>,
+    /// What was spent when the present change began.
+    before_change: u64,
+    /// The format lets work go on in later commands.
+    pauses: bool,
+}
+
+impl<'t, T: Tables> Metered<'t, T> {
+    pub(super) fn new(tables: &'t mut T, limit: u64, pauses: bool) -> Self {
+        Metered {
+            tables,
+            limit,
+            spent: Cell::new(0),
+            before_change: 0,
+            pauses,
+        }
+    }
+
+    pub(super) fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    pub(super) fn spent(&self) -> u64 {
+        self.spent.get()
+    }
+
+    /// Begins a change whose parameters have so many bytes.
+    pub(super) fn begin_change(&mut self, bytes: usize) -> Result<(), Stop<T::Error>> {
+        self.before_change = self.spent();
+        self.charge(CHANGE + bytes as u64 / 128)
+    }
+
+    /// Runs `rule`, and reverts its changes if it is stopped.
+    pub(super) fn whole<R>(
+        &mut self,
+        rule: impl FnOnce(&mut Self) -> Result<R, Stop<T::Error>>,
+    ) -> Result<R, Stop<T::Error>> {
+        self.begin_part()?;
+        let result = rule(self);
+        match &result {
+            Err(Stop::Exhausted) => self.roll_back()?,
+            Ok(_) | Err(Stop::Tables(_)) => self.keep_part(),
+        }
+        result
+    }
+
+    fn charge(&self, work: u64) -> Result<(), Stop<T::Error>> {
+        self.spent.set(self.spent().saturating_add(work));
+        match self.spent() <= self.limit {
+            true => Ok(()),
+            false => Err(Stop::Exhausted),
+        }
+    }
+}
+
+/// What an entry costs beyond a usual record: to decode it, and to follow it if it is a link.
+fn of_entry(entry: &Entry) -> u64 {
+    let extended = entry.attributes.extended.iter();
+    let extended: usize = extended
+        .map(|(name, value)| 1 + (name.len() + value.len()) / 256)
+        .sum();
+    let content = match &entry.kind {
+        EntryKind::File { pieces, .. } => pieces.len() / 2,
+        EntryKind::Symlink { target } => target.len() / 4,
+        EntryKind::Directory => 0,
+    };
+    (extended + content) as u64
+}
+
+fn of_past(past: &PastEntry) -> u64 {
+    of_entry(&past.entry)
+}
+
+fn of_user(user: &User) -> u64 {
+    let grants: usize = user.grants.keys().map(|path| 1 + path.len() / 256).sum();
+    (grants + user.keys.len()) as u64
+}
+
+fn of_each<R>(records: &[R], price: impl Fn(&R) -> u64) -> u64 {
+    records.iter().map(|record| 2 + price(record)).sum()
+}
+
+/// Defines reads. Each has a price that may depend on what it `found`.
+macro_rules! reads {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty = |$found:pat_param| $price:expr;)*) => {$(
+        fn $name(&self, $($argument: $type),*) -> Result<$result, Self::Error> {
+            let found = self.tables.$name($($argument),*).map_err(Stop::Tables)?;
+            let $found = &found;
+            self.charge($price).map(|()| found)
+        }
+    )*};
+}
+
+/// Defines writes, each with its price.
+macro_rules! writes {
+    ($($name:ident($($argument:ident: $type:ty),*) = $price:expr;)*) => {$(
+        fn $name(&mut self, $($argument: $type),*) -> Result<(), Self::Error> {
+            self.charge($price)?;
+            self.tables.$name($($argument),*).map_err(Stop::Tables)
+        }
+    )*};
+}
+
+#[rustfmt::skip]
+impl<T: Tables> ReadTables for Metered<'_, T> {
+    type Error = Stop<T::Error>;
+
+    reads! {
+        entry(parent: InodeId, name: &str) -> Option<Entry> = |found| READ + found.as_ref().map_or(0, of_entry);
+        children(parent: InodeId, from: &str, limit: usize) -> Vec<(String, Entry)> =
+            |found| READ + of_each(found, |(_, entry)| of_entry(entry));
+        directory(inode: InodeId) -> Option<Directory> = |_| READ_DIRECTORY;
+        directories_from(from: InodeId, limit: usize) -> Vec<InodeId> = |found| READ + found.len() as u64;
+        next_past(parent: InodeId, name: &str, after: Stamp) -> Option<(String, PastEntry)> =
+            |found| READ + found.as_ref().map_or(0, |(_, past)| of_past(past));
+        past_before(parent: InodeId, name: &str, until: Stamp) -> Option<PastEntry> =
+            |found| READ + found.as_ref().map_or(0, of_past);
+        next_to_expire(position: &ExpiryKey) -> Option<ExpiryKey> = |_| READ;
+        expiry_position() -> ExpiryKey = |_| READ;
+        snapshots() -> Vec<Snapshot> = |found| READ + found.len() as u64;
+        snapshot_in(since: Stamp, until: Stamp) -> bool = |_| READ;
+        mark_before(served_ms: u64) -> Option<Stamp> = |_| READ;
+        run(first: BlockId) -> Option<UsedRun> = |_| READ;
+        run_of(block: BlockId) -> Option<UsedRun> = |_| READ;
+        content(block: BlockId) -> Option<Vec<u8>> = |_| READ;
+        moved(block: BlockId) -> Option<Vec<ServerId>> = |_| READ;
+        server(server: ServerId) -> Option<DataServer> = |_| READ;
+        servers() -> Vec<DataServer> = |found| READ + of_each(found, |_| 0);
+        runs_from(from: BlockId, limit: usize) -> Vec<UsedRun> = |found| READ + of_each(found, |_| 0);
+        moved_in(first: BlockId, count: u64) -> Vec<(BlockId, Vec<ServerId>)> = |found| READ + of_each(found, |_| 0);
+        garbage(first: BlockId) -> Option<Garbage> = |_| READ;
+        garbage_of(block: BlockId) -> Option<Garbage> = |_| READ;
+        garbage_from(from: BlockId, limit: usize) -> Vec<Garbage> = |found| READ + of_each(found, |_| 0);
+        first_expired_directory() -> Option<(InodeId, Stamp)> = |_| READ;
+        last_unreleased() -> Option<Vec<Piece>> = |found| READ + found.as_ref().map_or(0, |pieces| pieces.len() as u64);
+        next_rewrite(after: &(InodeId, String)) -> Option<(InodeId, String)> = |_| READ;
+        user(name: &str) -> Option<User> = |found| READ + found.as_ref().map_or(0, of_user);
+        users() -> Vec<User> = |found| READ + of_each(found, of_user);
+        request(id: &RequestId) -> Option<RequestRecord> = |_| READ;
+        request_from(sequence: u64) -> Option<(u64, RequestId, i64)> = |_| READ;
+    }
+
+    fn counters(&self) -> Result<Counters, Self::Error> {
+        self.tables.counters().map_err(Stop::Tables)
+    }
+}
+
+#[rustfmt::skip]
+impl<T: Tables> Tables for Metered<'_, T> {
+    fn has_done_enough(&self) -> bool {
+        self.pauses && self.spent() - self.before_change > STEP_WORK
+    }
+
+    fn begin_part(&mut self) -> Result<(), Self::Error> {
+        self.tables.begin_part().map_err(Stop::Tables)
+    }
+
+    fn keep_part(&mut self) {
+        self.tables.keep_part();
+    }
+
+    fn roll_back(&mut self) -> Result<(), Self::Error> {
+        self.tables.roll_back().map_err(Stop::Tables)
+    }
+
+    writes! {
+        put_entry(parent: InodeId, name: &str, entry: &Entry) = WRITE + 3 * of_entry(entry);
+        remove_entry(parent: InodeId, name: &str) = WRITE;
+        put_directory(inode: InodeId, directory: &Directory) = WRITE_DIRECTORY;
+        remove_directory(inode: InodeId) = WRITE;
+        put_past(parent: InodeId, name: &str, past: &PastEntry) = 2 * WRITE + 3 * of_past(past);
+        remove_past(parent: InodeId, name: &str, until: Stamp) = 2 * WRITE;
+        set_expiry_position(position: &ExpiryKey) = WRITE;
+        put_snapshot(snapshot: &Snapshot) = WRITE;
+        remove_snapshot(snapshot: &Snapshot) = WRITE;
+        put_mark(served_ms: u64, stamp: Stamp, horizon: Stamp) = WRITE;
+        put_run(run: &UsedRun) = WRITE;
+        remove_run(first: BlockId) = WRITE;
+        put_content(block: BlockId, content: &[u8]) = WRITE;
+        remove_content(block: BlockId) = READ;
+        put_moved(block: BlockId, servers: &[ServerId]) = WRITE;
+        remove_moved(first: BlockId, count: u64) = WRITE;
+        put_server(server: &DataServer) = WRITE;
+        put_counters(counters: Counters) = 0;
+        put_garbage(garbage: &Garbage) = WRITE;
+        remove_garbage(first: BlockId) = WRITE;
+        put_expired_directory(directory: InodeId, deleted: Stamp) = WRITE;
+        remove_expired_directory(directory: InodeId) = WRITE;
+        push_unreleased(pieces: &[Piece]) = WRITE + pieces.len() as u64 / 2;
+        pop_unreleased() = WRITE;
+        put_user(user: &User) = WRITE + of_user(user);
+        remove_user(name: &str) = WRITE;
+        put_request(id: &RequestId, request: &RequestRecord) = 2 * WRITE;
+        remove_request(id: &RequestId, sequence: u64) = 2 * WRITE;
+    }
+}

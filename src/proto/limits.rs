@@ -1,0 +1,20 @@
+//! Limits of changes that servers and clients both know. `docs/limits.md` lists all limits.
+
+/// The most operations of one request, and the most parts of all files that it composes.
+pub const MAX_OPERATIONS: usize = 1000;
+
+/// The most levels of directories below the root. No path has more names.
+pub const MAX_DEPTH: u64 = 2048;
+
+/// The most pieces of a composed file. An upload with S3 can have 10,000 parts.
+pub const MAX_PIECES: usize = 10_240;
+
+/// The most blocks of one allocation. A larger file needs several.
+pub const MAX_ALLOCATED_BLOCKS: u64 = 1 << 16;
+
+/// The size of the first allocation for content whose size is not known, in bytes. Later ones are at least as large. Such an
+/// allocation gets fewer blocks if a quota has less room.
+pub const STREAM_PART: u64 = 1 << 30;
+
+/// A client reads so many bytes of content whose size is not known before it allocates.
+pub const STREAM_START: u64 = STREAM_PART / 64;
