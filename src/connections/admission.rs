@@ -10,11 +10,11 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::pin::Pin;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
@@ -23,8 +23,12 @@ use tonic::codegen::{BoxFuture, Context, Poll, Service};
 use tonic::server::NamedService;
 
 use super::budget::ByteBudget;
+use super::encoded::Replacement;
 use super::requests::{MemoryShare, OneMessage};
 use super::responses::UntilSent;
+
+/// How long a client may take to read a large [`Encoded`](super::Encoded) response, which holds memory meanwhile.
+const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Decides which calls are admitted, and what each may take.
 pub trait AdmissionPolicy {
@@ -42,7 +46,7 @@ pub trait AdmissionPolicy {
 #[derive(Debug)]
 pub struct CallLimits {
     /// Its place among the calls that are under way. Held until the response is sent.
-    pub permit: OwnedSemaphorePermit,
+    pub permit: UntilSent,
     /// Limits of its message. `None` for a stream of messages.
     pub message: Option<MessageLimits>,
     /// When the service must have answered. `None` for a stream that may stay open.
@@ -58,6 +62,8 @@ pub struct MessageLimits {
     pub max_bytes: usize,
     /// The memory that it shares with the other large messages.
     pub memory: ByteBudget,
+    /// The part of it that the messages of its tenant may take. `None`: all.
+    pub own_memory: Option<Arc<ByteBudget>>,
 }
 
 /// A gRPC service whose calls an [`AdmissionPolicy`] admits.
@@ -120,11 +126,17 @@ where
                 Ok(Ok(response)) => response,
                 Err(_) => policy.deadline_exceeded().into_http(),
             };
-            if let Some(deadline) = deadline.filter(|_| whole_response) {
+            let mut deadline = deadline.filter(|_| whole_response);
+            let replacement = response.extensions_mut().remove::<Replacement>();
+            if let Some(body) = replacement.and_then(Replacement::into_body) {
+                deadline = deadline.or(body.is_large().then(|| Instant::now() + LARGE_RESPONSE_TIMEOUT));
+                *response.body_mut() = Body::new(body);
+            }
+            if let Some(deadline) = deadline {
                 let late = policy.deadline_exceeded();
                 response = response.map(|body| Body::new(EndsInTime::new(body, deadline, late)));
             }
-            response.extensions_mut().insert(UntilSent::new(permit));
+            response.extensions_mut().insert(permit);
             Ok(response)
         })
     }

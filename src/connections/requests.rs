@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::admission::MessageLimits;
+use super::budget::ByteBudget;
 
 /// A flag, and the length in four bytes, big-endian.
 const PREFIX: usize = 5;
@@ -23,9 +24,24 @@ const PREFIX: usize = 5;
 const SMALL: usize = 16 << 10;
 
 /// A message's share of the memory budget. Hold it as long as the message exists.
-pub(super) type MemoryShare = Arc<OnceLock<OwnedSemaphorePermit>>;
+pub(super) type MemoryShare = Arc<OnceLock<Taken>>;
 
-type TakingShare = Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>;
+/// The shares of the tenant's budget and of the common one.
+type Taken = (
+    Option<(OwnedSemaphorePermit, Arc<ByteBudget>)>,
+    OwnedSemaphorePermit,
+);
+
+type TakingShare = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
+
+/// The tenant's own budget comes first: so its messages do not fill the queue of the common one.
+async fn take_share(limits: MessageLimits, bytes: usize) -> Option<Taken> {
+    let own = match limits.own_memory {
+        Some(own) => Some((ByteBudget::clone(&own).take(bytes).await?, own)),
+        None => None,
+    };
+    Some((own, limits.memory.take(bytes).await?))
+}
 
 /// The body of a unary call. It fails with `INVALID_ARGUMENT` when it has more than one message, or a message beyond
 /// its limit. A large message waits for its share of the memory budget before the server reads it.
@@ -101,7 +117,7 @@ impl http_body::Body for OneMessage {
             match self.receive(&bytes) {
                 Ok(None) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
                 Ok(Some(length)) => {
-                    let share = Box::pin(self.limits.memory.clone().take(length));
+                    let share = Box::pin(take_share(self.limits.clone(), length));
                     self.waiting = Some((share, bytes));
                 }
                 Err(refused) => return Poll::Ready(Some(Err(refused))),
@@ -135,7 +151,6 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::connections::ByteBudget;
 
     /// A body that arrives in these pieces.
     struct Pieces(stream::Iter<std::vec::IntoIter<Bytes>>);
@@ -170,7 +185,15 @@ mod tests {
         let pieces: Vec<_> = bytes.chunks(piece).map(Bytes::copy_from_slice).collect();
         let pieces = Body::new(Pieces(stream::iter(pieces)));
         let memory = memory.clone();
-        OneMessage::new(pieces, MessageLimits { max_bytes, memory }, share.clone())
+        OneMessage::new(
+            pieces,
+            MessageLimits {
+                max_bytes,
+                memory,
+                own_memory: None,
+            },
+            share.clone(),
+        )
     }
 
     async fn read(body: &mut OneMessage) -> Result<Vec<u8>, Status> {

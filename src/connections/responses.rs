@@ -15,37 +15,43 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::admission::status_trailers;
-use super::budget::ByteBudget;
+use super::budget::{ByteBudget, KIB};
+use super::fairness::{FairBudget, Share, Tenant};
 
 /// Bytes of responses that are made and not yet sent. A response that is larger than a limit takes all of it.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
     /// On one connection.
     pub per_connection: usize,
-    /// On all connections together.
+    /// On all connections together, as a [`FairBudget`].
     pub total: usize,
 }
 
 /// A request's permit, among the extensions of its response: held until the response is sent.
 #[derive(Clone, Debug)]
-pub(super) struct UntilSent(#[allow(dead_code, reason = "only its drop matters")] Arc<OwnedSemaphorePermit>);
+pub struct UntilSent {
+    _permit: Arc<dyn std::fmt::Debug + Send + Sync>,
+    tenant: Tenant,
+}
 
 impl UntilSent {
-    pub(super) fn new(permit: OwnedSemaphorePermit) -> Self {
-        UntilSent(Arc::new(permit))
+    /// Holds `permit`. The response counts for `tenant`.
+    pub fn new(permit: impl std::fmt::Debug + Send + Sync + 'static, tenant: Tenant) -> Self {
+        let _permit = Arc::new(permit);
+        UntilSent { _permit, tenant }
     }
 }
 
 /// The unsent responses of all connections.
 pub(super) struct AllConnections {
-    total: ByteBudget,
+    total: FairBudget,
     per_connection: usize,
 }
 
 impl AllConnections {
     pub(super) fn new(limits: ResponseLimits) -> Self {
         AllConnections {
-            total: ByteBudget::new(limits.total),
+            total: FairBudget::new(limits.total),
             per_connection: limits.per_connection,
         }
     }
@@ -63,7 +69,7 @@ impl AllConnections {
 /// The unsent responses of one connection.
 #[derive(Clone, Debug)]
 pub(super) struct PerConnection {
-    total: ByteBudget,
+    total: FairBudget,
     own: ByteBudget,
     periods: Arc<Mutex<Periods>>,
 }
@@ -102,7 +108,7 @@ impl PerConnection {
 struct Unsent {
     bytes: Bytes,
     _marker: Arc<()>,
-    _shares: [OwnedSemaphorePermit; 2],
+    _shares: (OwnedSemaphorePermit, Share),
     _permit: Option<UntilSent>,
 }
 
@@ -132,10 +138,12 @@ impl ResponseBody {
 
     /// The same bytes, counted until they are dropped. `None` when a limit is reached.
     fn count(&self, bytes: Bytes) -> Option<Bytes> {
-        let shares = [
-            self.connection.own.try_take(bytes.len())?,
-            self.connection.total.try_take(bytes.len())?,
-        ];
+        let tenant = self.permit.as_ref().map(|permit| permit.tenant);
+        let PerConnection { own, total, .. } = &self.connection;
+        let shares = (
+            own.try_take(bytes.len())?,
+            total.try_take(tenant.unwrap_or_default(), bytes.len().next_multiple_of(KIB))?,
+        );
         Some(Bytes::from_owner(Unsent {
             bytes,
             _marker: self.connection.marker(),
@@ -184,7 +192,6 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::connections::budget::KIB;
 
     fn connection(bytes: usize) -> PerConnection {
         AllConnections::new(ResponseLimits {
@@ -246,7 +253,11 @@ mod tests {
         let connection = connection(KIB);
         let requests = Arc::new(Semaphore::new(1));
         let permit = requests.clone().try_acquire_owned().unwrap();
-        let response = ResponseBody::new(Body::empty(), &connection, Some(UntilSent::new(permit)));
+        let response = ResponseBody::new(
+            Body::empty(),
+            &connection,
+            Some(UntilSent::new(permit, Tenant::default())),
+        );
         let bytes = response.count(Bytes::from_static(b"bytes")).unwrap();
         drop(response);
         assert_eq!(requests.available_permits(), 0);

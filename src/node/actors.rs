@@ -133,7 +133,8 @@ fn start_raft_node(
         core.applied.clone(),
         core.format.clone(),
         core.space.borrow().clone(),
-    );
+    )
+    .with_costs(core.costs.clone());
     let leadership = raft_node.watch_leadership();
     let raft_node = raft_node.start();
     let propose = raft_node.clone().recipient();
@@ -247,7 +248,8 @@ const USUAL_MEMBERS: usize = 5;
 
 /// How many proposals or reads may wait at the leader: those of its own clients, and those of the other nodes' clients.
 pub(super) fn max_waiting(config: &Config) -> usize {
-    config.server.max_in_flight * config.raft.peers.len().max(USUAL_MEMBERS)
+    connections::FairBudget::with_reserve(config.server.max_in_flight)
+        * config.raft.peers.len().max(USUAL_MEMBERS)
 }
 
 fn data_servers_settings(config: &Config) -> DataServersSettings {

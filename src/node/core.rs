@@ -32,6 +32,7 @@ use crate::raft::server::Raft;
 use crate::raft::state_machine::{StateMachine, StateMachinePort};
 use crate::raft::{log_dir, snapshot_dir};
 use crate::space::{self, SpaceMonitor, SpaceStatus};
+use crate::storage::costs::ApplyCosts;
 use crate::storage::{StateReader, Storage, StorageOptions, UnverifiedState};
 
 /// What the actors, servers and tasks of a node use.
@@ -52,6 +53,7 @@ pub(super) struct Core {
     pub applied: AppliedIndex,
     pub format: ClusterFormat,
     pub reader: StateReader,
+    pub costs: ApplyCosts,
     pub space_monitor: SpaceMonitor,
     /// The free disk space, published several times a second.
     pub space: watch::Sender<SpaceStatus>,
@@ -88,7 +90,7 @@ impl Core {
         };
         let (storage, unverified) = Storage::open_verify_later(&options, config.database.verify_first_up_to)
             .map_err(|error| data(error.into()))?;
-        let reader = storage.reader();
+        let (reader, costs) = (storage.reader(), storage.costs());
         let (store, applied) = StoreActor::new(storage).map_err(data)?;
         let format = store.watch_format();
         let store = store.start();
@@ -120,6 +122,7 @@ impl Core {
             applied,
             format,
             reader,
+            costs,
             space_monitor,
             space: watch::Sender::new(space),
             security,

@@ -70,13 +70,14 @@ impl<T: Message> Encoder for ContractEncoder<T> {
 #[derive(Clone, Copy, Debug)]
 pub struct ContractDecoder<U>(PhantomData<U>);
 
-impl<U: Message + Default> Decoder for ContractDecoder<U> {
+impl<U: Message + Default + 'static> Decoder for ContractDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // This does not copy the bytes.
         let bytes = buf.copy_to_bytes(buf.remaining());
+        crate::elements::check::<U>(&bytes)?;
         match U::decode(bytes.clone()) {
             Ok(message) => Ok(Some(message)),
             Err(error) => Err(refused(bytes, &error)),

@@ -19,6 +19,7 @@ pub mod cluster_id;
 pub mod codec;
 mod convert;
 pub mod direct_reads;
+mod elements;
 pub mod etcd;
 mod file_counts;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -70,6 +71,8 @@ pub mod blocks {
     pub const QUORUM: usize = 2;
     /// The largest content that a MetaServer takes itself (`Put` in `minfs.proto`), in bytes.
     pub const MAX_INLINE_BYTES: usize = 16 << 10;
+    /// The blocks in a page of a file's locations. Only the last page has fewer.
+    pub const PAGE_BLOCKS: usize = 1024;
 }
 
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]

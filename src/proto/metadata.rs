@@ -13,6 +13,10 @@ pub const TOKEN: &str = "minfs-token";
 /// From a client that runs in the process of the server: the secret of this process.
 pub const PROCESS: &str = "minfs-process";
 
+/// From a client, with any value: `Locate` and `LocateEach` may answer with the first blocks of a file. The client asks for
+/// the others with `LocatePage`.
+pub const PAGED: &str = "minfs-paged";
+
 /// To a client, in a trailer: the gRPC address of the leader.
 pub const LEADER: &str = "minfs-leader";
 

@@ -25,6 +25,7 @@ use super::channels::{CONNECTION_WINDOW, KEEP_ALIVE, MAX_MESSAGE_BYTES, STREAM_W
 use super::identity::Identity;
 use crate::connections::{
     AdmissionPolicy, ByteBudget, CallLimits, Connection, ConnectionLimits, MessageLimits, ResponseLimits,
+    Tenant, UntilSent,
 };
 
 /// Calls without metadata: by them nodes learn each other's identity and cluster.
@@ -164,11 +165,13 @@ impl AdmissionPolicy for PeerAdmission {
             }
         };
         let permit = running.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Status::resource_exhausted("too many calls of peers at once"))?;
         Ok(CallLimits {
-            permit: permit.map_err(|_| Status::resource_exhausted("too many calls of peers at once"))?,
+            permit: UntilSent::new(permit, Tenant::default()),
             message: max_bytes.map(|max_bytes| MessageLimits {
                 max_bytes,
                 memory: self.large_messages.clone(),
+                own_memory: None,
             }),
             deadline: time.map(|time| Instant::now() + time),
             whole_response: false,

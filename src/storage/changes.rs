@@ -53,13 +53,13 @@ impl RecentChanges {
         }
     }
 
-    /// The changes after `stamp`; `None` if some of them are forgotten.
-    pub fn after(&self, stamp: Stamp) -> Option<Vec<Arc<ChangedNames>>> {
+    /// The changes of up to `most` entries after `stamp`; `None` if some of them are forgotten.
+    pub fn after(&self, stamp: Stamp, most: usize) -> Option<Vec<Arc<ChangedNames>>> {
         if stamp < self.floor {
             return None;
         }
         let first = self.entries.partition_point(|changed| changed.stamp <= stamp);
-        Some(self.entries.range(first..).cloned().collect())
+        Some(self.entries.range(first..).take(most).cloned().collect())
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn the_oldest_names_are_forgotten_first_and_that_is_said() {
         let stamps = |recent: &RecentChanges, after| {
-            let found = recent.after(Stamp(after))?;
+            let found = recent.after(Stamp(after), usize::MAX)?;
             Some(found.iter().map(|changed| changed.stamp.0).collect::<Vec<_>>())
         };
         let mut recent = RecentChanges::since(Stamp(5));

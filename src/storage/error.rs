@@ -37,6 +37,9 @@ pub enum StorageError {
         /// Why it does not decode.
         source: DecodeError,
     },
+    /// A read has used up the budget that its caller gave it. This one is not fatal.
+    #[error("the read exceeds its budget")]
+    OverBudget,
     /// Something required is missing, or a value is impossible.
     #[error("{0}")]
     Corrupt(String),
@@ -77,6 +80,7 @@ impl StorageError {
             StorageError::Database(_)
             | StorageError::Io { .. }
             | StorageError::File(_)
+            | StorageError::OverBudget
             | StorageError::Corrupt(_) => false,
         }
     }
@@ -102,7 +106,7 @@ impl From<StorageError> for io::Error {
             StorageError::Database(heed::Error::Io(ref source)) => {
                 io::Error::new(source.kind(), error.to_string())
             }
-            StorageError::Database(_) => io::Error::other(error.to_string()),
+            StorageError::Database(_) | StorageError::OverBudget => io::Error::other(error.to_string()),
         }
     }
 }

@@ -27,6 +27,7 @@ use crate::encoding;
 
 pub mod changes;
 mod codec;
+pub mod costs;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -80,6 +81,7 @@ pub struct Storage {
     dir: StateDir,
     current: Arc<ArcSwap<Generation>>,
     changes: watch::Sender<RecentChanges>,
+    costs: costs::ApplyCosts,
     snapshots: snapshot::SnapshotStore,
 }
 
@@ -157,9 +159,15 @@ impl Storage {
             dir,
             current: Arc::new(ArcSwap::new(generation)),
             changes: watch::Sender::new(RecentChanges::since(last_stamp)),
+            costs: costs::ApplyCosts::default(),
             snapshots,
         };
         Ok((storage, unverified))
+    }
+
+    /// Whose commands took long to apply.
+    pub fn costs(&self) -> costs::ApplyCosts {
+        self.costs.clone()
     }
 
     /// A handle for readers.
@@ -196,7 +204,8 @@ impl Storage {
                         what: format!("log entry {}", record.log_id.index),
                         source,
                     })?;
-                    apply(&mut txn, &commands)?
+let mut spent = 0;
+self.costs.measure(&commands, |command| apply(&mut txn, command, &mut spent))?
                 }
                 RecordContent::Membership(membership) => {
                     txn.put_membership(&pb::StoredMembership {

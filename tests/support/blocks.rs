@@ -186,6 +186,11 @@ impl DataServers {
         (0..self.len()).find(|n| self.addr(*n) == addr).unwrap()
     }
 
+    /// The id of the process of DataServer `n`.
+    pub fn process(&self, n: usize) -> u32 {
+        self.servers[n].process.as_ref().expect("it runs").id()
+    }
+
     /// The highest resident memory of a DataServer process so far, in bytes.
     pub fn peak_memory(&self, n: usize) -> u64 {
         let process = self.servers[n].process.as_ref().expect("it runs");

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
 /// Which value to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
@@ -18,7 +20,17 @@ pub fn memory(process: u32, which: Memory) -> u64 {
         Memory::Peak => "VmHWM:",
     };
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with(name)).unwrap();
+    let line = status.lines().find(|line| line.starts_with(name));
+    let line = line.unwrap_or_else(|| panic!("the process has ended: {status}"));
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     kib << 10
+}
+
+/// Limits the memory of a process, as `prlimit --data` does. It aborts when it needs more than `bytes`.
+pub fn cap_memory(process: u32, bytes: u64) {
+    let limit = Rlimit {
+        current: Some(bytes),
+        maximum: Some(bytes),
+    };
+    prlimit(Pid::from_raw(process.try_into().unwrap()), Resource::Data, limit).unwrap();
 }

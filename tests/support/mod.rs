@@ -2,6 +2,7 @@
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub mod blocks;
+pub mod claims;
 pub mod cluster;
 pub mod data_servers;
 pub mod etcd;

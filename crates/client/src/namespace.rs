@@ -7,10 +7,12 @@ use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
     Block, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage, ListRequest,
     ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest, LocateEachResponse,
-    LocateRequest, LocateResponse, Node, ObjectVersion, StatRequest, StatVersionRequest, Target, Version,
-    WatchRequest, locate_result,
+    LocatePageRequest, LocatePageResponse, LocateRequest, LocateResponse, Node, ObjectVersion, StatRequest,
+    StatVersionRequest, Target, Version, WatchRequest, locate_result,
 };
+use minfs_proto::{metadata, refusals};
 use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::changes::checked;
@@ -24,6 +26,25 @@ const LOCATE_EACH: &str = "LocateEach";
 
 /// How often a stream may break without progress.
 const MAX_BREAKS: u32 = 3;
+
+/// Which blocks of a file are asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extent {
+    All,
+    /// Servers that know no pages answer with all.
+    FirstPage,
+}
+
+impl Extent {
+    fn of<Q>(self, mut request: Request<Q>) -> Request<Q> {
+        if self == Extent::FirstPage {
+            request
+                .metadata_mut()
+                .insert(metadata::PAGED, MetadataValue::from_static("1"));
+        }
+        request
+    }
+}
 
 impl Client {
     /// The attributes of a file or directory. The size of a directory is the sum of all files below it; an
@@ -97,8 +118,13 @@ impl Client {
     /// The blocks of a file in order, each with the addresses of its DataServers, or with its content if a MetaServer has it.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (a directory, or the moment has expired).
+    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (a directory, or the moment has expired), [`Error::Unavailable`]
+    /// (also: it has too many blocks for one answer; [`Files`](crate::files::Files) reads such a file).
     pub async fn locate(&self, target: impl Into<Target>) -> Result<LocateResponse> {
+        self.locate_one(target.into(), Extent::All).await
+    }
+
+    async fn locate_one(&self, target: Target, extent: Extent) -> Result<LocateResponse> {
         let target = checked(target)?;
         if self.options().legacy_server {
             return legacy_server::locate(self, &target.path).await;
@@ -110,7 +136,7 @@ impl Client {
         };
         let file = request.target.clone();
         let located = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().locate(request).await })
+            Box::pin(async move { server.files().locate(extent.of(request)).await })
         });
         Ok(self.with_file(located.await?, file))
     }
@@ -120,10 +146,57 @@ impl Client {
         if let Some(node) = &located.node {
             self.check_for_stand_in(node, || file.clone().unwrap_or_default());
         }
-        for block in located.blocks.iter_mut().filter(|block| !block.ticket.is_empty()) {
-            (block.file, block.at) = (file.clone(), self.moment().number());
-        }
+        self.note_file(&mut located.blocks, file.as_ref());
         located
+    }
+
+    fn note_file(&self, blocks: &mut [Block], file: Option<&Target>) {
+        for block in blocks.iter_mut().filter(|block| !block.ticket.is_empty()) {
+            (block.file, block.at) = (file.cloned(), self.moment().number());
+        }
+    }
+
+    /// The blocks of the file that was located as `node`, from that with the byte `offset` on, or from an earlier one.
+    pub(crate) async fn locate_page(
+        &self,
+        target: Target,
+        node: &Node,
+        offset: u64,
+    ) -> Result<LocatePageResponse> {
+        let request = LocatePageRequest {
+            target: Some(target.clone()),
+            at: self.moment().number(),
+            version: node.version,
+            stored: node.stored,
+            size: node.size,
+            offset,
+        };
+        let page = self.call(OperationKind::Read, request, |server, request| {
+            Box::pin(async move { server.files().locate_page(request).await })
+        });
+        match page.await {
+            // During an upgrade the first page may have come from a newer server.
+            Err(Error::Server {
+                code: Code::Unimplemented,
+                ..
+            }) => match self.locate(target.clone()).await? {
+                LocateResponse {
+                    node: Some(now),
+                    blocks,
+                    ..
+                } if now.version == node.version => Ok(LocatePageResponse {
+                    blocks,
+                    offset: 0,
+                    index: 0,
+                }),
+                _ => Err(refusals::other_version_required(&target.path).into()),
+            },
+            page => {
+                let mut page = page?;
+                self.note_file(&mut page.blocks, Some(&target));
+                Ok(page)
+            }
+        }
     }
 
     /// The same block with a new ticket, for a transfer that takes longer than a ticket is valid.
@@ -148,12 +221,20 @@ impl Client {
     ///
     /// # Errors
     /// A request as a whole failed, see [the crate documentation](crate#errors).
-    pub async fn locate_each(&self, mut targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
+    pub async fn locate_each(&self, targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
+        self.locate_all(targets, Extent::All).await
+    }
+
+    pub(crate) async fn locate_all(
+        &self,
+        mut targets: Vec<Target>,
+        extent: Extent,
+    ) -> Result<Vec<Result<LocateResponse>>> {
         let mut located = Vec::with_capacity(targets.len());
         while !targets.is_empty() {
             let knows_the_call = !self.unknown_calls().contains(LOCATE_EACH);
             if targets.len() > 1 && knows_the_call && !self.options().legacy_server {
-                match self.locate_some(&targets).await {
+                match self.locate_some(&targets, extent).await {
                     Err(Error::Server {
                         code: Code::Unimplemented,
                         ..
@@ -169,13 +250,13 @@ impl Client {
                 continue;
             }
             let each = std::mem::take(&mut targets).into_iter();
-            located.extend(join_all(each.map(|target| self.locate(target))).await);
+            located.extend(join_all(each.map(|target| self.locate_one(target, extent))).await);
         }
         Ok(located)
     }
 
     /// Locates the first of these files, as many as fit into an answer.
-    async fn locate_some(&self, targets: &[Target]) -> Result<Vec<Result<LocateResponse>>> {
+    async fn locate_some(&self, targets: &[Target], extent: Extent) -> Result<Vec<Result<LocateResponse>>> {
         let files = targets.iter().take(MAX_OPERATIONS).map(|target| LocateRequest {
             target: Some(target.clone()),
             at: self.moment().number(),
@@ -186,7 +267,7 @@ impl Client {
         };
         let LocateEachResponse { results } = self
             .call(OperationKind::Read, request, |server, request| {
-                Box::pin(async move { server.files().locate_each(request).await })
+                Box::pin(async move { server.files().locate_each(extent.of(request)).await })
             })
             .await?;
         if results.is_empty() || results.len() > targets.len() {

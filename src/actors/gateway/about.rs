@@ -48,6 +48,7 @@ about! {
     v1::StatVersionRequest: it => format!("{}/{}", path_of(it.bucket.as_ref()), it.key);
     v1::LocateRequest: it => path_of(it.target.as_ref());
     v1::LocateEachRequest: it => path_of(it.files.first().and_then(|file| file.target.as_ref()));
+    v1::LocatePageRequest: it => path_of(it.target.as_ref());
     v1::Block: it => format!("block {}", it.id);
     v1::HistoryRequest: it => path_of(it.target.as_ref());
     v1::ListSnapshotsRequest: _it => String::new();

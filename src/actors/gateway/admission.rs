@@ -3,20 +3,23 @@
 //!
 //! [`Limited`](crate::connections::Limited) applies this policy in front of every service. Each call belongs to a class with
 //! limits of its own, so that one class cannot block another one. A call that exceeds its class is refused at once, before
-//! its message is read. It counts until its response is sent.
+//! its message is read. It counts until its response is sent. No tenant takes all of a class from the others.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_proto::{grpc_timeout, metadata};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
 
 use super::call::Deadline;
+use super::guard::tenant_of;
 use super::status::{Failure, status_of};
-use crate::connections::{AdmissionPolicy, ByteBudget, CallLimits, Connection, MessageLimits};
+use crate::connections::{
+    AdmissionPolicy, ByteBudget, CallLimits, Connection, FairBudget, Keyed, MessageLimits, Share, Tenant,
+    UntilSent,
+};
 
 /// Diagnostic calls. A busy server must answer them, too, and they cost little.
 const DIAGNOSTICS: [&str; 2] = [
@@ -54,15 +57,19 @@ const MAX_DIAGNOSTIC_BYTES: usize = 4 << 10;
 const HEARTBEAT_MEMORY: usize = 2 * MAX_REQUEST_BYTES;
 const CLIENT_MEMORY: usize = 64 << 20;
 
+/// The part of [`CLIENT_MEMORY`] that the requests of one tenant may take.
+const TENANT_MEMORY: usize = 16 << 20;
+
 /// The admission policy of one or more services, which share its limits.
 #[derive(Clone, Debug)]
 pub(super) struct ClientAdmission {
-    requests: Arc<Semaphore>,
-    diagnostics: Arc<Semaphore>,
-    heartbeats: Arc<Semaphore>,
-    watches: Arc<Semaphore>,
+    requests: FairBudget,
+    diagnostics: FairBudget,
+    heartbeats: FairBudget,
+    watches: FairBudget,
     heartbeat_memory: ByteBudget,
     client_memory: ByteBudget,
+    tenant_memory: Arc<Keyed<Tenant, ByteBudget>>,
     request_timeout: Duration,
     whole_response: bool,
 }
@@ -71,12 +78,13 @@ impl ClientAdmission {
     /// Admits `max_in_flight` requests, and as many heartbeats. Each gets `request_timeout` at most.
     pub fn new(max_in_flight: usize, request_timeout: Duration) -> Self {
         ClientAdmission {
-            requests: Arc::new(Semaphore::new(max_in_flight)),
-            diagnostics: Arc::new(Semaphore::new(MAX_DIAGNOSTICS)),
-            heartbeats: Arc::new(Semaphore::new(max_in_flight)),
-            watches: Arc::new(Semaphore::new(MAX_WATCHES)),
+            requests: FairBudget::new(max_in_flight),
+            diagnostics: FairBudget::new(MAX_DIAGNOSTICS),
+            heartbeats: FairBudget::new(max_in_flight),
+            watches: FairBudget::new(MAX_WATCHES),
             heartbeat_memory: ByteBudget::new(HEARTBEAT_MEMORY),
             client_memory: ByteBudget::new(CLIENT_MEMORY),
+            tenant_memory: Arc::default(),
             request_timeout,
             whole_response: false,
         }
@@ -92,7 +100,7 @@ impl ClientAdmission {
     }
 
     /// The permit of a call, and the limits of its message.
-    fn limits_of(&self, path: &str) -> Result<(OwnedSemaphorePermit, MessageLimits), Failure> {
+    fn limits_of(&self, path: &str, tenant: Tenant) -> Result<(Share, MessageLimits), Failure> {
         let (class, max_bytes, memory) = match path {
             path if DIAGNOSTICS.contains(&path) => {
                 (&self.diagnostics, MAX_DIAGNOSTIC_BYTES, &self.client_memory)
@@ -101,12 +109,15 @@ impl ClientAdmission {
             WATCH => (&self.watches, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
             _ => (&self.requests, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
         };
-        let permit = class.clone().try_acquire_owned();
-        let memory = memory.clone();
-        Ok((
-            permit.map_err(|_| Failure::TooManyRequests)?,
-            MessageLimits { max_bytes, memory },
-        ))
+        let permit = class.try_take(tenant, 1).ok_or(Failure::TooManyRequests)?;
+        let own = || self.tenant_memory.get(tenant, || ByteBudget::new(TENANT_MEMORY));
+        let limits = MessageLimits {
+            max_bytes,
+            memory: memory.clone(),
+            // DataServers may share one address.
+            own_memory: (path != HEARTBEAT).then(own),
+        };
+        Ok((permit, limits))
     }
 }
 
@@ -124,14 +135,16 @@ impl AdmissionPolicy for ClientAdmission {
         if connection.is_some_and(|connection| connection.is_excess()) && !is_urgent(request) {
             return Err(status_of(Failure::TooManyConnections, None));
         }
+        let tenant = tenant_of(request);
         let (permit, message) = self
-            .limits_of(request.uri().path())
+            .limits_of(request.uri().path(), tenant)
             .map_err(|failure| status_of(failure, None))?;
         let asked = grpc_timeout(request.headers()).unwrap_or(Duration::MAX);
         let deadline = Deadline::within(asked.min(self.request_timeout));
         request.extensions_mut().insert(deadline);
+        request.extensions_mut().insert(tenant);
         Ok(CallLimits {
-            permit,
+            permit: UntilSent::new(permit, tenant),
             message: Some(message),
             deadline: Some(deadline.for_admission()),
             whole_response: self.whole_response,
@@ -159,20 +172,20 @@ mod tests {
     fn each_class_of_calls_has_its_own_limit() {
         let admission = ClientAdmission::new(1, Duration::from_secs(5));
         let create = "/dfs_project.MetaServerService/CreateNode";
-        let first = admission.limits_of(create);
+        let first = admission.limits_of(create, Tenant::default());
         assert!(first.is_ok());
         assert!(matches!(
-            admission.limits_of(create),
+            admission.limits_of(create, Tenant::default()),
             Err(Failure::TooManyRequests)
         ));
         for of_another_class in [HEARTBEAT, DIAGNOSTICS[0], DIAGNOSTICS[1]] {
             assert!(
-                admission.limits_of(of_another_class).is_ok(),
+                admission.limits_of(of_another_class, Tenant::default()).is_ok(),
                 "{of_another_class}"
             );
         }
         drop(first);
-        assert!(admission.limits_of(create).is_ok());
+        assert!(admission.limits_of(create, Tenant::default()).is_ok());
     }
 
     /// Keeps the deadline of its call and never answers.
@@ -210,7 +223,7 @@ mod tests {
             }
             let latest = Instant::now() + Duration::from_secs(1);
             let answer = limited.call(request);
-            assert_eq!(admission.requests.available_permits(), 0);
+            assert_eq!(admission.requests.taken(), 1);
             let answer = timeout_at((Instant::now() + Duration::from_secs(20)).into(), answer).await;
             let answer = answer.unwrap().unwrap();
             let status = Status::from_header_map(answer.headers()).unwrap();
@@ -219,13 +232,9 @@ mod tests {
                 silent.0.lock().unwrap().unwrap().for_admission() < latest,
                 "the shorter timeout counts"
             );
-            assert_eq!(
-                admission.requests.available_permits(),
-                0,
-                "the response is not sent yet"
-            );
+            assert_eq!(admission.requests.taken(), 1, "the response is not sent yet");
             drop(answer);
-            assert_eq!(admission.requests.available_permits(), 1);
+            assert_eq!(admission.requests.taken(), 0);
         }
     }
 }

@@ -20,9 +20,14 @@ use super::scanner::Scanner;
 use super::settings::GatewaySettings;
 use super::slow::SlowRequests;
 use super::status::{Failure, status_of};
+use crate::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use crate::domain::command::{Op, Outcome, Refusal};
 use crate::raft::types::Node;
 use crate::storage::StateReader;
+
+/// Bytes of all large answers that are built or sent, and of large requests that are decoded. The blocks of a file of 16 TiB
+/// take some 250 MiB.
+const MEMORY: usize = 512 << 20;
 
 /// What a service needs to answer a request.
 pub(super) struct Backend {
@@ -30,6 +35,7 @@ pub(super) struct Backend {
     pub neighbours: GatewayNeighbours,
     pub leadership: Leadership,
     pub scanner: Scanner,
+    memory: FairBudget,
     /// When this node started to serve.
     pub started: Instant,
     /// Never changes once it is known. So a heartbeat does not have to ask for it.
@@ -58,6 +64,7 @@ impl Backend {
                 neighbours.leadership.clone(),
             ),
             scanner: Scanner::new(state),
+            memory: FairBudget::new(MEMORY),
             settings,
             neighbours,
             started: Instant::now(),
@@ -101,6 +108,38 @@ impl Backend {
     pub fn respond<T>(&self, call: &Call, result: Result<T, Failure>) -> Result<Response<T>, Status> {
         self.record(call, result.as_ref().err());
         result.map(Response::new).map_err(|failure| self.status(failure))
+    }
+
+    /// The same for an answer that is encoded already. It must be a `T`.
+    pub fn respond_encoded<T: prost::Message + Default>(
+        &self,
+        call: &Call,
+        result: Result<Encoded, Failure>,
+    ) -> Result<Response<T>, Status> {
+        self.record(call, result.as_ref().err());
+        result
+            .map(Encoded::into_response)
+            .map_err(|failure| self.status(failure))
+    }
+
+    /// An empty share of the memory for large requests and answers.
+    pub fn memory(&self, call: &Call) -> Share {
+        self.memory.share(call.tenant)
+    }
+
+    /// A share of `bytes`. Few bytes need none.
+    pub fn reserve(&self, call: &Call, bytes: usize) -> Result<Option<Share>, Failure> {
+        if bytes <= UNCOUNTED {
+            return Ok(None);
+        }
+        let mut share = self.memory(call);
+        share.grow_to(bytes)?;
+        Ok(Some(share))
+    }
+
+    /// An empty answer that may become large.
+    pub fn answer(&self, call: &Call) -> Encoded {
+        Encoded::new(self.memory(call))
     }
 
     /// The status for a failure.

@@ -17,15 +17,16 @@ use tokio::time::timeout;
 
 use super::backend::Backend;
 use super::call::Call;
-use super::locator::Locator;
+use super::locator::{Locator, expect_blocks};
+use super::old_clients::{self, old_port};
 use super::scanner::ScanError;
 use super::status::{Failure, success};
 use crate::actors::raft_node::messages::ProposeError;
+use crate::connections::Encoded;
 use crate::domain::access::Demand;
 use crate::domain::command::{ClientOp, Outcome, Refusal};
-use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::ReplicaMap;
-use crate::domain::state::{BlockRun, EntryKind, Stamp, UsedRun, WriteState};
+use crate::domain::state::{BlockRun, EntryKind, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, find};
 use crate::encoding::{digest_by, operation_from_proto};
@@ -35,12 +36,21 @@ use crate::storage::tables::StateView;
 /// must do.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the blocks of a file, or allocates new ones.
+/// A follower asks the leader only for answers of up to so many bytes. Old clients accept no more.
+const ASKED_BYTES: usize = 4 << 20;
+
+/// The number of the field `block_locations`.
+const BLOCK_LOCATIONS: u32 = 2;
+
+/// About the bytes that a replica takes in an answer.
+const REPLICA_BYTES: u64 = 24;
+
+/// Returns the blocks of a file, or allocates new ones: a `GetBlockLocationsResponse`.
 pub(super) async fn locate_or_allocate(
     backend: &Backend,
     call: &Call,
     request: GetBlockLocationsRequest,
-) -> Result<GetBlockLocationsResponse, Failure> {
+) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     let size = allowed_size(request.size, backend.settings.max_file_size, &path)?;
     if request.staged && size == 0 {
@@ -72,6 +82,13 @@ pub(super) async fn locate_or_allocate(
     {
         return Ok(blocks);
     }
+    // Nothing is allocated that the client cannot be told.
+    let replicas = size
+        .div_ceil(backend.settings.block_size)
+        .saturating_mul(backend.settings.replication.into());
+    backend
+        .answer(call)
+        .expect(replicas.saturating_mul(REPLICA_BYTES))?;
     let outcome = backend.propose(call, allocation).await?;
     allocated(backend, call, outcome, size).await
 }
@@ -109,7 +126,7 @@ async fn existing_blocks(
     call: &Call,
     path: CleanPath,
     size: u64,
-) -> Result<Option<GetBlockLocationsResponse>, Failure> {
+) -> Result<Option<Encoded>, Failure> {
     // Only the leader has reports.
     let reports = backend.neighbours.registry.reports(call).await.ok();
     let is_leader = reports.is_some();
@@ -117,19 +134,28 @@ async fn existing_blocks(
         .map(|reports| ReplicaMap::from(&reports))
         .unwrap_or_default();
     let (wanted, reader) = (path.clone(), call.reader());
-    let office = backend.settings.tickets.clone();
-    let found = backend.scanner.scan(call, move |view, limit| {
+    let (office, old_port, empty) = (
+        backend.settings.tickets.clone(),
+        old_port(backend, call),
+        backend.answer(call),
+    );
+    let found = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
         let locator = Locator::with_reports(view, &replica_map).with_tickets(&office, &[Operation::Read]);
-        blocks_of_size((view, look.demand()), locator, &wanted, size, limit)
+        let locator = locator.for_old_port(old_port.as_deref());
+        blocks_of_size((view, look.demand()), locator, &wanted, size, empty.sibling())
     });
-    match found.await? {
-        Some(blocks) if !is_leader && !blocks.block_locations.is_empty() => {
-            let located = located_by_leader(backend, call, &path).await;
-            Ok(Some(located.unwrap_or(blocks)))
-        }
-        found => Ok(found),
+    let Some((blocks, has_blocks)) = found.await? else {
+        return Ok(None);
+    };
+    if !is_leader
+        && has_blocks
+        && blocks.bytes() <= ASKED_BYTES
+        && let Some(located) = located_by_leader(backend, call, &path).await
+    {
+        return old_clients::encode(backend, call, located).map(Some);
     }
+    Ok(Some(blocks))
 }
 
 /// The blocks of a file as the leader orders them: only the leader knows which replicas are reported.
@@ -153,14 +179,14 @@ async fn located_by_leader(
     timeout(LEADER_TIMEOUT, located).await.ok()?.ok()
 }
 
-/// The blocks of the file at `path`, if it has `size` bytes or `size` is 0.
+/// The blocks of the file at `path`, if it has `size` bytes or `size` is 0; and whether it has any.
 fn blocks_of_size(
     (view, demand): (&StateView<'_>, Demand<'_>),
     mut locator: Locator<'_, '_>,
     path: &CleanPath,
     size: u64,
-    limit: usize,
-) -> Result<Option<GetBlockLocationsResponse>, ScanError> {
+    mut answer: Encoded,
+) -> Result<Option<(Encoded, bool)>, ScanError> {
     let entry = match find(
         view,
         demand,
@@ -179,43 +205,67 @@ fn blocks_of_size(
     if let EntryKind::File { uneven: true, .. } = entry.kind {
         return Err(refusals::uneven_blocks(path).into());
     }
-    // The client will ask DataServers.
-    if runs_of_file(view, &entry)?.iter().any(UsedRun::is_undelivered) {
-        return Err(ScanError::Undelivered);
-    }
-    let (block_locations, replication) = locator.blocks_of_file(&entry, limit)?;
-    Ok(Some(GetBlockLocationsResponse {
+    let replication = locator.each_block(&entry, &mut answer, |answer, used, block| {
+        // The client will ask DataServers.
+        match used.is_undelivered() {
+            true => Err(ScanError::Undelivered),
+            false => Ok(answer.push(BLOCK_LOCATIONS, &block)?),
+        }
+    })?;
+    let has_blocks = answer.bytes() > 0;
+    answer.merge(&GetBlockLocationsResponse {
         inode: entry.inode.0,
-        block_locations,
+        block_locations: Vec::new(),
         replication,
-    }))
+    })?;
+    Ok(Some((answer, has_blocks)))
 }
 
 /// The answer to an allocation of `size` bytes that is applied.
-async fn allocated(
-    backend: &Backend,
-    call: &Call,
-    outcome: Outcome,
-    size: u64,
-) -> Result<GetBlockLocationsResponse, Failure> {
-    match outcome {
-        Outcome::Allocated { inode, blocks } => Ok(GetBlockLocationsResponse {
+async fn allocated(backend: &Backend, call: &Call, outcome: Outcome, size: u64) -> Result<Encoded, Failure> {
+    let Outcome::Allocated { inode, blocks } = outcome else {
+        return Err(Failure::reused_request_id(&outcome));
+    };
+    let (old_port, empty) = (old_port(backend, call), backend.answer(call));
+    let list = move |view: &StateView<'_>, locator: Locator<'_, '_>, run: &BlockRun| {
+        let (mut locator, mut answer) = (locator.for_old_port(old_port.as_deref()), empty.sibling());
+        expect_blocks(view, &answer, std::iter::once(0..run.count), u64::MAX)?;
+        for block in run.blocks() {
+            answer.push(BLOCK_LOCATIONS, &locator.block(run, block)?)?;
+        }
+        answer.merge(&GetBlockLocationsResponse {
             inode: inode.0,
-            replication: blocks.replication,
-            block_locations: locate_allocated(backend, call, blocks, size).await?,
-        }),
-        other => Err(Failure::reused_request_id(&other)),
-    }
+            block_locations: Vec::new(),
+            replication: run.replication,
+        })?;
+        Ok(answer)
+    };
+    list_allocated(backend, call, blocks, size, list).await
 }
 
-/// Where the new blocks of an allocation of `size` bytes go. This node may be a follower whose state does not have the newest DataServers
-/// yet; then it waits until it has them.
+/// Where the new blocks of an allocation of `size` bytes go.
 pub(super) async fn locate_allocated(
     backend: &Backend,
     call: &Call,
     run: BlockRun,
     size: u64,
 ) -> Result<Vec<BlockLocations>, Failure> {
+    let list = |view: &StateView<'_>, mut locator: Locator<'_, '_>, run: &BlockRun| {
+        view.spend(run.count)?;
+        run.blocks().map(|block| Ok(locator.block(run, block)?)).collect()
+    };
+    list_allocated(backend, call, run, size, list).await
+}
+
+/// Lets `list` locate the new blocks of an allocation. This node may be a follower whose state does not have the newest DataServers
+/// yet; then it waits until it has them.
+async fn list_allocated<T: Send + 'static>(
+    backend: &Backend,
+    call: &Call,
+    run: BlockRun,
+    size: u64,
+    list: impl Fn(&StateView<'_>, Locator<'_, '_>, &BlockRun) -> Result<T, ScanError> + Send + Sync + 'static,
+) -> Result<T, Failure> {
     // The allocation is applied: a failure from here on must not say that nothing has changed.
     let unknown = |failure: Failure| {
         let why = format!("the blocks are allocated, but their DataServers cannot be read: {failure}");
@@ -231,7 +281,7 @@ pub(super) async fn locate_allocated(
         raft_node.await_read(call).await.map_err(unknown)?;
     }
     let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
-    let located = backend.scanner.scan(call, move |view, limit| {
+    let located = backend.scanner.scan(call, move |view| {
         // A repeated request gets its first answer, also when the write has ended. Then nothing may be written any more.
         let open = match view.run(run.first)?.map(|used| used.write) {
             Some(WriteState::Open(open)) => Some(open.size),
@@ -239,11 +289,11 @@ pub(super) async fn locate_allocated(
             // A follower may not have applied the allocation yet.
             None => (run.first.0 >= view.counters()?.next_block).then_some(size),
         };
-        let mut locator = match open {
+        let locator = match open {
             Some(size) => Locator::new(view).with_tickets_to_write(&office, size, &writer),
             None => Locator::new(view).with_tickets(&office, &[Operation::Read]),
         };
-        locator.blocks(&run, limit)
+        list(view, locator, &run)
     });
     located.await.map_err(unknown)
 }

@@ -17,7 +17,7 @@ use tonic::transport::server::TcpConnectInfo;
 use super::record::Trace;
 use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
-use crate::connections::Connection;
+use crate::connections::{Connection, Tenant};
 use crate::domain::command::{Caller, Refusal, RequestId, Subject};
 
 /// The longest name of a user. A longer one is ignored.
@@ -57,6 +57,12 @@ impl Deadline {
         self.end - self.margin / 2
     }
 
+    /// When half of the time that is left now is over. A page ends then, so that its answer comes in time.
+    pub fn halfway(&self) -> Instant {
+        let now = Instant::now();
+        now + self.for_service().saturating_duration_since(now) / 2
+    }
+
     /// When the admission layer answers in place of a service that did not.
     pub fn for_admission(&self) -> Instant {
         self.end - self.margin / 4
@@ -87,6 +93,8 @@ impl Asker {
 pub(super) struct Call {
     pub deadline: Deadline,
     pub asker: Asker,
+    /// Whose share of this node it uses.
+    pub tenant: Tenant,
     /// What it is about, for the record. Empty: it is not recorded, or has no name.
     pub about: String,
     /// Its changes are in the record already.
@@ -122,6 +130,7 @@ impl Call {
             deadline: deadline.unwrap_or_else(|| Deadline::within(timeout)),
             // Without the guard nothing is allowed.
             asker: extensions.remove().unwrap_or_else(nobody),
+            tenant: extensions.get().copied().unwrap_or_default(),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
             round: AtomicU32::new(0),
@@ -142,11 +151,19 @@ impl Call {
         Call::within(Deadline::within(timeout))
     }
 
+    /// The same for one page of a tenant's stream.
+    pub fn of_tenant(tenant: Tenant, timeout: Duration) -> Call {
+        let mut call = Call::internal(timeout);
+        call.tenant = tenant;
+        call
+    }
+
     /// The same, with the deadline of the request that it is for.
     pub fn within(deadline: Deadline) -> Call {
         Call {
             deadline,
             asker: Asker::new(Rule::Anybody),
+            tenant: Tenant::default(),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
             round: AtomicU32::new(0),
@@ -244,6 +261,11 @@ impl Call {
     pub fn operation(&self) -> &'static str {
         let name = self.request.rsplit("::").next().unwrap_or_default();
         name.trim_end_matches("Request")
+    }
+
+    /// Whether the client asks for the blocks of a large file page by page.
+    pub fn takes_pages(&self) -> bool {
+        self.metadata.contains_key(metadata::PAGED)
     }
 
     /// Whether another MetaServer forwarded it.

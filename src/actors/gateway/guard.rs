@@ -23,12 +23,14 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::codegen::{BoxFuture, Context, Poll, Service};
 use tonic::server::NamedService;
+use tonic::transport::server::TcpConnectInfo;
 
 use super::backend::Backend;
 use super::call::{Asker, Call, Deadline};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::actors::unix_ms;
+use crate::connections::Tenant;
 use crate::domain::access::{Access, user};
 use crate::domain::command::{Credential, Limit, Refusal, Subject};
 use crate::domain::state::Right;
@@ -188,6 +190,32 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
             Some(user) => Claim::User(user),
             None => Claim::MetaServer,
         },
+    }
+}
+
+/// Whose share of this node a request uses. A token is not verified yet: so its user counts only together with the address.
+pub(super) fn tenant_of(request: &Request<Body>) -> Tenant {
+    let headers = request.headers();
+    let address = request
+        .extensions()
+        .get::<TcpConnectInfo>()
+        .and_then(TcpConnectInfo::remote_addr);
+    let address = address.map(|address| address.ip().to_canonical());
+    if let Some(token) = text(headers, metadata::TOKEN).and_then(|token| token.parse::<Token>().ok()) {
+        return Tenant::of((token.user(), address));
+    }
+    let acts_for = text(headers, metadata::USER);
+    match (identity_of(request), acts_for) {
+        (
+            Some(Identity {
+                role: Role::Gateway | Role::MetaServer,
+                ..
+            }),
+            Some(user),
+        ) => Tenant::of(user),
+        (_, Some(user)) if text(headers, metadata::PROCESS).is_some_and(is_this_process) => Tenant::of(user),
+        (Some(Identity { name, .. }), _) => Tenant::of(name),
+        (None, _) => Tenant::of((address, request.extensions().get() == Some(&Account::Other))),
     }
 }
 

@@ -17,6 +17,9 @@ use super::status::Failure;
 use crate::actors::raft_node::messages::{Leader, LeadershipChanged};
 use crate::domain::command::{Refusal, Subject};
 
+/// The largest answer of the leader that is passed on, in bytes: it is decoded on the shared thread. Old clients accept 4 MiB.
+const MAX_FORWARDED_BYTES: usize = 8 << 20;
+
 /// Who leads, as this node sees it, and the connections to the other MetaServers.
 pub(super) struct Leadership {
     node_name: String,
@@ -80,11 +83,13 @@ impl Leadership {
             Ok(channel) => channel,
             Err(error) => return Err(unreachable(leader, error.to_string())),
         };
-        let client = MetaServerServiceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let client = MetaServerServiceClient::new(channel).max_decoding_message_size(MAX_FORWARDED_BYTES);
         let _waiting = call.waits.begin(Wait::Leader);
         let answer = rpc(client, request);
         match timeout_at(call.deadline.for_service().into(), answer).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
+            // The answer is too large to pass on. The client can ask the leader itself.
+            Ok(Err(status)) if status.code() == Code::OutOfRange => Err(Failure::NotLeader(Some(leader))),
             Ok(Err(status)) if is_transport_error(&status) => {
                 Err(unreachable(leader, status.message().to_owned()))
             }

@@ -2,22 +2,62 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::ops::Range;
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
 };
 
 use super::scanner::ScanError;
+use crate::connections::Encoded;
 use crate::domain::command::Subject;
-use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::ReplicaMap;
 use crate::domain::replicas::replicas_of;
-use crate::domain::state::{BlockRun, DataServer, Entry, ServerStatus};
+use crate::domain::state::{BlockRun, DataServer, Entry, ServerStatus, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
+
+/// The work of locating a block and making its ticket, in the units of a read's budget.
+const BLOCK_WORK: u64 = 6;
+
+/// The fewest bytes that a block takes in an answer.
+const BLOCK_BYTES: u64 = 20;
+
+/// The runs with a file's content, in order. They are read one at a time: a file can name the same runs again and again.
+pub(super) fn runs_of(
+    view: &StateView<'_>,
+    file: &Entry,
+) -> impl Iterator<Item = Result<UsedRun, StorageError>> {
+    file.pieces().iter().flat_map(move |piece| {
+        let mut blocks = piece.blocks();
+        std::iter::from_fn(move || {
+            let used = view.run(BlockId(blocks.next()?)).transpose()?;
+            blocks.start = used
+                .as_ref()
+                .map_or(blocks.end, |used| used.run.first.0 + used.run.count);
+            Some(used)
+        })
+    })
+}
+
+/// Refuses at once to locate these blocks, or the `most` first of them, if they do not fit into the memory or the work is
+/// beyond the budget of the view.
+pub(super) fn expect_blocks(
+    view: &StateView<'_>,
+    answer: &Encoded,
+    blocks: impl Iterator<Item = Range<u64>>,
+    most: u64,
+) -> Result<(), ScanError> {
+    let count = blocks.fold(0, |count: u64, blocks| {
+        count.saturating_add(blocks.end - blocks.start)
+    });
+    answer.expect(count.min(most).saturating_mul(BLOCK_BYTES))?;
+    Ok(view.spend(count.min(most))?)
+}
 
 /// Finds the addresses of replicas. It reads the record of each DataServer once.
 pub(crate) struct Locator<'v, 'e> {
@@ -25,6 +65,8 @@ pub(crate) struct Locator<'v, 'e> {
     servers: HashMap<ServerId, Option<DataServer>>,
     replica_map: Option<&'v ReplicaMap>,
     tickets: Option<Tickets<'v>>,
+    /// For the port for old clients: the ids of the old DataServers, which have no such port.
+    old_port: Option<&'v [String]>,
 }
 
 /// What the tickets of located blocks allow, and the keys for them.
@@ -44,6 +86,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             servers: HashMap::new(),
             replica_map: None,
             tickets: None,
+            old_port: None,
         }
     }
 
@@ -72,6 +115,12 @@ impl<'v, 'e> Locator<'v, 'e> {
         locator
     }
 
+    /// For a call that came over the port for old clients: gives the addresses of these ports, and no tickets. `old_port` is
+    /// what [`old_port`](super::old_clients::old_port) returns.
+    pub(super) fn for_old_port(self, old_port: Option<&'v [String]>) -> Self {
+        Locator { old_port, ..self }
+    }
+
     /// A locator that puts the reported replicas first.
     pub fn with_reports(view: &'v StateView<'e>, replica_map: &'v ReplicaMap) -> Self {
         Locator {
@@ -80,30 +129,33 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
     }
 
-    /// The blocks of a file in order, each with its replicas; and how many replicas each should have.
-    pub(super) fn blocks_of_file(
+    /// Calls `visit` with the blocks of a file in order, each with its replicas. Returns how many replicas each should have.
+    pub(super) fn each_block(
         &mut self,
         file: &Entry,
-        limit: usize,
-    ) -> Result<(Vec<BlockLocations>, u32), ScanError> {
-        let (mut blocks, mut replication) = (Vec::new(), 0);
-        for used in runs_of_file(self.view, file)? {
-            blocks.extend(self.blocks(&used.run, limit.saturating_sub(blocks.len()))?);
+        answer: &mut Encoded,
+        mut visit: impl FnMut(&mut Encoded, &UsedRun, BlockLocations) -> Result<(), ScanError>,
+    ) -> Result<u32, ScanError> {
+        expect_blocks(
+            self.view,
+            answer,
+            file.pieces().iter().map(|piece| piece.blocks()),
+            u64::MAX,
+        )?;
+        let mut replication = 0;
+        for used in runs_of(self.view, file) {
+            let used = used?;
+            for block in used.run.blocks() {
+                visit(answer, &used, self.block(&used.run, block)?)?;
+            }
             replication = replication.max(used.run.replication);
         }
-        Ok((blocks, replication))
-    }
-
-    /// The blocks of a run in order, each with its replicas.
-    pub(super) fn blocks(&mut self, run: &BlockRun, limit: usize) -> Result<Vec<BlockLocations>, ScanError> {
-        if run.count > limit as u64 {
-            return Err(ScanError::TooManyRecords);
-        }
-        run.blocks().map(|block| Ok(self.block(run, block)?)).collect()
+        Ok(replication)
     }
 
     /// One block of a run, with its replicas.
     pub fn block(&mut self, run: &BlockRun, block: BlockId) -> Result<BlockLocations, StorageError> {
+        self.view.spend(BLOCK_WORK)?;
         let replicas = self.replicas(run, block)?;
         let old = self
             .tickets
@@ -133,7 +185,7 @@ impl<'v, 'e> Locator<'v, 'e> {
         block: BlockId,
         replicas: &[ServerId],
     ) -> Result<Vec<u8>, StorageError> {
-        let Some(mut tickets) = self.tickets.take() else {
+        let Some(mut tickets) = self.tickets.take_if(|_| self.old_port.is_none()) else {
             return Ok(Vec::new());
         };
         for replica in replicas {
@@ -187,7 +239,13 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// The DataServer with this number.
     pub fn server(&mut self, number: ServerId) -> Result<Option<&DataServer>, StorageError> {
         if !self.servers.contains_key(&number) {
-            self.servers.insert(number, self.view.server(number)?);
+            let mut server = self.view.server(number)?;
+            if let (Some(server), Some(old)) = (&mut server, self.old_port)
+                && !old.contains(&server.id)
+            {
+                server.addr = address_for_old_clients(&server.addr);
+            }
+            self.servers.insert(number, server);
         }
         Ok(self.servers.get(&number).and_then(Option::as_ref))
     }

@@ -4,8 +4,8 @@
 //! command decides the rest. A read is linearizable: the Raft node permits it, then this node's own state answers.
 
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest, GetNodeInfoResponse,
-    ListDirectoryRequest, ListDirectoryResponse, ReplicaData, SimpleResponse, StatInfo,
+    CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest, ListDirectoryRequest, ReplicaData,
+    SimpleResponse, StatInfo,
 };
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
@@ -13,15 +13,22 @@ use minfs_proto::refusals;
 use super::backend::Backend;
 use super::call::Call;
 use super::locator::Locator;
+use super::old_clients::old_port;
 use super::rights::Look;
 use super::scanner::{ScanError, entry_at};
 use super::status::{Failure, success};
+use crate::connections::Encoded;
 use crate::domain::access::Sight;
 use crate::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
 use crate::domain::state::{Entry, EntryKind, Stamp};
 use crate::domain::tree::{LastLink, find, with_totals};
 use crate::storage::tables::StateView;
 use crate::storage::tables::view::{FileSummary, Listed};
+
+/// The numbers of the fields that are encoded here.
+const STAT_INFO: u32 = 1;
+const NODES: u32 = 1;
+const REPLICA_DATA: u32 = 5;
 
 /// Creates a file or a directory.
 pub(super) async fn create(
@@ -60,36 +67,35 @@ pub(super) async fn delete(
     }
 }
 
-/// The attributes of a file or directory, and where the file's replicas are.
+/// The attributes of a file or directory, and where the file's replicas are: a `GetNodeInfoResponse`.
 pub(super) async fn stat(
     backend: &Backend,
     call: &Call,
     request: GetNodeInfoRequest,
-) -> Result<GetNodeInfoResponse, Failure> {
+) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
-    let scan = backend.scanner.scan(call, move |view, limit| {
-        stat_with_replicas(view, &reader.look(view)?, &path, limit)
+    let (reader, old_port, empty) = (call.reader(), old_port(backend, call), backend.answer(call));
+    let scan = backend.scanner.scan(call, move |view| {
+        let locator = Locator::new(view).for_old_port(old_port.as_deref());
+        stat_with_replicas(view, &reader.look(view)?, &path, locator, empty.sibling())
     });
-    Ok(GetNodeInfoResponse {
-        stat_info: Some(scan.await?),
-    })
+    scan.await
 }
 
-/// The attributes of a directory's children, in byte order of their names.
+/// The attributes of a directory's children, in byte order of their names: a `ListDirectoryResponse`.
 pub(super) async fn list(
     backend: &Backend,
     call: &Call,
     request: ListDirectoryRequest,
-) -> Result<ListDirectoryResponse, Failure> {
+) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
-    let scan = backend.scanner.scan(call, move |view, limit| {
-        children(view, &reader.look(view)?, &path, limit)
+    let (reader, empty) = (call.reader(), backend.answer(call));
+    let scan = backend.scanner.scan(call, move |view| {
+        children(view, &reader.look(view)?, &path, empty.sibling())
     });
-    Ok(ListDirectoryResponse { nodes: scan.await? })
+    scan.await
 }
 
 /// What a CreateNode asks for. `Unknown` means a file, as on the first server.
@@ -110,22 +116,20 @@ fn stat_with_replicas(
     view: &StateView<'_>,
     look: &Look,
     path: &CleanPath,
-    limit: usize,
-) -> Result<StatInfo, ScanError> {
+    mut locator: Locator<'_, '_>,
+    mut info: Encoded,
+) -> Result<Encoded, ScanError> {
     let entry = entry_at(view, look.demand(), path)?;
     let sight = look.access.sight_of(view, &entry)?;
-    let mut info = stat_info(path.to_string(), &entry, sight.unwrap_or(Sight::Way));
-    let (blocks, _) = Locator::new(view).blocks_of_file(&entry, limit)?;
-    for block in blocks {
-        let id = block.block_id;
-        info.replica_data
-            .extend(block.locations.into_iter().map(|ds_node| ReplicaData {
-                id: id.to_string(),
-                ds_node,
-                path: format!("{id}.dat"),
-            }));
-    }
-    Ok(info)
+    info.merge(&stat_info(path.to_string(), &entry, sight.unwrap_or(Sight::Way)))?;
+    locator.each_block(&entry, &mut info, |info, _, block| {
+        for ds_node in block.locations {
+            let (id, path) = (block.block_id.to_string(), format!("{}.dat", block.block_id));
+            info.push(REPLICA_DATA, &ReplicaData { id, ds_node, path })?;
+        }
+        Ok(())
+    })?;
+    Ok(info.nested(STAT_INFO)?)
 }
 
 /// An entry's attributes, without its replicas.
@@ -152,8 +156,8 @@ fn children(
     view: &StateView<'_>,
     look: &Look,
     path: &CleanPath,
-    limit: usize,
-) -> Result<Vec<StatInfo>, ScanError> {
+    mut nodes: Encoded,
+) -> Result<Encoded, ScanError> {
     let directory = entry_at(view, look.demand(), path)?;
     if !directory.is_directory() {
         return Err(refusals::not_a_directory(path).into());
@@ -162,19 +166,17 @@ fn children(
     let Some(visible) = look.access.visible_in(view, directory.inode)? else {
         return Err(look.demand().refusal(path).into());
     };
-    let mut nodes = Vec::new();
-    for (read, child) in view.short_list(directory.inode)?.enumerate() {
-        if read >= limit {
-            return Err(ScanError::TooManyRecords);
-        }
+    for child in view.short_list(directory.inode)? {
+        // Each answer repeats the path.
+        view.spend(2 + path.as_str().len() as u64 / 128)?;
         let (name, child) = child?;
         let is_directory = matches!(&child, Listed::Other(entry) if entry.is_directory());
         let Some(sight) = visible.sight(name, is_directory) else {
             continue;
         };
         let info = |entry: Entry| stat_info(path.child_text(name), &entry, sight);
-        match child {
-            Listed::File(FileSummary { size, mtime_ms, md5 }) => nodes.push(StatInfo {
+        let node = match child {
+            Listed::File(FileSummary { size, mtime_ms, md5 }) => Some(StatInfo {
                 path: path.child_text(name),
                 size: i64::try_from(size).unwrap_or(i64::MAX),
                 mtime: mtime_ms,
@@ -182,14 +184,15 @@ fn children(
                 replica_data: Vec::new(),
                 md5,
             }),
-            Listed::Other(entry) if is_directory => nodes.push(info(with_totals(view, *entry)?)),
+            Listed::Other(entry) if is_directory => Some(info(with_totals(view, *entry)?)),
             // These clients know no links. One that points to nothing is left out: they could not read it.
             Listed::Other(_) => {
                 let target = path.child(name).into();
                 let found = find(view, look.demand(), &target, Stamp::PRESENT, LastLink::Follow)?;
-                nodes.extend(found.unwrap_or(None).map(info));
+                found.unwrap_or(None).map(info)
             }
-        }
+        };
+        node.map_or(Ok(()), |node| nodes.push(NODES, &node))?;
     }
     Ok(nodes)
 }

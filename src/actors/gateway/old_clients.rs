@@ -3,17 +3,19 @@
 
 use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
-    GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetNodeInfoResponse,
-    GetReplicationInfoResponse, HeartbeatResponse, MetaServerMsg,
+    GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetReplicationInfoResponse,
+    HeartbeatResponse, MetaServerMsg,
 };
 use minfs_proto::metadata;
 use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
+use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
 use super::backend::Backend;
 use super::call::Call;
 use super::status::Failure;
+use crate::connections::Encoded;
 use crate::domain::tables::ReadTables;
 
 /// An answer with addresses.
@@ -37,6 +39,42 @@ pub(super) fn answer<T: Addresses>(
         }
         Err(status) => Err(translated(status)),
     }
+}
+
+/// The same for an answer that is encoded, with its addresses translated: by a locator, or by [`encode`].
+pub(super) fn encoded_answer<T: Message + Default>(
+    backend: &Backend,
+    call: &Call,
+    answer: Result<Encoded, Failure>,
+) -> Result<Response<T>, Status> {
+    let answer = backend.respond_encoded(call, answer);
+    answer.map_err(|status| {
+        if call.is_from_old_client {
+            translated(status)
+        } else {
+            status
+        }
+    })
+}
+
+/// Translates and encodes an answer of the leader.
+pub(super) fn encode(
+    backend: &Backend,
+    call: &Call,
+    mut answer: impl Addresses + Message,
+) -> Result<Encoded, Failure> {
+    if call.is_from_old_client {
+        answer.translate(&old_locations(backend)?);
+    }
+    let mut encoded = backend.answer(call);
+    encoded.merge(&answer)?;
+    Ok(encoded)
+}
+
+/// The ids of the old DataServers, if the call came over the port for old clients.
+pub(super) fn old_port(backend: &Backend, call: &Call) -> Option<Vec<String>> {
+    let ids = || backend.settings.security.old_data_servers().to_vec();
+    call.is_from_old_client.then(ids)
 }
 
 /// The addresses of the DataServers in `security.legacy_data_servers`.
@@ -111,14 +149,6 @@ impl Addresses for GetBlockLocationsResponse {
         for block in &mut self.block_locations {
             translate_all(&mut block.locations, old);
             block.ticket.clear();
-        }
-    }
-}
-
-impl Addresses for GetNodeInfoResponse {
-    fn translate(&mut self, old: &[String]) {
-        for replica in self.stat_info.iter_mut().flat_map(|info| &mut info.replica_data) {
-            translate_all(std::slice::from_mut(&mut replica.ds_node), old);
         }
     }
 }

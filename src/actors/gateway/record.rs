@@ -1,11 +1,16 @@
 //! The lines of the record: who did what, from where, and with which outcome.
 
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+
 use minfs_daemon::record::{Author, Deed, Recorder};
 use minfs_proto::ids::InodeId;
 
+use super::scanner::MEDIUM;
 use crate::domain::access::real_path;
 use crate::domain::command::{Applied, ClientOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
 use crate::storage::StateReader;
+use crate::storage::tables::meter::ReadBudget;
 
 /// Who did what.
 #[derive(Clone, Debug)]
@@ -75,22 +80,59 @@ pub(super) fn deeds_of(op: &Op, state: &StateReader) -> Vec<Deed> {
             path: user.clone(),
             to: Some(format!("{change:?}")),
         }],
-        _ => op
-            .client_ops()
-            .iter()
-            .map(|op| deed_of(op, |target| path_of(state, target)))
-            .collect(),
+        _ => {
+            let paths = Paths::of(state);
+            let deed = |op| deed_of(op, |target| paths.path_of(target));
+            op.client_ops().iter().map(deed).collect()
+        }
     }
 }
 
-/// The path of a target, also if it begins at the inode of a directory.
-fn path_of(state: &StateReader, target: &Target) -> String {
-    if target.directory == InodeId::ROOT {
-        return target.to_string();
+/// Finds the paths of the targets of one command, with a limit of work and bytes for all of them.
+struct Paths<'s> {
+    state: &'s StateReader,
+    directories: RefCell<HashMap<InodeId, Option<String>>>,
+    left: Cell<ReadBudget>,
+    bytes: Cell<usize>,
+}
+
+impl<'s> Paths<'s> {
+    /// The most bytes of the paths that begin at an inode.
+    const MAX_BYTES: usize = 4 << 20;
+
+    fn of(state: &'s StateReader) -> Self {
+        Paths {
+            state,
+            directories: RefCell::default(),
+            left: Cell::new(MEDIUM),
+            bytes: Cell::new(0),
+        }
     }
-    let below = &target.path.as_str()[1..];
-    let path = state.read(|view| real_path(view, target.directory, below));
-    path.ok().flatten().unwrap_or_else(|| target.to_string())
+
+    /// The path of a target, also if it begins at the inode of a directory. Beyond the limit it names this inode.
+    fn path_of(&self, target: &Target) -> String {
+        if target.directory == InodeId::ROOT || self.bytes.get() > Self::MAX_BYTES {
+            return target.to_string();
+        }
+        let mut directories = self.directories.borrow_mut();
+        let directory = directories.entry(target.directory).or_insert_with(|| {
+            let found = self.state.read(|view| {
+                view.set_budget(self.left.get());
+                let path = real_path(view, target.directory, "");
+                self.left.set(view.budget());
+                path
+            });
+            found.ok().flatten()
+        });
+        let Some(directory) = directory else {
+            return target.to_string();
+        };
+        self.bytes.set(self.bytes.get() + directory.len());
+        match target.path.is_root() {
+            true => directory.clone(),
+            false => format!("{directory}{}", target.path),
+        }
+    }
 }
 
 fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {

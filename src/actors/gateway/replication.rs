@@ -9,24 +9,24 @@
 //! A new file is healthy until its DataServers have reported: the contract has no word for "not known yet", and a replica
 //! is missing only when a report shows it. `actual_replicas` says how many are reported so far.
 
-use std::time::Instant;
-
 use minfs_proto::dfs::{
     BlockReplicationInfo, GetReplicationInfoRequest, GetReplicationInfoResponse, ReplicationStatus,
 };
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
+use prost::Message;
 
 use super::backend::Backend;
 use super::call::Call;
-use super::locator::Locator;
+use super::locator::{Locator, expect_blocks, runs_of};
+use super::old_clients::{self, old_port};
 use super::scanner::{ScanError, entry_at};
 use super::status::Failure;
+use crate::connections::Encoded;
 use crate::domain::access::Demand;
-use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::{Health, ReplicaMap};
-use crate::domain::state::{Entry, Right, UsedRun, WriteState};
+use crate::domain::state::{Entry, Right, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -34,16 +34,23 @@ use crate::storage::tables::StateView;
 /// Bytes that the described files may take. Old clients accept 4 MiB, and the totals need a few of them.
 const FILES_BYTES: usize = (4 << 20) - 64;
 
+/// The numbers of the fields that are encoded here.
+const FILES: u32 = 1;
+const BLOCKS: u32 = 6;
+
+/// The most bytes of a field's number and length.
+const FRAME_BYTES: usize = 5;
+
 const HEALTHY: &str = "healthy";
 const UNDER: &str = "under_replicated";
 const OVER: &str = "over_replicated";
 
-/// The replicas of one file, or of all files when the path is empty.
+/// The replicas of one file, or of all files when the path is empty: a `GetReplicationInfoResponse`.
 pub(super) async fn info(
     backend: &Backend,
     call: &Call,
     request: GetReplicationInfoRequest,
-) -> Result<GetReplicationInfoResponse, Failure> {
+) -> Result<Encoded, Failure> {
     let path = match request.path.as_str() {
         "" => None,
         given => Some(CleanPath::parse(given)?),
@@ -53,24 +60,24 @@ pub(super) async fn info(
         let forwarded = leadership.forward(call, leader, request, |mut client, request| async move {
             client.get_replication_info(request).await
         });
-        return forwarded.await;
+        return old_clients::encode(backend, call, forwarded.await?);
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let replica_map = ReplicaMap::from(&backend.neighbours.registry.reports(call).await?);
-    let until = call.deadline.for_service();
-    let reader = call.reader();
+    let (reader, old_port, answer) = (call.reader(), old_port(backend, call), backend.answer(call));
     let scan = backend.scanner.scan_large(call, move |view| {
         let look = reader.look(view)?;
         let inspector = Inspector {
             view,
-            locator: Locator::new(view),
+            locator: Locator::new(view).for_old_port(old_port.as_deref()),
             replica_map: &replica_map,
+            answer,
         };
         match &path {
             Some(path) => inspector.one(look.demand(), path),
             None => {
                 look.access.check_path(Right::Administer, "/")?;
-                inspector.all(until)
+                inspector.all()
             }
         }
     });
@@ -81,88 +88,107 @@ struct Inspector<'v, 'e> {
     view: &'v StateView<'e>,
     locator: Locator<'v, 'e>,
     replica_map: &'v ReplicaMap,
+    answer: Encoded,
 }
 
 impl Inspector<'_, '_> {
     /// The file at `path`.
-    fn one(mut self, demand: Demand<'_>, path: &CleanPath) -> Result<GetReplicationInfoResponse, ScanError> {
+    fn one(mut self, demand: Demand<'_>, path: &CleanPath) -> Result<Encoded, ScanError> {
         let entry = entry_at(self.view, demand, path)?;
         if entry.is_directory() {
             return Err(refusals::not_a_file(path).into());
         }
-        let mut answer = GetReplicationInfoResponse::default();
-        let file = self.file(path, &entry)?;
-        count(&mut answer, &file);
-        answer.files.push(file);
-        Ok(answer)
+        expect_blocks(
+            self.view,
+            &self.answer,
+            entry.pieces().iter().map(|piece| piece.blocks()),
+            u64::MAX,
+        )?;
+        let (mut totals, file) = (GetReplicationInfoResponse::default(), self.file(path, &entry)?);
+        count(&mut totals, &file);
+        self.describe(&file, &entry, usize::MAX)?;
+        self.answer.merge(&totals)?;
+        Ok(self.answer)
     }
 
     /// Every file; described are as many as there is room for.
-    fn all(mut self, until: Instant) -> Result<GetReplicationInfoResponse, ScanError> {
-        let mut answer = GetReplicationInfoResponse::default();
-        let mut room = FILES_BYTES;
+    fn all(mut self) -> Result<Encoded, ScanError> {
+        let (mut totals, mut described) = (GetReplicationInfoResponse::default(), Ok(()));
         let view = self.view;
-        let all = view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, file| {
-            let file = self.file(path, file)?;
-            count(&mut answer, &file);
-            if let Some(rest) = room.checked_sub(prost::encoding::message::encoded_len(1, &file)) {
-                room = rest;
-                answer.files.push(file);
-            }
-            // After that the client has its answer already.
-            Ok(Instant::now() < until)
+        view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, entry| {
+            let file = self.file(path, entry)?;
+            count(&mut totals, &file);
+            described = self.describe(
+                &file,
+                entry,
+                FILES_BYTES.saturating_sub(self.answer.bytes() + FRAME_BYTES),
+            );
+            Ok(described.is_ok())
         })?;
-        if all {
-            Ok(answer)
-        } else {
-            Err(ScanError::TooManyRecords)
-        }
+        described?;
+        self.answer.merge(&totals)?;
+        Ok(self.answer)
     }
 
-    fn file(&mut self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
-        let (mut blocks, mut worst, mut expected_replicas) = (Vec::new(), None, 0);
-        for used in runs_of_file(self.view, entry)? {
-            worst = worst.max(self.add_blocks(&used, &mut blocks)?);
+    /// The status of a file, without its blocks.
+    fn file(&self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
+        let (mut worst, mut least, mut expected_replicas) = (Health::Healthy, None, 0);
+        for used in runs_of(self.view, entry) {
+            let used = used?;
+            let moved = self.view.moved_in(used.run.first, used.run.count)?;
+            let mut views = self.replica_map.views(&used.run, &moved);
+            while let Some((block, _)) = views.next_alike() {
+                self.view.spend(1)?;
+                if let WriteState::Written { at_ms, .. } = used.write {
+                    worst = worst.max(self.replica_map.health(&block, at_ms));
+                }
+                least = Some(least.unwrap_or(u32::MAX).min(block.good.len() as u32));
+            }
             expected_replicas = expected_replicas.max(used.run.replication);
         }
-        let status = match worst.unwrap_or(Health::Healthy) {
+        let status = match worst {
             Health::Healthy | Health::Unreported => HEALTHY,
             Health::OverReplicated => OVER,
             Health::UnderReplicated | Health::Missing => UNDER,
         };
-        let least = blocks.iter().map(|block| block.replica_count).min();
         Ok(ReplicationStatus {
             path: path.to_string(),
             inode: entry.inode.0,
             size: i64::try_from(entry.size).unwrap_or(i64::MAX),
             expected_replicas,
             actual_replicas: least.unwrap_or(0),
-            blocks,
+            blocks: Vec::new(),
             status: status.to_owned(),
         })
     }
 
-    /// Adds the blocks of a run. Returns the health of the worst one.
-    fn add_blocks(
-        &mut self,
-        UsedRun { run, write }: &UsedRun,
-        blocks: &mut Vec<BlockReplicationInfo>,
-    ) -> Result<Option<Health>, StorageError> {
-        let moved = self.view.moved_in(run.first, run.count)?;
-        let mut views = self.replica_map.views(run, &moved);
-        let mut worst = None;
-        while let Some(view) = views.next() {
-            if let WriteState::Written { at_ms, .. } = write {
-                worst = worst.max(Some(self.replica_map.health(&view, *at_ms)));
-            }
-            blocks.push(BlockReplicationInfo {
-                block_id: view.block.0,
-                replica_count: view.good.len() as u32,
-                locations: self.locator.addresses(view.good)?,
-                expected_locations: self.locator.addresses(view.expected)?,
-            });
+    /// Adds a file with its blocks to the answer, unless that takes more than `room` bytes.
+    fn describe(&mut self, file: &ReplicationStatus, entry: &Entry, room: usize) -> Result<(), ScanError> {
+        let mut blocks = entry.pieces().iter().map(|piece| piece.blocks());
+        if file.encoded_len() > room || blocks.any(|blocks| blocks.end - blocks.start > room as u64 / 4) {
+            return Ok(());
         }
-        Ok(worst)
+        let mut described = self.answer.sibling();
+        described.merge(file)?;
+        for used in runs_of(self.view, entry) {
+            let run = used?.run;
+            let moved = self.view.moved_in(run.first, run.count)?;
+            let mut views = self.replica_map.views(&run, &moved);
+            while let Some(view) = views.next() {
+                self.view.spend(1)?;
+                let block = BlockReplicationInfo {
+                    block_id: view.block.0,
+                    replica_count: view.good.len() as u32,
+                    locations: self.locator.addresses(view.good)?,
+                    expected_locations: self.locator.addresses(view.expected)?,
+                };
+                described.push(BLOCKS, &block)?;
+                if described.bytes() > room {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(self.answer.nest(FILES, described)?)
     }
 }
 

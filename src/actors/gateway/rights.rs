@@ -53,6 +53,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::GetReplicationInfo
         | Rpc::Locate
         | Rpc::LocateEach
+        | Rpc::LocatePage
         | Rpc::History
         | Rpc::Watch
         | Rpc::ListObjects

@@ -1,38 +1,47 @@
 //! Reads this node's state without delaying other requests.
 //!
-//! A scan runs in one LMDB read transaction, which is closed before anything is awaited. A scan that turns out to be
-//! large is repeated: first when it gets one of a few slots, then on a thread of its own. So it does not delay the
-//! requests and heartbeats that share its thread.
+//! A scan runs in one LMDB read transaction, which is closed before anything is awaited. The view counts its work. A scan that
+//! turns out to be large is repeated: first when it gets one of a few slots, then on a thread of its own. So it does not delay
+//! the requests and heartbeats that share its thread.
+//!
+//! Invariants: the scans of one tenant hold a shared thread for a few milliseconds at a time, and never take all slots. No scan
+//! outlasts its request.
 
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use minfs_proto::path::CleanPath;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout_at;
 
 use super::call::Call;
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
+use crate::connections::{Exhausted, Keyed, Tenant};
 use crate::domain::access::Demand;
 use crate::domain::command::Refusal;
 use crate::domain::state::{Entry, Stamp};
 use crate::domain::tree::{LastLink, find};
 use crate::storage::tables::StateView;
+use crate::storage::tables::meter::ReadBudget;
 use crate::storage::{StateReader, StorageError};
 
-/// Records that a scan reads at once: it takes microseconds.
-const SMALL: usize = 64;
+/// The work that a scan does at once: it takes a third of a millisecond at most.
+const SMALL: ReadBudget = ReadBudget::of_work(1024);
 
-/// Records that a scan reads when it has a slot: it takes a few milliseconds.
-const MEDIUM: usize = 4096;
+/// The work that a scan does when it has a slot: it takes a few milliseconds, and reads 2 MiB at most.
+pub(super) const MEDIUM: ReadBudget = ReadBudget::of_work(16_384);
+
+/// When the small scans of a tenant have taken so long, everything else on their thread gets its turn.
+const TURN: Duration = Duration::from_millis(2);
 
 /// Medium scans between two turns of everything else on their thread.
 const MEDIUM_SLOTS: usize = 4;
 
-/// Scans on threads of their own at once. Each may hold a response of many MiB that the limits of responses do not
-/// count yet.
+/// Scans on threads of their own at once, and those of one tenant.
 const LARGE_SLOTS: usize = 4;
+const LARGE_SLOTS_OF_TENANT: usize = 2;
 
 /// How often a client that reads from DataServers waits for them to get the content.
 const UNTIL_DELIVERED: Duration = Duration::from_millis(20);
@@ -44,8 +53,10 @@ const SCANNER: &str = "the reader of the state";
 pub(super) enum ScanError {
     /// The question is wrong.
     Refused(Refusal),
-    /// There are more records than the scan may read.
-    TooManyRecords,
+    /// The scan needs more than its [`ReadBudget`].
+    OverBudget,
+    /// The answer does not fit into the memory that is free for answers.
+    NoMemory,
     /// DataServers do not have the content yet. They get it in a moment.
     Undelivered,
     /// The state cannot be read.
@@ -66,7 +77,16 @@ impl From<Refusal> for ScanError {
 
 impl From<StorageError> for ScanError {
     fn from(error: StorageError) -> Self {
-        ScanError::Storage(error)
+        match error {
+            StorageError::OverBudget => ScanError::OverBudget,
+            error => ScanError::Storage(error),
+        }
+    }
+}
+
+impl From<Exhausted> for ScanError {
+    fn from(_: Exhausted) -> Self {
+        ScanError::NoMemory
     }
 }
 
@@ -76,6 +96,16 @@ pub(super) struct Scanner {
     pub state: StateReader,
     medium: Semaphore,
     large: Arc<Semaphore>,
+    lanes: Keyed<(Tenant, ThreadId), Lane>,
+    large_of_tenant: Keyed<Tenant, Semaphore>,
+}
+
+/// The scans of one tenant on one thread. They wait for each other here, and not in front of those of others.
+#[derive(Default)]
+struct Lane {
+    /// How long its small scans have taken since their last pause.
+    small: Mutex<Duration>,
+    medium: Mutex<()>,
 }
 
 impl Scanner {
@@ -84,19 +114,20 @@ impl Scanner {
             state,
             medium: Semaphore::new(MEDIUM_SLOTS),
             large: Arc::new(Semaphore::new(LARGE_SLOTS)),
+            lanes: Keyed::default(),
+            large_of_tenant: Keyed::default(),
         }
     }
 
-    /// Runs `scan` where its size allows. It gets the number of records that it may read, and fails with
-    /// [`ScanError::TooManyRecords`] when there are more. Waits while it fails with [`ScanError::Undelivered`].
+    /// Runs `scan` where its size allows. Waits while it fails with [`ScanError::Undelivered`].
     pub async fn scan<T: Send + 'static>(
         &self,
         call: &Call,
-        scan: impl Fn(&StateView<'_>, usize) -> Result<T, ScanError> + Send + 'static,
+        scan: impl Fn(&StateView<'_>) -> Result<T, ScanError> + Send + Sync + 'static,
     ) -> Result<T, Failure> {
         loop {
-            match self.state.read(|view| Ok(scan(view, SMALL)))? {
-                Err(ScanError::TooManyRecords) => break,
+            match self.scan_small(call, &scan).await {
+                Err(ScanError::OverBudget) => break,
                 Err(ScanError::Undelivered) if Instant::now() < call.deadline.for_actors() => {
                     let _waiting = call.waits.begin(Wait::Scan);
                     tokio::time::sleep(UNTIL_DELIVERED).await;
@@ -104,28 +135,54 @@ impl Scanner {
                 result => return answer(call, result),
             }
         }
-        match self.scan_medium(call, &scan).await? {
-            Err(ScanError::TooManyRecords) => self.scan_large(call, move |view| scan(view, usize::MAX)).await,
-            result => answer(call, result),
-        }
+        // Boxed, because it is rare and its future is large.
+        Box::pin(async move {
+            match self.scan_medium(call, &scan).await? {
+                Some(found) => Ok(found),
+                None => self.scan_large(call, scan).await,
+            }
+        })
+        .await
     }
 
-    /// Runs `scan` here when it gets a slot. Everything else on this thread gets its turn after each few of them.
+    async fn scan_small<T>(
+        &self,
+        call: &Call,
+        scan: impl Fn(&StateView<'_>) -> Result<T, ScanError>,
+    ) -> Result<T, ScanError> {
+        let lane = self.lane(call);
+        let mut spent = lane.small.lock().await;
+        if *spent >= TURN {
+            tokio::task::yield_now().await;
+            *spent = Duration::ZERO;
+        }
+        let began = Instant::now();
+        let result = read(&self.state, SMALL, scan);
+        *spent += began.elapsed();
+        result
+    }
+
+    /// Runs `scan` here when it gets a slot. Everything else on this thread gets its turn after each few of them. `None`: it
+    /// needs more than [`MEDIUM`].
     pub async fn scan_medium<T>(
         &self,
         call: &Call,
-        scan: impl Fn(&StateView<'_>, usize) -> Result<T, ScanError>,
-    ) -> Result<Result<T, ScanError>, Failure> {
+        scan: impl Fn(&StateView<'_>) -> Result<T, ScanError>,
+    ) -> Result<Option<T>, Failure> {
         let _waiting = call.waits.begin(Wait::Scan);
-        let slot = timeout_at(call.deadline.for_service().into(), self.medium.acquire()).await;
-        let slot = slot.map_err(|_| timed_out(call))?;
-        let result = self.state.read(|view| Ok(scan(view, MEDIUM)))?;
+        let lane = self.lane(call);
+        let slots = async { (lane.medium.lock().await, self.medium.acquire().await) };
+        let slots = timeout_at(call.deadline.for_service().into(), slots).await;
+        let _slots = slots.map_err(|_| timed_out(call))?;
         tokio::task::yield_now().await;
-        drop(slot);
-        Ok(result)
+        match read(&self.state, MEDIUM, scan) {
+            Err(ScanError::OverBudget) => Ok(None),
+            result => answer(call, result).map(Some),
+        }
     }
 
-    /// Runs `scan` on another thread when it gets a slot. It keeps the slot until it ends, also when the client is gone.
+    /// Runs `scan` on another thread when it gets a slot. It keeps the slot until it ends or the time of the request is over,
+    /// also when the client is gone.
     pub async fn scan_large<T: Send + 'static>(
         &self,
         call: &Call,
@@ -133,28 +190,52 @@ impl Scanner {
     ) -> Result<T, Failure> {
         let _waiting = call.waits.begin(Wait::Scan);
         let (state, slots) = (self.state.clone(), self.large.clone());
+        let own = self
+            .large_of_tenant
+            .get(call.tenant, || Semaphore::new(LARGE_SLOTS_OF_TENANT));
+        let budget = ReadBudget {
+            until: Some(call.deadline.for_service()),
+            ..ReadBudget::UNLIMITED
+        };
         let work = async {
-            // The semaphore is never closed, so this does not fail.
-            let slot = slots.acquire_owned().await;
+            // The semaphores are never closed, so this does not fail.
+            let slots = (own.acquire_owned().await, slots.acquire_owned().await);
             let scan = move || {
-                let _slot = slot;
-                state.read(|view| Ok(scan(view)))
+                let _slots = slots;
+                read(&state, budget, scan)
             };
             tokio::task::spawn_blocking(scan).await
         };
         match timeout_at(call.deadline.for_service().into(), work).await {
-            Ok(Ok(result)) => answer(call, result?),
+            Ok(Ok(result)) => answer(call, result),
             Ok(Err(_)) => Err(NoAnswer::Stopped(SCANNER).into()),
             Err(_) => Err(timed_out(call)),
         }
     }
+
+    fn lane(&self, call: &Call) -> Arc<Lane> {
+        self.lanes
+            .get((call.tenant, thread::current().id()), Lane::default)
+    }
 }
 
-pub(super) fn answer<T>(call: &Call, result: Result<T, ScanError>) -> Result<T, Failure> {
+fn read<T>(
+    state: &StateReader,
+    budget: ReadBudget,
+    scan: impl FnOnce(&StateView<'_>) -> Result<T, ScanError>,
+) -> Result<T, ScanError> {
+    state.read(|view| {
+        view.set_budget(budget);
+        Ok(scan(view))
+    })?
+}
+
+fn answer<T>(call: &Call, result: Result<T, ScanError>) -> Result<T, Failure> {
     result.map_err(|error| match error {
         ScanError::Refused(refusal) => refusal.into(),
         ScanError::Storage(error) => error.into(),
-        ScanError::TooManyRecords => timed_out(call),
+        ScanError::OverBudget => timed_out(call),
+        ScanError::NoMemory => Failure::NoMemory,
         ScanError::Undelivered => Failure::NotReady("no DataServer has the content yet"),
     })
 }

@@ -24,7 +24,7 @@ use super::files::{self, FileService};
 use super::guard::Guarded;
 use super::operators::OperatorService;
 use super::service::MetaService;
-use crate::connections::{self, Capacity, ConnectionLimits, Limited, ResponseLimits, Threads};
+use crate::connections::{self, Capacity, ConnectionLimits, FairBudget, Limited, ResponseLimits, Threads};
 
 /// The contract's service, as tonic serves it.
 pub(super) type ContractService = MetaServerServiceServer<MetaService>;
@@ -126,8 +126,8 @@ fn connection_limits(connections: Capacity, max_in_flight: usize) -> ConnectionL
         connections: connections.served,
         excess: connections.excess,
         excess_timeout: EXCESS_TIMEOUT,
-        // One connection may use the whole server, and still has streams for diagnostic calls.
-        streams: u32::try_from(max_in_flight)
+        // One connection, such as that of an S3 gateway, may use the whole server, and still has streams for diagnostic calls.
+        streams: u32::try_from(FairBudget::with_reserve(max_in_flight))
             .unwrap_or(u32::MAX)
             .saturating_add(SPARE_STREAMS),
         stream_window: STREAM_WINDOW,

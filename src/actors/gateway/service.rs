@@ -40,10 +40,8 @@ impl MetaServerService for MetaService {
         request: Request<GetNodeInfoRequest>,
     ) -> Result<Response<GetNodeInfoResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        let answer = self
-            .0
-            .respond(&call, namespace::stat(&self.0, &call, message).await);
-        old_clients::answer(&self.0, &call, answer)
+        let answer = namespace::stat(&self.0, &call, message).await;
+        old_clients::encoded_answer(&self.0, &call, answer)
     }
 
     async fn list_directory(
@@ -52,7 +50,7 @@ impl MetaServerService for MetaService {
     ) -> Result<Response<ListDirectoryResponse>, Status> {
         let (call, message) = self.0.accept(request);
         self.0
-            .respond(&call, namespace::list(&self.0, &call, message).await)
+            .respond_encoded(&call, namespace::list(&self.0, &call, message).await)
     }
 
     async fn get_block_locations(
@@ -60,10 +58,8 @@ impl MetaServerService for MetaService {
         request: Request<GetBlockLocationsRequest>,
     ) -> Result<Response<GetBlockLocationsResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        let answer = self
-            .0
-            .respond(&call, blocks::locate_or_allocate(&self.0, &call, message).await);
-        old_clients::answer(&self.0, &call, answer)
+        let answer = blocks::locate_or_allocate(&self.0, &call, message).await;
+        old_clients::encoded_answer(&self.0, &call, answer)
     }
 
     async fn finalize_write(
@@ -80,10 +76,8 @@ impl MetaServerService for MetaService {
         request: Request<GetReplicationInfoRequest>,
     ) -> Result<Response<GetReplicationInfoResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        let answer = self
-            .0
-            .respond(&call, replication::info(&self.0, &call, message).await);
-        old_clients::answer(&self.0, &call, answer)
+        let answer = replication::info(&self.0, &call, message).await;
+        old_clients::encoded_answer(&self.0, &call, answer)
     }
 
     async fn get_cluster_info(

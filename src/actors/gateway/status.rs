@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 
 use crate::actors::data_servers::messages::HeartbeatError;
 use crate::actors::raft_node::messages::{Leader, ProposeError, ReadError};
+use crate::connections::Exhausted;
 use crate::domain::command::{Outcome, Refusal, RefusalKind};
 use crate::storage::StorageError;
 
@@ -75,6 +76,8 @@ pub(super) enum Failure {
     NotReady(&'static str),
     /// Too many requests are under way.
     TooManyRequests,
+    /// The request or its answer does not fit into the memory that is free for them.
+    NoMemory,
     /// Too many connections are open.
     TooManyConnections,
     /// The request or its response took too long.
@@ -116,6 +119,12 @@ impl From<SecretsError> for Failure {
     fn from(error: SecretsError) -> Self {
         log::error!("a key cannot be used: {error}");
         Failure::NotReady("this MetaServer cannot decrypt keys: see its log")
+    }
+}
+
+impl From<Exhausted> for Failure {
+    fn from(_: Exhausted) -> Self {
+        Failure::NoMemory
     }
 }
 
@@ -227,6 +236,10 @@ fn describe(failure: &Failure) -> (Code, String) {
         Failure::NoAnswer(no_answer) => (Code::Unavailable, no_answer.to_string()),
         Failure::NotReady(why) => (Code::Unavailable, (*why).to_owned()),
         Failure::TooManyRequests => (Code::ResourceExhausted, "too many requests in flight".to_owned()),
+        Failure::NoMemory => (
+            Code::ResourceExhausted,
+            "the answer needs more memory than is free for answers".to_owned(),
+        ),
         Failure::TooManyConnections => (Code::ResourceExhausted, "too many connections".to_owned()),
         Failure::TooSlow => (Code::DeadlineExceeded, "the request took too long".to_owned()),
         Failure::Unauthenticated(why) => (Code::Unauthenticated, (*why).to_owned()),

@@ -22,6 +22,7 @@ use crate::actors::data_servers::allocation::AllocationPlanner;
 use crate::actors::store::{AppliedIndex, ClusterFormat};
 use crate::config::ReadMode;
 use crate::space::SpaceStatus;
+use crate::storage::costs::ApplyCosts;
 
 pub mod consensus;
 mod following;
@@ -34,6 +35,7 @@ pub mod peers;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod proposals;
+mod queue;
 mod reads;
 pub mod snapshots;
 pub mod space;
@@ -44,7 +46,8 @@ use consensus::Consensus;
 pub use leadership::{MembersWatch, watch_raft};
 use messages::*;
 use peers::Peers;
-use proposals::{Proposal, Queue, Route};
+use proposals::{Proposal, Route};
+use queue::Queue;
 use reads::{ReadQueue, WaitingRead};
 use space::ClusterSpace;
 
@@ -79,6 +82,7 @@ pub struct RaftNodeActor {
     /// Who leads, for everybody who watches it. A change cancels the requests to the old leader.
     leadership: watch::Sender<LeadershipChanged>,
     queue: Queue,
+    costs: ApplyCosts,
     /// Batches of proposals that were sent and are not answered.
     in_flight: usize,
     reads: ReadQueue,
@@ -110,12 +114,18 @@ impl RaftNodeActor {
             subscribers: Vec::new(),
             leadership: watch::Sender::new(LeadershipChanged::UNKNOWN),
             queue: Queue::default(),
+            costs: ApplyCosts::default(),
             in_flight: 0,
             reads: ReadQueue::default(),
             space: ClusterSpace::new(space),
             retry_delayed: false,
             send_scheduled: false,
         }
+    }
+
+    /// Throttles the callers whose commands `costs` reports.
+    pub fn with_costs(self, costs: ApplyCosts) -> Self {
+        RaftNodeActor { costs, ..self }
     }
 
     /// Who leads, as far as this node knows. Actors that must act on a change [`Subscribe`] to messages instead.
@@ -162,6 +172,11 @@ impl RaftNodeActor {
     fn send_waiting(&mut self, ctx: &mut Context<Self>) {
         if self.retry_delayed {
             return;
+        }
+        for (caller, cost) in self.costs.take() {
+            if let Some(pause) = self.queue.charge(caller, cost, Instant::now()) {
+                ctx.run_later(pause, Self::schedule_send);
+            }
         }
         match self.route() {
             Route::Local => {

@@ -1,32 +1,24 @@
-//! The queue of proposals, and the rules for repeating and answering them.
+//! Proposals, and the rules for repeating and answering them.
 //!
 //! Invariant: each proposal gets exactly one answer, and the answer claims no more than is known. A proposal that was
 //! sent and got no clear answer may be in the log. It is sent again only with a request id: the state remembers the id,
 //! so the repeat changes nothing and gets the first answer.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use super::messages::{Leader, Propose, ProposeError};
-use crate::domain::command::{Applied, Command, Op, Refusal, RequestId};
+use crate::domain::command::{Applied, Command, RequestId};
 use crate::encoding::digest_by;
 
-/// How many commands share a log entry at most.
+/// How many commands, and how many of their operations, share a log entry at most.
 pub const MAX_COMMANDS: usize = 1024;
-
-/// How many changes share a log entry at most. With more, the entry would have too little work left for its last commands, and
-/// these would be written into the log twice.
-const MAX_CHANGES: usize = 2000;
 
 /// How many bytes of commands share a log entry at most. A single larger command gets an entry of its own.
 pub const MAX_BYTES: usize = 1 << 20;
-
-/// What a command takes in the log besides its parameters of variable size, in bytes.
-const FIXED_BYTES: usize = 64;
 
 /// What a proposal may have changed so far. The [`Waiter`] needs it when the deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +37,8 @@ pub struct Proposal {
     pub deadline: Instant,
     /// It is not forwarded again; see [`Propose::forwarded`].
     pub forwarded: bool,
+    /// Tells the queue that an entry of a throttled caller is not answered yet.
+    pub(super) under_way: Option<Rc<()>>,
     effect: Rc<Cell<Effect>>,
     /// An earlier attempt has an unknown effect. Later attempts do not change that.
     earlier_effect_unknown: bool,
@@ -82,6 +76,7 @@ impl Proposal {
             command,
             deadline,
             forwarded,
+            under_way: None,
             effect: effect.clone(),
             earlier_effect_unknown: false,
             answer: sender,
@@ -182,104 +177,4 @@ pub enum Route {
     Leader(Leader),
     /// No leader is known.
     NoLeader,
-}
-
-/// The proposals that wait, oldest first.
-#[derive(Default)]
-pub struct Queue {
-    waiting: VecDeque<Proposal>,
-    /// How many of them are forwarded ones. A follower needs this number for every proposal that arrives.
-    forwarded: usize,
-}
-
-impl Queue {
-    /// How many wait.
-    pub fn len(&self) -> usize {
-        self.waiting.len()
-    }
-
-    /// Adds one at the end.
-    pub fn push(&mut self, proposal: Proposal) {
-        self.forwarded += usize::from(proposal.forwarded);
-        self.waiting.push_back(proposal);
-    }
-
-    fn push_first(&mut self, proposal: Proposal) {
-        self.forwarded += usize::from(proposal.forwarded);
-        self.waiting.push_front(proposal);
-    }
-
-    fn pop_first(&mut self) -> Option<Proposal> {
-        let proposal = self.waiting.pop_front()?;
-        self.forwarded -= usize::from(proposal.forwarded);
-        Some(proposal)
-    }
-
-    /// Puts proposals without a result back at the front, if they may be sent again. Answers the others with `Unknown`
-    /// and `why`.
-    pub fn put_back(&mut self, proposals: Vec<Proposal>, why: &str) {
-        for proposal in proposals.into_iter().rev() {
-            if proposal.may_be_sent_again() {
-                self.push_first(proposal);
-            } else {
-                proposal.answer(Err(ProposeError::Unknown(why.to_owned())));
-            }
-        }
-    }
-
-    /// Removes the next proposals that share a log entry. Drops those whose callers have stopped waiting. `prepare`
-    /// completes each command. If it refuses one, the caller gets the refusal.
-    pub fn next_batch(
-        &mut self,
-        now: Instant,
-        mut prepare: impl FnMut(&mut Command) -> Result<(), Refusal>,
-    ) -> Vec<Proposal> {
-        let mut taken = Vec::new();
-        let (mut bytes, mut changes) = (0, 0);
-        while taken.len() < MAX_COMMANDS {
-            let Some(mut proposal) = self.pop_first() else {
-                break;
-            };
-            if proposal.is_abandoned(now) {
-                continue;
-            }
-            if let Err(refusal) = prepare(&mut proposal.command) {
-                proposal.reject(ProposeError::Refused(refusal));
-                continue;
-            }
-            bytes += FIXED_BYTES + proposal.command.op.size_hint();
-            changes += proposal.command.op.client_ops().len();
-            if (bytes > MAX_BYTES || changes > MAX_CHANGES) && !taken.is_empty() {
-                self.push_first(proposal);
-                break;
-            }
-            // A backup has the state between two entries. So nothing that comes after its snapshot is in the same entry.
-            let ends = proposal.command.op.creates_snapshot();
-            taken.push(proposal);
-            if ends {
-                break;
-            }
-        }
-        taken
-    }
-
-    /// Removes the forwarded proposals: only a leader may answer them.
-    pub fn take_forwarded(&mut self) -> Vec<Proposal> {
-        match self.forwarded {
-            0 => Vec::new(),
-            _ => self.take_where(|proposal| proposal.forwarded),
-        }
-    }
-
-    /// Removes the proposals whose command matches.
-    pub fn take_matching(&mut self, matches: impl Fn(&Op) -> bool) -> Vec<Proposal> {
-        self.take_where(|proposal| matches(&proposal.command.op))
-    }
-
-    fn take_where(&mut self, matches: impl Fn(&Proposal) -> bool) -> Vec<Proposal> {
-        let (taken, rest): (VecDeque<_>, _) = self.waiting.drain(..).partition(matches);
-        self.waiting = rest;
-        self.forwarded = self.waiting.iter().filter(|proposal| proposal.forwarded).count();
-        taken.into()
-    }
 }

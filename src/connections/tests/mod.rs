@@ -66,7 +66,9 @@ impl Service<Request<Body>> for TestService {
             if let Some(thread) = std::thread::current().name() {
                 answer.headers_mut().insert("thread", thread.parse().unwrap());
             }
-            answer.extensions_mut().insert(UntilSent::new(permit));
+            answer
+                .extensions_mut()
+                .insert(UntilSent::new(permit, Tenant::default()));
             Ok(answer)
         })
     }

@@ -11,6 +11,16 @@ pub struct Caller {
     pub subject: Subject,
 }
 
+impl Caller {
+    /// Whose share of the cluster's time the command uses: that of the proven user from any address, or else that of the name.
+    pub fn tenant(&self) -> &str {
+        match &self.subject {
+            Subject::User(credential) => &credential.user,
+            Subject::Anyone | Subject::DataServer => &self.name,
+        }
+    }
+}
+
 impl From<&str> for Caller {
     /// Somebody of this name who may do everything.
     fn from(name: &str) -> Self {

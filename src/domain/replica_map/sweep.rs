@@ -186,6 +186,15 @@ pub(super) fn position(reported: &[u64], block: u64) -> usize {
     low + reported[low..high].partition_point(|&other| other < block)
 }
 
+/// Blocks that stand for a long range without reports.
+#[derive(Default)]
+struct Sample {
+    /// The sample ends before this block, and the range before that one.
+    ends: (u64, u64),
+    /// For how many blocks each one stands.
+    weight: u64,
+}
+
 /// Goes over blocks of a run. `S` is an own [`Sweep`], or a borrowed one that continues with other runs.
 pub struct Views<'r, 'c, S: BorrowMut<Sweep<'c>>> {
     sweep: S,
@@ -193,6 +202,7 @@ pub struct Views<'r, 'c, S: BorrowMut<Sweep<'c>>> {
     blocks: Range<u64>,
     moved: std::iter::Peekable<std::slice::Iter<'r, (BlockId, Vec<ServerId>)>>,
     expected: Vec<ServerId>,
+    sample: Sample,
     replica_map: std::marker::PhantomData<&'c ReplicaMap>,
 }
 
@@ -210,8 +220,37 @@ impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
             blocks: blocks.start.max(run.first.0)..blocks.end.min(run.first.0 + run.count),
             moved: moved.iter().peekable(),
             expected: Vec::new(),
+            sample: Sample::default(),
             replica_map: std::marker::PhantomData,
         }
+    }
+
+    /// The same as [`Self::next`], with the number of blocks that are like this one and are skipped for it. The placement
+    /// repeats, so a few blocks stand for any number that no DataServer reports. Then the cost does not depend on the size that
+    /// a client has claimed. The first 16 blocks of such a range are never skipped.
+    pub fn next_alike(&mut self) -> Option<(BlockView<'_>, u64)> {
+        if self.blocks.start == self.sample.ends.0 {
+            self.blocks.start = self.sample.ends.1;
+        }
+        let (start, length) = (self.blocks.start, 16 * self.run.servers.len().max(1) as u64);
+        if start >= self.sample.ends.1 {
+            let reported = self.sweep.borrow().peek();
+            let moved = self.moved.peek().map(|(block, _)| *block);
+            let end = [reported, moved].into_iter().flatten().map(|block| block.0);
+            let weight = end.fold(self.blocks.end, u64::min).saturating_sub(start) / length;
+            self.sample = match weight {
+                0 | 1 => Sample {
+                    ends: (0, 0),
+                    weight: 1,
+                },
+                _ => Sample {
+                    ends: (start + length, start + length * weight),
+                    weight,
+                },
+            };
+        }
+        let weight = self.sample.weight;
+        Some((self.next()?, weight))
     }
 
     /// The next block. Not an [`Iterator`], because the result borrows buffers that the next call overwrites.

@@ -37,6 +37,7 @@ use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::encoding::OLDEST_FORMAT;
 
 mod hashed_txn;
+pub mod meter;
 mod read;
 mod records;
 pub mod view;

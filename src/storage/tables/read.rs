@@ -28,7 +28,15 @@ impl StateView<'_> {
 
     fn read_directory(&self, inode: InodeId) -> Result<Option<Directory>, StorageError> {
         let found = self.layout.directories.get(self.txn(), &inode.0.to_be_bytes())?;
+        self.count_record(found)?;
         found.map(codec::decode_directory).transpose()
+    }
+}
+
+impl StateTxn<'_> {
+    /// Only views have a budget for reads.
+    fn count_record(&self, _: Option<&[u8]>) -> Result<(), StorageError> {
+        Ok(())
     }
 }
 
@@ -41,6 +49,7 @@ macro_rules! read_tables {
 
             fn entry(&self, parent: InodeId, name: &str) -> Result<Option<Entry>, StorageError> {
                 let found = self.layout.entries.get(self.txn(), &entry_key(parent, name))?;
+                self.count_record(found)?;
                 found.map(codec::decode_entry).transpose()
             }
 
@@ -55,6 +64,7 @@ macro_rules! read_tables {
                 let mut children = Vec::new();
                 for item in self.layout.entries.range(self.txn(), &range)?.take(limit) {
                     let (key, value) = item?;
+                    self.count_record(Some(value))?;
                     children.push((entry_name(key)?.to_owned(), codec::decode_entry(value)?));
                 }
                 Ok(children)
@@ -79,6 +89,7 @@ macro_rules! read_tables {
             ) -> Result<Option<(String, PastEntry)>, StorageError> {
                 let start = past_key(parent, name, after);
                 let found = self.layout.past.get_greater_than(self.txn(), &start)?;
+                self.count_record(found.map(|(_, value)| value))?;
                 let Some((key, value)) = found else {
                     return Ok(None);
                 };
@@ -97,6 +108,7 @@ macro_rules! read_tables {
             ) -> Result<Option<PastEntry>, StorageError> {
                 let start = past_key(parent, name, until);
                 let found = self.layout.past.get_lower_than_or_equal_to(self.txn(), &start)?;
+                self.count_record(found.map(|(_, value)| value))?;
                 let Some((key, value)) = found else {
                     return Ok(None);
                 };
@@ -119,7 +131,12 @@ macro_rules! read_tables {
 
             fn snapshots(&self) -> Result<Vec<Snapshot>, StorageError> {
                 let all = self.layout.snapshots.iter(self.txn())?;
-                all.map(|item| parse_snapshot_key(item?.0)).collect()
+                let snapshot = |item: Result<(&[u8], _), heed::Error>| {
+                    let (key, _) = item?;
+                    self.count_record(Some(key))?;
+                    parse_snapshot_key(key)
+                };
+                all.map(snapshot).collect()
             }
 
             fn snapshot_in(&self, since: Stamp, until: Stamp) -> Result<bool, StorageError> {
@@ -143,6 +160,7 @@ macro_rules! read_tables {
                     Some(found) => Some(found),
                     None => self.layout.writes.get(self.txn(), &key)?,
                 };
+                self.count_record(found)?;
                 found.map(|value| codec::decode_run(&key, value)).transpose()
             }
 
@@ -160,11 +178,13 @@ macro_rules! read_tables {
 
             fn content(&self, block: BlockId) -> Result<Option<Vec<u8>>, StorageError> {
                 let found = self.layout.contents()?.get(self.txn(), &block.0.to_be_bytes())?;
+                self.count_record(found)?;
                 Ok(found.map(<[u8]>::to_vec))
             }
 
             fn moved(&self, block: BlockId) -> Result<Option<Vec<ServerId>>, StorageError> {
                 let found = self.layout.moved.get(self.txn(), &block.0.to_be_bytes())?;
+                self.count_record(found)?;
                 found.map(codec::decode_servers).transpose()
             }
 
@@ -214,6 +234,7 @@ macro_rules! read_tables {
                 let mut moved = Vec::new();
                 for item in self.layout.moved.range(self.txn(), &range)? {
                     let (key, value) = item?;
+                    self.count_record(Some(value))?;
                     moved.push((BlockId(be_u64("moved block", key)?), codec::decode_servers(value)?));
                 }
                 Ok(moved)
@@ -267,6 +288,7 @@ macro_rules! read_tables {
                     return Ok(None);
                 }
                 let found = self.layout.meta.get(self.txn(), &user_key(name))?;
+                self.count_record(found)?;
                 found.map(|record| codec::decode_user(name, record)).transpose()
             }
 
@@ -274,6 +296,7 @@ macro_rules! read_tables {
                 let all = self.layout.meta.prefix_iter(self.txn(), USERS.as_bytes())?;
                 let user = |item: Result<(&[u8], &[u8]), heed::Error>| {
                     let (key, record) = item?;
+                    self.count_record(Some(record))?;
                     let name = String::from_utf8_lossy(&key[USERS.len()..]);
                     codec::decode_user(&name, record)
                 };

@@ -16,7 +16,11 @@ impl StateView<'static> {
         layout: Layout,
     ) -> Result<Self, StorageError> {
         let txn = env.clone().static_read_txn()?;
-        Ok(StateView { layout, txn })
+        Ok(StateView {
+            layout,
+            txn,
+            meter: Default::default(),
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use minfs_proto::state_hash::record_hash;
 
 pub use super::codec::{FileSummary, Listed};
 use super::hashed_txn::HASHES_KEPT;
+use super::meter::Meter;
 use super::{Layout, codec, entry_key, entry_name, progress};
 use crate::domain::state::{Entry, EntryKind, UsedRun};
 use crate::domain::state_hash::{Hashes, StateHash};
@@ -20,6 +21,7 @@ use crate::storage::{Progress, StorageError};
 pub struct StateView<'e> {
     pub(super) layout: Layout,
     pub(super) txn: RoTxn<'e, WithoutTls>,
+    pub(super) meter: Meter,
 }
 
 impl<'e> StateView<'e> {
@@ -27,6 +29,7 @@ impl<'e> StateView<'e> {
         Ok(StateView {
             layout,
             txn: env.read_txn()?,
+            meter: Meter::default(),
         })
     }
 
@@ -92,6 +95,7 @@ impl<'e> StateView<'e> {
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         Ok(self.layout.entries.range(&self.txn, &range)?.map(|item| {
             let (key, value) = item?;
+            self.count_record(Some(value))?;
             Ok((entry_name(key)?, codec::decode_listed(value)?))
         }))
     }
@@ -132,28 +136,32 @@ impl<'e> StateView<'e> {
         after: &[&str],
         visit: &mut dyn FnMut(&CleanPath, &Entry) -> Result<bool, StorageError>,
     ) -> Result<bool, StorageError> {
-        // Not recursive: a path of 4,096 bytes can have 2,048 levels.
-        let mut open = vec![(path.clone(), after, self.entries_from(directory, after.first())?)];
-        while let Some((path, after, entries)) = open.last_mut() {
+        // Not recursive, and with one path for all levels: a stored tree can have any depth.
+        let mut inside = String::new();
+        let mut open = vec![(0, after, self.entries_from(directory, after.first())?)];
+        while let Some((length, after, entries)) = open.last_mut() {
             let Some(item) = entries.next() else {
                 open.pop();
                 continue;
             };
             let (key, value) = item?;
+            self.count_record(Some(value))?;
             let (name, entry) = (entry_name(key)?, codec::decode_entry(value)?);
             // `below`: this entry is on the path to `after`. All other entries come behind it.
             let below = after.split_first().filter(|(first, _)| **first == name);
-            let child = path.child(name);
+            inside.truncate(*length);
+            inside.push_str(name);
             match (&entry.kind, below) {
                 (EntryKind::Directory, below) => {
                     let after = below.map_or(&[][..], |(_, below)| below);
                     let entries = self.entries_from(entry.inode, after.first())?;
-                    open.push((child, after, entries));
+                    inside.push('/');
+                    open.push((inside.len(), after, entries));
                 }
                 // The file at `after` itself, or a file that has replaced a directory on that path.
                 (EntryKind::File { .. }, Some(_)) | (EntryKind::Symlink { .. }, _) => {}
                 (EntryKind::File { .. }, None) => {
-                    if !visit(&child, &entry)? {
+                    if !visit(&path.child(&inside), &entry)? {
                         return Ok(false);
                     }
                 }

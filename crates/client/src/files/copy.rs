@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use minfs_proto::v1::{AttributeChange, Condition};
 
-use super::get::Located;
+use super::located::Located;
 use super::{Content, Destination, Files, Progress, Stored, TransferError};
 use crate::Error;
 
@@ -38,7 +38,7 @@ impl Files {
         to: &Destination,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
-        let located = source.locate(from).await?;
+        let located = source.locate_first(from).await?;
         self.copy_located(source, from, &located, to, None, progress)
             .await
     }
@@ -49,7 +49,7 @@ impl Files {
     /// # Errors
     /// Those of [`Self::copy`], also if somebody else changed the file meanwhile.
     pub async fn rewrite(&self, path: &str) -> Result<bool, TransferError> {
-        let located = self.locate(path).await?;
+        let located = self.locate_first(path).await?;
         if !located.needs_rewrite {
             return Ok(false);
         }

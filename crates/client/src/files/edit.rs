@@ -7,7 +7,8 @@ use std::ops::Range;
 use minfs_proto::v1::{Block, Compose, Condition, FilePart, Part, Target, part};
 
 use super::content::{Content, Source};
-use super::get::{Located, read_block};
+use super::get::read_block;
+use super::located::Located;
 use super::open_writes::settled;
 use super::write::Written;
 use super::{Files, Progress, TransferError};

@@ -10,25 +10,22 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
-use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use futures::StreamExt;
 use minfs_proto::refusals;
-use minfs_proto::v1::{Block as BlockMessage, Kind, LocateResponse, Node};
+use minfs_proto::v1::{Block as BlockMessage, Kind, Node};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::data_servers::{DataServers, ReadFailure};
 use super::hash::{BlockData, ContentHash};
 use super::local_path::LocalPath;
+use super::located::{Blocks, Located, Placed, changed};
 use super::temporary::{Preserve, TemporaryFile};
 use super::{Files, Progress, TransferError, joined};
 use crate::Error;
-use crate::client::missing_content;
 
 /// The number of attempts with all replicas of a block.
 const ROUNDS: u32 = 3;
-/// The largest block, in bytes: blocks are held in memory.
-const MAX_BLOCK_SIZE: u64 = 1 << 30;
 
 /// A file that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,26 +36,6 @@ pub struct Fetched {
     pub md5: String,
     /// Whether the content was compared with a checksum. False when the cluster has none for the file.
     pub verified: bool,
-}
-
-/// A file in the cluster.
-#[derive(Debug)]
-pub(super) struct Located {
-    pub(super) node: Node,
-    pub(super) blocks: Vec<BlockMessage>,
-    /// The bytes in a full block.
-    pub(super) block_size: u64,
-    pub(super) needs_rewrite: bool,
-}
-
-impl Located {
-    /// The block of a small file.
-    fn only_block(&self) -> Option<&BlockMessage> {
-        match &self.blocks[..] {
-            [block] if (1..=MAX_BLOCK_BYTES as u64).contains(&block.size) => Some(block),
-            _ => None,
-        }
-    }
 }
 
 /// A block in memory.
@@ -98,7 +75,7 @@ impl Files {
         preserve: Preserve,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
-        let mut located = self.locate(path).await?;
+        let mut located = self.locate_first(path).await?;
         let mut restarted = false;
         loop {
             let moved = AtomicI64::new(0);
@@ -112,7 +89,7 @@ impl Files {
                 Err(error @ (TransferError::Local { .. } | TransferError::Meta(_))) => return Err(error),
                 Err(error) => error,
             };
-            let now = self.locate(path).await?;
+            let now = self.locate_first(path).await?;
             if now.node == located.node {
                 return Err(error);
             }
@@ -187,11 +164,11 @@ impl Files {
         name: &Path,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
-        let located = self.locate(path).await?;
+        let located = self.locate_first(path).await?;
         let fetched = self.read(path, &located, sink, name, progress).await;
         match fetched {
             Err(TransferError::DataServers(_) | TransferError::Damaged(_))
-                if self.locate(path).await?.node != located.node =>
+                if self.locate_first(path).await?.node != located.node =>
             {
                 Err(changed(path))
             }
@@ -211,29 +188,6 @@ impl Files {
         }
     }
 
-    /// The attributes and the blocks of a file.
-    pub(super) async fn locate(&self, path: &str) -> Result<Located, TransferError> {
-        let LocateResponse {
-            node,
-            blocks,
-            block_size,
-            needs_rewrite,
-            ..
-        } = self.requests.locate(&self.client, path).await?;
-        let node = node.ok_or_else(|| missing_content("Locate"))?;
-        if let Some(block) = blocks.iter().find(|block| block.size > MAX_BLOCK_SIZE) {
-            let (id, size) = (block.id, block.size);
-            let why = format!("{path}: block {id} has {size} bytes, more than {MAX_BLOCK_SIZE}");
-            return Err(TransferError::DataServers(why));
-        }
-        Ok(Located {
-            node,
-            blocks,
-            block_size,
-            needs_rewrite,
-        })
-    }
-
     pub(super) async fn read(
         &self,
         path: &str,
@@ -242,7 +196,7 @@ impl Files {
         name: &Path,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
-        let Located { node, blocks, .. } = located;
+        let node = &located.node;
         let hash = hash_for(node);
         let (length, hash) = match located.only_block() {
             Some(block) => {
@@ -250,7 +204,7 @@ impl Files {
                 self.read_small(path, block, name, progress, keep).await?
             }
             None => {
-                let to = (sink, hash);
+                let (blocks, to) = (located.blocks_in(path, 0, u64::MAX), (sink, hash));
                 self.read_in_order(path, blocks, to, name, progress).await?
             }
         };
@@ -261,7 +215,7 @@ impl Files {
     pub(super) async fn read_in_order(
         &self,
         path: &str,
-        blocks: &[BlockMessage],
+        blocks: Blocks,
         (sink, hash): (impl Write + Send + 'static, ContentHash),
         name: &Path,
         progress: Progress<'_>,
@@ -278,20 +232,24 @@ impl Files {
     async fn send_blocks(
         &self,
         path: &str,
-        blocks: &[BlockMessage],
+        blocks: Blocks,
         sender: mpsc::Sender<Block>,
         progress: Progress<'_>,
     ) -> Result<(), TransferError> {
         // Each block has its own task, so that reading continues while the sink is slow: DataServers close
         // the connection to a reader that stops reading.
-        let blocks = (0..).zip(blocks.iter().cloned());
-        // The write of an empty file has a block without content.
-        let blocks = blocks.filter(|(_, block)| block.size > 0);
-        let reads = stream::iter(blocks).then(async |(index, block)| {
+        let mut delivered = 0;
+        let blocks = blocks.map(move |placed| {
+            let placed: Placed = placed?;
+            let known = std::mem::replace(&mut delivered, placed.end()).saturating_sub(placed.offset);
+            Ok((placed, known))
+        });
+        let reads = blocks.then(async |next: Result<(Placed, u64), TransferError>| {
+            let (Placed { block, index, .. }, known) = next?;
             let permit = self.permit(block.size).await?;
             let (servers, pause) = (self.data_servers.clone(), self.options.pause);
             Ok(AbortOnDrop(tokio::spawn(async move {
-                let data = read_block(&servers, &block, index, pause).await?;
+                let data = read_block(&servers, &block, index, pause).await?.skip(known);
                 Ok(Block { data, permit })
             })))
         });
@@ -344,10 +302,6 @@ fn verified(path: &str, node: &Node, length: u64, hash: ContentHash) -> Result<F
         md5,
         verified: expected.is_some() || node.crc32c.is_some() || size == 0,
     })
-}
-
-fn changed(path: &str) -> TransferError {
-    TransferError::Changed(format!("{path} was changed during the transfer"))
 }
 
 /// Writes the only block of a file. Returns its length and its checksums.

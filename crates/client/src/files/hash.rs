@@ -39,6 +39,20 @@ impl BlockData {
         self.length += chunk.len() as u64;
         self.chunks.push(chunk);
     }
+
+    /// The same without its first `bytes`.
+    pub(super) fn skip(self, mut bytes: u64) -> Self {
+        if bytes == 0 {
+            return self;
+        }
+        let mut rest = BlockData::default();
+        for chunk in self.chunks {
+            let skipped = bytes.min(chunk.len() as u64);
+            bytes -= skipped;
+            rest.push(chunk.slice(skipped as usize..));
+        }
+        rest
+    }
 }
 
 /// A CRC-32C, and an MD5 if it is needed. The MD5 takes ten times as long.

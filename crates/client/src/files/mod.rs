@@ -11,6 +11,7 @@
 //! - `content`: what a file will contain
 //! - `unchanged`: notices that a local file changes while it is read
 //! - `destination`: where a new file goes. `local_path`: local paths that stay inside a directory
+//! - `located`: the blocks of a file, page by page
 //! - `put`, `get`: whole files, with retries on other replicas
 //! - `hash`: the checksums of content
 //! - `write`: new blocks. `reader`: cuts content into them
@@ -31,6 +32,7 @@ mod error;
 mod get;
 mod hash;
 mod local_path;
+mod located;
 mod open_writes;
 mod put;
 mod range;

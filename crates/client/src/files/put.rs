@@ -255,10 +255,13 @@ impl Files {
     /// Reads the written blocks back and compares them, before the file becomes visible.
     async fn read_back(&self, path: &str, written: &Written) -> Result<(), TransferError> {
         let blocks: Vec<Block> = written.blocks().cloned().collect();
+        let blocks = Box::pin(futures::stream::iter(
+            super::located::placed(blocks, 0, 0).map(Ok),
+        ));
         let name = Path::new(path);
         let hash = ContentHash::crc32c_only();
         let (_, read) = self
-            .read_in_order(path, &blocks, (io::sink(), hash), name, &|_| ())
+            .read_in_order(path, blocks, (io::sink(), hash), name, &|_| ())
             .await?;
         let (read, expected) = (read.crc32c(), written.crc32c);
         match read == expected {

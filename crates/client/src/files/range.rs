@@ -9,12 +9,13 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, BoxStream, Fuse, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::v1::{Block, Node};
 
 use super::direct_reads::{DirectRead, NotRead};
-use super::get::{AbortOnDrop, Located, read_block};
+use super::get::{AbortOnDrop, read_block};
+use super::located::{Blocks, Located, Placed};
 use super::{Files, TransferError};
 
 /// A file that was found, for [`Files::stream`].
@@ -30,9 +31,30 @@ impl Opened {
         &self.located.node
     }
 
-    /// Its blocks, in order.
+    /// Its blocks, in order. After [`Files::open_paged`] they may be only the first ones.
     pub fn blocks(&self) -> &[Block] {
         &self.located.blocks
+    }
+
+    /// The numbers of the blocks that have exactly the bytes `range`. `None`: it does not begin and end with blocks.
+    ///
+    /// # Errors
+    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    pub async fn whole_blocks(&self, range: &Range<u64>) -> Result<Option<Range<u64>>, TransferError> {
+        if range.is_empty() {
+            return Ok(None);
+        }
+        let mut first = self.located.blocks_in(&self.path, range.start, range.start + 1);
+        let Some(first) = first
+            .try_next()
+            .await?
+            .filter(|first| first.offset == range.start)
+        else {
+            return Ok(None);
+        };
+        let mut last = self.located.blocks_in(&self.path, range.end - 1, range.end);
+        let last = last.try_next().await?.filter(|last| last.end() == range.end);
+        Ok(last.map(|last| first.index..last.index + 1))
     }
 
     /// Whether a DataServer will write it anew, into other blocks.
@@ -54,10 +76,22 @@ impl Files {
         })
     }
 
+    /// The same for a file of any size: [`Self::stream`] asks for the blocks of a large file when it comes to them.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`].
+    pub async fn open_paged(&self, path: &str) -> Result<Opened, TransferError> {
+        Ok(Opened {
+            located: self.locate_first(path).await?,
+            path: path.to_owned(),
+        })
+    }
+
     /// Reads the bytes `range` of a file, in order. If that is the whole file, its checksum is compared before the last bytes
     /// are delivered.
     ///
-    /// The stream fails with [`TransferError::DataServers`] and [`TransferError::Damaged`].
+    /// The stream fails with [`TransferError::DataServers`] and [`TransferError::Damaged`]. After [`Self::open_paged`] also
+    /// with [`TransferError::Meta`] and [`TransferError::Changed`].
     pub fn stream(
         &self,
         opened: &Opened,
@@ -67,7 +101,12 @@ impl Files {
         let reading = Reading {
             files: self.clone(),
             path: opened.path.clone(),
-            parts: parts_of(&opened.located.blocks, &range),
+            blocks: opened
+                .located
+                .blocks_in(&opened.path, range.start, range.end)
+                .fuse(),
+            unplanned: range.clone(),
+            parts: VecDeque::new(),
             source: None,
             arrived: 0,
             has_waited: false,
@@ -124,21 +163,6 @@ struct Part {
     wanted: Range<u64>,
 }
 
-/// The blocks that contain the bytes `range` of a file.
-fn parts_of(blocks: &[Block], range: &Range<u64>) -> VecDeque<Part> {
-    let (mut begins, mut parts) = (0, VecDeque::new());
-    for (index, block) in (0..).zip(blocks) {
-        let ends = begins + block.size;
-        let wanted = range.start.clamp(begins, ends) - begins..range.end.clamp(begins, ends) - begins;
-        if !wanted.is_empty() {
-            let block = block.clone();
-            parts.push_back(Part { index, block, wanted });
-        }
-        begins = ends;
-    }
-    parts
-}
-
 /// Where the bytes of a block come from, beginning with its first one.
 enum Source {
     /// The DataServer at this address.
@@ -153,6 +177,10 @@ enum Source {
 struct Reading {
     files: Files,
     path: String,
+    /// The blocks behind `parts`, and the bytes that are wanted of them.
+    blocks: Fuse<Blocks>,
+    unplanned: Range<u64>,
+    /// The part that is being read, and the next one.
     parts: VecDeque<Part>,
     /// The source of the first part, and how many bytes came from there.
     source: Option<Source>,
@@ -172,6 +200,7 @@ impl Reading {
     /// The next bytes. Before the last ones, it compares the checksum.
     async fn next(&mut self) -> Result<Option<Bytes>, TransferError> {
         while self.left > 0 {
+            self.plan().await?;
             if self.parts.is_empty() {
                 return Err(self.damaged(&format!("{} bytes are missing", self.left)));
             }
@@ -200,6 +229,20 @@ impl Reading {
             };
         }
         Ok(None)
+    }
+
+    /// Finds the next parts.
+    async fn plan(&mut self) -> Result<(), TransferError> {
+        while self.parts.len() < 2
+            && let Some(placed) = self.blocks.try_next().await?
+        {
+            let end = placed.end().min(self.unplanned.end);
+            let Placed { block, index, offset } = placed;
+            let wanted = self.unplanned.start.saturating_sub(offset)..end.saturating_sub(offset);
+            self.unplanned.start = end;
+            self.parts.push_back(Part { index, block, wanted });
+        }
+        Ok(())
     }
 
     /// The next piece of the first part's block, and the checksum of the file with it, if that is known.

@@ -15,6 +15,7 @@ use super::rounds::Rounds;
 use crate::changes::{allocated, allocation, checked};
 use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
+use crate::namespace::Extent;
 use crate::{Client, Error, Operation, Outcome, Result};
 
 /// A request may have 1 MiB. Larger ones delay each other.
@@ -89,7 +90,7 @@ impl Requests {
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
-    /// [`Client::locate`].
+    /// [`Client::locate`], but of a large file only the first page of blocks.
     pub(super) async fn locate(&self, client: &Client, path: &str) -> Result<LocateResponse> {
         let target = checked(path)?;
         let answer = ask(&self.locations, client, target, path.len(), locate_each).await;
@@ -131,7 +132,7 @@ fn locate_each(
     client: Client,
     targets: Vec<Target>,
 ) -> BoxFuture<'static, Result<Vec<Result<LocateResponse>>>> {
-    async move { client.locate_each(targets).await }.boxed()
+    async move { client.locate_all(targets, Extent::FirstPage).await }.boxed()
 }
 
 async fn ask<Q, A>(

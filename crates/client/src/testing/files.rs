@@ -194,6 +194,11 @@ impl FileSystem for Handler {
         }))
     }
 
+    /// As a server that answers with all blocks.
+    async fn locate_page(&self, _: Request<LocatePageRequest>) -> Answer<LocatePageResponse> {
+        Err(Status::unimplemented("LocatePage"))
+    }
+
     type HistoryStream = BoxStream<'static, Result<HistoryPage, Status>>;
 
     async fn history(&self, request: Request<HistoryRequest>) -> Answer<Self::HistoryStream> {

@@ -40,17 +40,11 @@ async fn copy_blocks(
 ) -> Result<Option<String>> {
     // After a rewrite the same version has other blocks.
     let opened = source.opened.as_ref().filter(|opened| !opened.needs_rewrite());
-    let blocks = opened.map_or(&[][..], |opened| opened.blocks());
-    let mut ends = blocks.iter().scan(0, |end, block| {
-        *end += block.size;
-        Some(*end)
-    });
-    let before = match range.start {
-        0 => Some(0),
-        start => ends.position(|end| end == start).map(|index| index + 1),
+    let blocks = match opened {
+        Some(opened) => opened.whole_blocks(range).await?,
+        None => None,
     };
-    let count = ends.position(|end| end == range.end).map(|index| index + 1);
-    let (Some(first), Some(count)) = (before, count) else {
+    let Some(blocks) = blocks else {
         return Ok(None);
     };
     let node = &source.node;
@@ -72,8 +66,8 @@ async fn copy_blocks(
         ..Attributes::default()
     };
     let piece = FilePart {
-        first: first as u64,
-        count: Some(count as u64),
+        first: blocks.start,
+        count: Some(blocks.end - blocks.start),
         ..FilePart::default()
     };
     let compose = Compose {

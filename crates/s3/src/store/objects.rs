@@ -135,7 +135,7 @@ async fn file_at(files: &Files, path: &str, what: Find) -> Result<(Node, Option<
 
 /// Finds the content of a file.
 pub(crate) async fn open(files: &Files, path: &str) -> Result<Opened, Error> {
-    files.open(path).await.map_err(|failure| match failure {
+    files.open_paged(path).await.map_err(|failure| match failure {
         TransferError::Meta(failure) => failure,
         other => Error::Unavailable(other.to_string()),
     })

@@ -8,7 +8,6 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
-use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::scanner::ScanError;
 use crate::domain::command::Refusal;
 use crate::domain::past::children_at;
@@ -20,14 +19,15 @@ use crate::storage::tables::StateView;
 /// The most names of the root that are looked at: it takes a few milliseconds.
 const MAX_NAMES: usize = 4096;
 
-/// Checks that `inode`, which was found at the readable moment `at`, existed then.
+/// Checks that `inode`, which was found at the readable moment `at`, existed then. `member_since_ms` is the setting of the
+/// gateway.
 pub(super) fn check_existed(
-    backend: &Backend,
+    member_since_ms: i64,
     view: &StateView<'_>,
     inode: InodeId,
     at: Stamp,
 ) -> Result<(), ScanError> {
-    if inode != InodeId::ROOT || at.ms() >= backend.settings.member_since_ms || had_changed(view, at)? {
+    if inode != InodeId::ROOT || at.ms() >= member_since_ms || had_changed(view, at)? {
         return Ok(());
     }
     Err(Refusal::from(refusals::before_cluster(at)).into())

@@ -1,5 +1,6 @@
 //! The service `minfs.v1.FileSystem`, for clients of today. `changes` carries out operations, `reads` answers questions
-//! about the present and the past, `objects` lists directories as an object store does, `watch` follows changes.
+//! about the present and the past, `locations` finds the blocks of files, `objects` lists directories as an object
+//! store does, `watch` follows changes.
 
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use crate::encoding::DecodeError;
 
 mod beginning;
 mod changes;
+mod locations;
 mod objects;
 mod operations;
+mod pages;
 mod reads;
 mod watch;
 
@@ -48,6 +51,11 @@ impl FileSystem for FileService {
             operation.set(kind);
         }
         let (call, message) = self.0.accept(request);
+        let memory = operations::memory_for(&message, self.0.settings.block_size);
+        let _memory = self
+            .0
+            .reserve(&call, memory)
+            .map_err(|failure| self.0.status(failure))?;
         self.0
             .respond(&call, changes::change(&self.0, &call, message).await)
     }
@@ -67,7 +75,7 @@ impl FileSystem for FileService {
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateResponse>, Status> {
         let (call, message) = self.0.accept(request);
         self.0
-            .respond(&call, reads::locate(&self.0, &call, message).await)
+            .respond_encoded(&call, locations::locate(&self.0, &call, message).await)
     }
 
     async fn locate_each(
@@ -76,7 +84,16 @@ impl FileSystem for FileService {
     ) -> Result<Response<LocateEachResponse>, Status> {
         let (call, message) = self.0.accept(request);
         self.0
-            .respond(&call, reads::locate_each(&self.0, &call, message).await)
+            .respond_encoded(&call, locations::locate_each(&self.0, &call, message).await)
+    }
+
+    async fn locate_page(
+        &self,
+        request: Request<LocatePageRequest>,
+    ) -> Result<Response<LocatePageResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, locations::locate_page(&self.0, &call, message).await)
     }
 
     async fn renew_ticket(&self, request: Request<Block>) -> Result<Response<Block>, Status> {

@@ -1,5 +1,7 @@
 //! Lists directories as an object store does, page by page, and finds the versions of objects.
 
+use std::sync::Arc;
+
 use minfs_proto::object_keys::path_of;
 use minfs_proto::v1;
 
@@ -8,7 +10,7 @@ use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::beginning::check_existed;
 use crate::actors::gateway::rights::{Reader, Rule};
-use crate::actors::gateway::scanner::{ScanError, answer};
+use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
 use crate::domain::keys::Key;
@@ -17,9 +19,19 @@ use crate::domain::state::{Entry, Right, Stamp};
 use crate::domain::versions::{Version, View};
 use crate::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::tables::StateView;
+use crate::storage::tables::meter::ReadBudget;
 
 /// The most objects of one page.
 const MAX_FOUND: u32 = 1000;
+
+/// A page ends after about so many records.
+const RECORDS: usize = 4096;
+
+/// The most bytes of large records that a page reads: the walk keeps many of them in memory.
+const LARGE_BYTES: usize = 128 << 20;
+
+/// The objects and records of a page that would read more.
+const FEW: usize = 16;
 
 /// One page of the objects below a directory.
 pub(super) async fn list_objects(
@@ -28,8 +40,8 @@ pub(super) async fn list_objects(
     request: v1::ListObjectsRequest,
 ) -> Result<v1::ListObjectsResponse, Failure> {
     let at = moment_from_proto(request.at);
-    let read = |view: &StateView<'_>, bucket: &Entry, question: Question| {
-        let at_or_all = (!request.versions).then_some(at);
+    let at_or_all = (!request.versions).then_some(at);
+    let read = move |view: &StateView<'_>, bucket: &Entry, question: Question| {
         let page = list(
             view,
             bucket.inode,
@@ -44,7 +56,7 @@ pub(super) async fn list_objects(
             next: page.next.map(position_to_proto),
         })
     };
-    page(backend, call, &request, at, read).await
+    page(backend, call, request, at, read).await
 }
 
 /// One page of the versions and delete markers in a bucket.
@@ -75,16 +87,16 @@ pub(super) async fn list_versions(
             next: page.next.map(position_to_proto),
         })
     };
-    page(backend, call, &request, Stamp::PRESENT, read).await
+    page(backend, call, request, Stamp::PRESENT, read).await
 }
 
 /// Checks a request for a list, and answers it with `read`.
-async fn page<P: Send>(
+async fn page<P: Send + 'static>(
     backend: &Backend,
     call: &Call,
-    request: &v1::ListObjectsRequest,
+    request: v1::ListObjectsRequest,
     at: Stamp,
-    read: impl Fn(&StateView<'_>, &Entry, Question) -> Result<P, ScanError> + Sync,
+    read: impl Fn(&StateView<'_>, &Entry, Question) -> Result<P, ScanError> + Send + Sync + 'static,
 ) -> Result<P, Failure> {
     let limit = request.limit;
     if !(1..=MAX_FOUND).contains(&limit) {
@@ -98,9 +110,10 @@ async fn page<P: Send>(
         rule: Rule::See,
         ..call.reader()
     };
-    let scan = |view: &StateView<'_>, records: usize| {
+    let since_ms = backend.settings.member_since_ms;
+    let scan = Arc::new(move |view: &StateView<'_>, records: usize| {
         let bucket = directory_at(view, &reader, &target, at)?;
-        check_existed(backend, view, bucket.inode, at)?;
+        check_existed(since_ms, view, bucket.inode, at)?;
         // The walk stays in the last directory of the prefix, so the right is needed there. The walk itself checks
         // directories that have moved away.
         let below = request
@@ -119,13 +132,33 @@ async fn page<P: Send>(
             prefix: request.prefix.clone(),
             delimiter: request.delimiter.clone(),
             after: position_from_proto(request.after.clone().unwrap_or_default()),
-            limit: limit as usize,
+            limit: records.min(limit as usize),
             records,
         };
         read(view, &bucket, question)
+    });
+    if let Some(page) = backend
+        .scanner
+        .scan_medium(call, |view| scan(view, RECORDS))
+        .await?
+    {
+        return Ok(page);
+    }
+    let large = move |view: &StateView<'_>| {
+        let budget = ReadBudget {
+            large_bytes: LARGE_BYTES,
+            ..view.budget()
+        };
+        for records in [RECORDS, FEW] {
+            view.set_budget(budget);
+            match scan(view, records) {
+                Err(ScanError::OverBudget) => {}
+                result => return result,
+            }
+        }
+        Err(ScanError::NoMemory)
     };
-    let page = backend.scanner.scan_medium(call, scan).await?;
-    answer(call, page)
+    backend.scanner.scan_large(call, large).await
 }
 
 /// One version of an object, or a delete marker.
@@ -136,19 +169,18 @@ pub(super) async fn stat_version(
 ) -> Result<v1::ObjectVersion, Failure> {
     let (bucket, key) = (target_from_proto(request.bucket)?, key_from_proto(request.key)?);
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, id) = (call.reader(), request.id.as_str());
-    let scan = |view: &StateView<'_>, _| {
+    let (reader, id) = (call.reader(), request.id);
+    let scan = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let mut versions = Key::find(view, look.demand(), &bucket, &key)??.versions();
-        let found = match id {
+        let found = match id.as_str() {
             "" => versions.next(view)?,
             id => versions.find(view, id)?,
         };
         let missing = || Refusal::not_found(format!("version not found: {bucket}/{key}"));
         version_to_proto(view, key.clone(), &found.ok_or_else(missing)?)
     };
-    let found = backend.scanner.scan_medium(call, scan).await?;
-    answer(call, found)
+    backend.scanner.scan(call, scan).await
 }
 
 fn version_to_proto(

@@ -1,4 +1,4 @@
-//! Names the kind of a `Change`, for the metrics.
+//! Names the kind of a `Change` for the metrics, and estimates its memory.
 
 use minfs_proto::v1::ChangeRequest;
 use minfs_proto::v1::operation::Operation as O;
@@ -60,4 +60,40 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
         },
         _ => SEVERAL,
     })
+}
+
+/// About the bytes that a request takes as structs until it is answered, beside those of its message.
+pub(super) fn memory_for(request: &ChangeRequest, block_size: u64) -> usize {
+    const OPERATION: usize = 512;
+    const ELEMENT: usize = 96;
+    const BLOCK: usize = 400;
+    /// More are refused.
+    const MAX_BLOCKS: u64 = 1 << 17;
+    let (mut elements, mut blocks) = (0, 0_u64);
+    for operation in request
+        .operations
+        .iter()
+        .filter_map(|operation| operation.operation.as_ref())
+    {
+        let attributes = match operation {
+            O::Create(create) => &create.attributes,
+            O::SetAttributes(set) => &set.attributes,
+            O::Finalize(finalize) => &finalize.attributes,
+            O::Put(put) => &put.attributes,
+            O::Compose(compose) => {
+                elements += compose.parts.len();
+                &compose.attributes
+            }
+            O::Allocate(allocate) => {
+                blocks = blocks.saturating_add(allocate.size / block_size);
+                &None
+            }
+            _ => &None,
+        };
+        let names = attributes
+            .iter()
+            .map(|change| change.set_extended.len() + change.remove_extended.len());
+        elements += names.sum::<usize>();
+    }
+    request.operations.len() * OPERATION + elements * ELEMENT + blocks.min(MAX_BLOCKS) as usize * BLOCK
 }

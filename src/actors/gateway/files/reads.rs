@@ -1,58 +1,37 @@
 //! Questions about files and directories, at present or at an earlier moment.
 //!
-//! A list comes in pages. Each page is read in a transaction of its own, so a directory may have any number of names, and
-//! others may write meanwhile.
+//! A list comes in pages. So a directory may have any number of names, and others may write meanwhile.
 
 use std::sync::Arc;
 
-use futures::stream::{self, StreamExt};
-use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
+use prost::Message;
 use tonic::codegen::BoxStream;
 
-use crate::actors::gateway::about::path_of;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::beginning::check_existed;
-use crate::actors::gateway::files::refused;
+use crate::actors::gateway::files::pages::{PAGE_BYTES, pages};
 use crate::actors::gateway::locator::Locator;
 use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::{ScanError, answer};
-use crate::actors::gateway::status::{Failure, status_of};
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
 use crate::domain::access::{Demand, Sight};
 use crate::domain::command::{Refusal, Target};
 use crate::domain::past::{Page, children_at, last_that_stood};
-use crate::domain::pieces::runs_of_file;
 use crate::domain::replicas::replicas_of;
-use crate::domain::state::{
-    Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, UsedRun, WriteState,
-};
+use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, Place, place_of};
 use crate::domain::versions::place_at;
 use crate::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
-
-/// Names in the first page of a list, and in the others. The first one is read at once, the others wait for a slot.
-const PAGE: (usize, usize) = (64, 1000);
-
-/// The most files of one request.
-const MAX_FILES: usize = 1000;
-
-/// No more files are located when an answer has so many blocks.
-const MAX_LOCATED: usize = 10_000;
-
-/// The most bytes of contents in an answer.
-const MAX_CONTENTS: usize = 1 << 20;
-
-/// Files that are located before everything else on this thread gets its turn.
-const FILES_A_TURN: usize = 64;
 
 /// The attributes of one thing.
 pub(super) async fn stat(
@@ -66,128 +45,15 @@ pub(super) async fn stat(
         false => LastLink::Follow,
     };
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
-    let stat = |view: &StateView<'_>| {
+    let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
+    let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry) = existing(view, look.demand(), &target, at, last_link)?;
-        check_existed(backend, view, entry.inode, at)?;
+        check_existed(since_ms, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
         Ok(node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?)
     };
-    answer(call, backend.scanner.state.read(|view| Ok(stat(view)))?)
-}
-
-/// The blocks of a file.
-pub(super) async fn locate(
-    backend: &Backend,
-    call: &Call,
-    request: v1::LocateRequest,
-) -> Result<v1::LocateResponse, Failure> {
-    backend.neighbours.raft_node.await_read(call).await?;
-    locate_now(backend, call, request).await
-}
-
-/// The blocks of several files, of as many as fit into the answer.
-pub(super) async fn locate_each(
-    backend: &Backend,
-    call: &Call,
-    request: v1::LocateEachRequest,
-) -> Result<v1::LocateEachResponse, Failure> {
-    let count = request.files.len();
-    if !(1..=MAX_FILES).contains(&count) {
-        let why = format!("a request must have 1 to {MAX_FILES} files, has {count}");
-        return Err(Refusal::invalid_argument(why).into());
-    }
-    backend.neighbours.raft_node.await_read(call).await?;
-    let (mut results, mut blocks, mut bytes) = (Vec::with_capacity(count), 0, 0);
-    for file in request.files {
-        if blocks >= MAX_LOCATED || bytes >= MAX_CONTENTS {
-            break;
-        }
-        if results.len() % FILES_A_TURN == FILES_A_TURN - 1 {
-            tokio::task::yield_now().await;
-        }
-        let about = path_of(file.target.as_ref());
-        let result = match locate_now(backend, call, file).await {
-            Ok(located) => {
-                blocks += located.blocks.len();
-                bytes += located
-                    .blocks
-                    .iter()
-                    .map(|block| block.content.len())
-                    .sum::<usize>();
-                v1::locate_result::Result::Located(located)
-            }
-            Err(Failure::Refused(refusal)) => {
-                let mut trace = call.trace();
-                trace.deed.path = about;
-                backend.record_denial(&trace, &Failure::Refused(refusal.clone()));
-                v1::locate_result::Result::Refusal(refused(refusal))
-            }
-            Err(failure) => return Err(failure),
-        };
-        results.push(v1::LocateResult { result: Some(result) });
-    }
-    Ok(v1::LocateEachResponse { results })
-}
-
-/// The blocks of a file. The node may read its state.
-async fn locate_now(
-    backend: &Backend,
-    call: &Call,
-    request: v1::LocateRequest,
-) -> Result<v1::LocateResponse, Failure> {
-    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
-    let reader = call.reader();
-    let office = backend.settings.tickets.clone();
-    let room = if request.contents { MAX_CONTENTS } else { 0 };
-    let scan = backend.scanner.scan(call, move |view, limit| {
-        let look = reader.look(view)?;
-        let (name, entry) = existing(view, look.demand(), &target, at, LastLink::Follow)?;
-        if entry.is_directory() {
-            return Err(refusals::is_a_directory(&target).into());
-        }
-        let mut located = v1::LocateResponse {
-            needs_rewrite: entry.needs_rewrite(),
-            ..v1::LocateResponse::default()
-        };
-        let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
-        let mut room = room;
-        for used in runs_of_file(view, &entry)? {
-            let blocks = locator.blocks(&used.run, limit.saturating_sub(located.blocks.len()))?;
-            let blocks = blocks.into_iter().map(|located| {
-                let size = used.bytes_of(BlockId(located.block_id));
-                block(located, size)
-            });
-            let first = located.blocks.len();
-            located.blocks.extend(blocks);
-            match content_of(view, &used, &mut room)? {
-                Some(content) => located.blocks[first].content = content.into(),
-                None if used.is_undelivered() => return Err(ScanError::Undelivered),
-                None => {}
-            }
-            located.replication = located.replication.max(used.run.replication);
-            located.block_size = used.run.block_size;
-        }
-        located.node = Some(node(view, name, entry, at)?);
-        Ok(located)
-    });
-    scan.await
-}
-
-/// The content of a small run, if the MetaServers have it and it fits into `room`, in bytes.
-fn content_of(
-    view: &StateView<'_>,
-    used: &UsedRun,
-    room: &mut usize,
-) -> Result<Option<Vec<u8>>, StorageError> {
-    let size = usize::try_from(used.bytes_of(used.run.first)).unwrap_or(usize::MAX);
-    if used.run.count > 1 || size > MAX_INLINE_BYTES.min(*room) {
-        return Ok(None);
-    }
-    let content = view.content(used.run.first)?;
-    *room -= content.as_ref().map_or(0, Vec::len);
-    Ok(content)
+    backend.scanner.scan(call, stat).await
 }
 
 /// The same block for clients of this service. `size` is in bytes.
@@ -214,8 +80,8 @@ pub(super) async fn renew_ticket(
     let file = file.map(|file| target_from_proto(Some(file))).transpose()?;
     let (office, reader) = (backend.settings.tickets.clone(), call.reader());
     let (id, size) = (block.id, block.size);
-    let renewed = backend.scanner.scan(call, move |view, limit| {
-        renewed(view, &office, &reader, &block, file.as_ref(), limit)
+    let renewed = backend.scanner.scan(call, move |view| {
+        renewed(view, &office, &reader, &block, file.as_ref())
     });
     match renewed.await? {
         Some(renewed) => Ok(self::block(renewed, size)),
@@ -232,7 +98,6 @@ fn renewed(
     reader: &Reader,
     block: &v1::Block,
     file: Option<&Target>,
-    limit: usize,
 ) -> Result<Option<BlockLocations>, ScanError> {
     let id = BlockId(block.id);
     let Some(used) = view.run_of(id)? else {
@@ -266,7 +131,7 @@ fn renewed(
                 true => place_at(view, look.demand(), target, at, LastLink::Follow)?,
                 false => place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from),
             };
-            if !has_had(view, &place?, id, limit)? {
+            if !has_had(view, &place?, id)? {
                 return Ok(None);
             }
             // What a file has is never written again.
@@ -280,8 +145,8 @@ fn renewed(
     Ok(Some(locator.block(&used.run, id)?))
 }
 
-/// Whether what is or was called so has this block. Looks at up to `limit` versions.
-fn has_had(view: &StateView<'_>, place: &Place, block: BlockId, limit: usize) -> Result<bool, ScanError> {
+/// Whether what is or was called so has this block.
+fn has_had(view: &StateView<'_>, place: &Place, block: BlockId) -> Result<bool, ScanError> {
     let has = |entry: &Entry| {
         entry
             .pieces()
@@ -292,7 +157,7 @@ fn has_had(view: &StateView<'_>, place: &Place, block: BlockId, limit: usize) ->
         return Ok(true);
     }
     let mut after = Stamp::default();
-    for _ in 0..limit {
+    loop {
         match view.next_past(place.directory, &place.name, after)? {
             Some((name, past)) if name == place.name => {
                 if has(&past.entry) {
@@ -303,18 +168,17 @@ fn has_had(view: &StateView<'_>, place: &Place, block: BlockId, limit: usize) ->
             _ => return Ok(false),
         }
     }
-    Err(ScanError::TooManyRecords)
 }
 
 /// All snapshots, and how far back the past is readable.
 pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::ListSnapshotsResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
-    let read = |view: &StateView<'_>| {
+    let read = move |view: &StateView<'_>| {
         reader.look(view)?;
         Ok((view.snapshots()?, view.counters()?))
     };
-    let (snapshots, counters) = answer(call, backend.scanner.state.read(|view| Ok(read(view)))?)?;
+    let (snapshots, counters) = backend.scanner.scan(call, read).await?;
     let snapshots = snapshots.into_iter().map(|snapshot| v1::Snapshot {
         name: snapshot.name,
         at: snapshot.at.0,
@@ -333,13 +197,14 @@ pub(super) async fn list(
 ) -> Result<BoxStream<v1::ListPage>, Failure> {
     let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
-    let find = |view: &StateView<'_>| {
-        let directory = directory_at(view, &reader, &target, at)?.inode;
-        check_existed(backend, view, directory, at)?;
+    let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
+    let asked = (reader.clone(), target.clone());
+    let find = move |view: &StateView<'_>| {
+        let directory = directory_at(view, &asked.0, &asked.1, at)?.inode;
+        check_existed(since_ms, view, directory, at)?;
         Ok(directory)
     };
-    let directory = answer(call, backend.scanner.state.read(|view| Ok(find(view)))?)?;
+    let directory = backend.scanner.scan(call, find).await?;
     let v1::ListRequest {
         prefix, after, limit, ..
     } = request;
@@ -357,14 +222,19 @@ pub(super) async fn list(
         let Some(visible) = look.access.visible_in(view, directory)? else {
             return Err(look.demand().refusal(&target).into());
         };
-        let Page { children, next } = children_at(view, directory, &from, at, size.min(left))?;
+        let Page { children, mut next } = children_at(view, directory, &from, at, size.min(left))?;
         let mut nodes = Vec::with_capacity(children.len());
-        let mut ended = false;
+        let (mut ended, mut bytes) = (false, 0);
         for (name, entry) in children {
             if !name.starts_with(&prefix) {
                 ended = true;
+            } else if bytes >= PAGE_BYTES {
+                next = Some(name);
+                break;
             } else if let Some(sight) = visible.sight(&name, entry.is_directory()) {
-                nodes.push(node_in_sight(view, sight, name, entry, at)?);
+                let node = node_in_sight(view, sight, name, entry, at)?;
+                bytes += node.encoded_len();
+                nodes.push(node);
             }
         }
         let left = left - nodes.len();
@@ -387,26 +257,29 @@ pub(super) async fn history(
 ) -> Result<BoxStream<v1::HistoryPage>, Failure> {
     let target = target_from_proto(request.target)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (state, reader) = (&backend.scanner.state, call.reader());
+    let reader = call.reader();
+    let asked = (reader.clone(), target.clone());
     if request.deleted {
-        let found = state.read(|view| Ok(directory_at(view, &reader, &target, Stamp::PRESENT)))?;
-        let directory = answer(call, found)?.inode;
+        let find = move |view: &StateView<'_>| directory_at(view, &asked.0, &asked.1, Stamp::PRESENT);
+        let directory = backend.scanner.scan(call, find).await?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
             reader.check(view, directory, "", &target)?;
             deleted(view, directory, from, size)
         };
         return Ok(pages(backend.clone(), call, String::new(), read));
     }
-    let find = |view: &StateView<'_>| {
-        let look = reader.look(view)?;
-        let place = place_of(view, look.demand(), &target, Stamp::PRESENT, LastLink::Keep)?;
-        Ok(place.map_err(Refusal::from)?)
+    let find = move |view: &StateView<'_>| {
+        let (look, target) = (asked.0.look(view)?, &asked.1);
+        let place = place_of(view, look.demand(), target, Stamp::PRESENT, LastLink::Keep)?;
+        let place = place.map_err(Refusal::from)?;
+        let first = view.next_past(place.directory, &place.name, Stamp::default())?;
+        if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
+            return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
+        }
+        // The stream does not keep the entry, which may be large.
+        Ok(Place { entry: None, ..place })
     };
-    let place = answer(call, state.read(|view| Ok(find(view)))?)?;
-    let first = state.read(|view| view.next_past(place.directory, &place.name, Stamp::default()))?;
-    if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
-        return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
-    }
+    let place = backend.scanner.scan(call, find).await?;
     let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
         reader.check(view, place.directory, &place.name, &target)?;
         versions(view, &place, after, size)
@@ -421,17 +294,19 @@ fn versions(
     mut after: Stamp,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<Stamp>), ScanError> {
-    let (mut versions, mut seen) = (Vec::new(), 0);
+    let (mut versions, mut seen, mut bytes) = (Vec::new(), 0, 0);
     while let Some((name, past)) = view.next_past(place.directory, &place.name, after)? {
         if name != place.name {
             break;
         }
         after = past.until;
         if past.stood() {
-            versions.push(version(view, name, past)?);
+            let version = version(view, name, past)?;
+            bytes += version.encoded_len();
+            versions.push(version);
         }
         seen += 1;
-        if seen >= size {
+        if seen >= size || bytes >= PAGE_BYTES {
             return Ok((v1::HistoryPage { versions }, Some(after)));
         }
     }
@@ -451,7 +326,7 @@ fn deleted(
     from: String,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<String>), ScanError> {
-    let mut versions = Vec::new();
+    let (mut versions, mut bytes) = (Vec::new(), 0);
     let mut found = view.next_past(directory, &from, Stamp::default())?;
     for _ in 0..size {
         let Some((name, _)) = found else {
@@ -462,9 +337,14 @@ fn deleted(
         if let Some(last) = last
             && view.entry(directory, &name)?.is_none()
         {
-            versions.push(version(view, name.clone(), last)?);
+            let version = version(view, name.clone(), last)?;
+            bytes += version.encoded_len();
+            versions.push(version);
         }
         found = view.next_past(directory, &name, Stamp::PRESENT)?;
+        if bytes >= PAGE_BYTES {
+            break;
+        }
     }
     Ok((v1::HistoryPage { versions }, found.map(|(name, _)| name)))
 }
@@ -485,49 +365,8 @@ fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Ve
     })
 }
 
-/// A stream of pages. `read` gets where a page begins and its size, and returns the page and where the next one begins.
-fn pages<P, S>(
-    backend: Arc<Backend>,
-    asked_by: &Call,
-    first: S,
-    read: impl Fn(&StateView<'_>, S, usize) -> Result<(P, Option<S>), ScanError> + Send + Sync + 'static,
-) -> BoxStream<P>
-where
-    P: Send + 'static,
-    S: Clone + Send + Sync + 'static,
-{
-    let (read, trace) = (Arc::new(read), Arc::new(asked_by.trace()));
-    let pages = stream::try_unfold((Some(first), PAGE.0), move |(from, size)| {
-        let (backend, read, trace) = (backend.clone(), read.clone(), trace.clone());
-        async move {
-            let Some(from) = from else {
-                return Ok(None);
-            };
-            // A long list takes longer than one request may. So each page has a time of its own.
-            let call = Call::internal(backend.settings.request_timeout);
-            let scan = |view: &StateView<'_>, _| read(view, from.clone(), size);
-            let page = match size == PAGE.0 {
-                true => backend
-                    .scanner
-                    .state
-                    .read(|view| Ok(scan(view, size)))
-                    .map_err(Failure::from),
-                false => backend.scanner.scan_medium(&call, scan).await,
-            };
-            match page.and_then(|page| answer(&call, page)) {
-                Ok((page, next)) => Ok(Some((page, (next, PAGE.1)))),
-                Err(failure) => {
-                    backend.record_denial(&trace, &failure);
-                    Err(status_of(failure, None))
-                }
-            }
-        }
-    });
-    pages.boxed()
-}
-
 /// What is at `target`, with its name.
-fn existing(
+pub(super) fn existing(
     view: &StateView<'_>,
     demand: Demand<'_>,
     target: &Target,

@@ -3,28 +3,38 @@
 //! Invariant: a client that follows the stamps of its pages, at any node, misses no change. If this node cannot promise
 //! that, it says so.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 use minfs_proto::v1;
+use prost::Message;
 use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 
+use super::pages::count_page;
 use super::reads::{directory_at, node};
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::{ScanError, answer};
+use crate::actors::gateway::scanner::{MEDIUM, ScanError};
 use crate::actors::gateway::status::{Failure, status_of};
+use crate::connections::{Share, Tenant};
 use crate::domain::command::Target;
 use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
 use crate::encoding::target_from_proto;
+use crate::storage::StorageError;
 use crate::storage::changes::{ChangedNames, RecentChanges};
 use crate::storage::tables::StateView;
-use crate::storage::{StateReader, StorageError};
+
+/// The most changed names that one page looks at.
+const PAGE_NAMES: usize = 1000;
+
+/// A page ends when it has so many bytes. A watch keeps a buffer of this size.
+const PAGE_BYTES: usize = 256 << 10;
 
 /// Starts to follow the changes below a directory.
 pub(super) async fn watch(
@@ -34,121 +44,157 @@ pub(super) async fn watch(
 ) -> Result<BoxStream<v1::WatchPage>, Failure> {
     let target = target_from_proto(request.target)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (state, reader) = (backend.scanner.state.clone(), call.reader());
-    let found = state.read(|view| {
-        let last_stamp = view.counters()?.last_stamp;
-        Ok((directory_at(view, &reader, &target, Stamp::PRESENT), last_stamp))
-    })?;
-    let directory = answer(call, found.0)?;
+    let reader = call.reader();
+    let find = move |view: &StateView<'_>| {
+        let watched = Watched {
+            directory: directory_at(view, &reader, &target, Stamp::PRESENT)?.inode,
+            reader: reader.clone(),
+            target: target.clone(),
+        };
+        Ok((watched, view.counters()?.last_stamp))
+    };
+    let (watched, last_stamp) = backend.scanner.scan(call, find).await?;
     let after = match request.after {
-        0 => found.1,
+        0 => last_stamp,
         after => Stamp(after),
     };
-    let (backend, trace) = (backend.clone(), call.trace());
-    let stopped = backend.stopped();
     let mut follower = Follower {
-        reader,
-        target,
-        directory: directory.inode,
-        after,
-        changes: state.changes(),
-        state,
+        backend: backend.clone(),
+        tenant: call.tenant,
+        memory: backend.memory(call),
+        watched: Arc::new(watched),
+        position: Position { after, names: 0 },
+        changes: backend.scanner.state.changes(),
     };
     // The first page answers at once whether the watch can begin there.
-    let mut first = follower.next()?.unwrap_or_default();
-    first.stamp = follower.after.0;
-    let rest = stream::try_unfold(
-        (follower, backend, trace),
-        |(mut follower, backend, trace)| async move {
-            loop {
-                // The store has stopped.
-                if follower.changes.changed().await.is_err() {
-                    return Ok(None);
-                }
-                match follower.next() {
-                    Ok(Some(page)) => return Ok(Some((page, (follower, backend, trace)))),
-                    Ok(None) => {}
-                    Err(failure) => {
-                        backend.record_denial(&trace, &failure);
-                        return Err(status_of(failure, None));
-                    }
-                }
+    let first = follower.read().await?.unwrap_or(v1::WatchPage {
+        stamp: after.0,
+        changes: Vec::new(),
+    });
+    let rest = stream::try_unfold((follower, call.trace()), |(mut follower, trace)| async move {
+        match follower.next().await {
+            Ok(page) => Ok(page.map(|page| (page, (follower, trace)))),
+            Err(failure) => {
+                follower.backend.record_denial(&trace, &failure);
+                Err(status_of(failure, None))
             }
-        },
-    );
-    Ok(stream::iter([Ok(first)]).chain(rest).take_until(stopped).boxed())
+        }
+    });
+    Ok(stream::iter([Ok(first)])
+        .chain(rest)
+        .take_until(backend.stopped())
+        .boxed())
+}
+
+/// What is watched, and by whom.
+struct Watched {
+    reader: Reader,
+    target: Target,
+    directory: InodeId,
+}
+
+/// What the client knows: everything up to `after`, and so many names of the next log entry.
+#[derive(Clone, Copy)]
+struct Position {
+    after: Stamp,
+    names: usize,
 }
 
 /// One client that watches.
 struct Follower {
-    reader: Reader,
-    target: Target,
-    directory: InodeId,
-    /// The client knows everything up to here.
-    after: Stamp,
+    backend: Arc<Backend>,
+    tenant: Tenant,
+    memory: Share,
+    watched: Arc<Watched>,
+    position: Position,
     changes: watch::Receiver<RecentChanges>,
-    state: StateReader,
 }
 
 impl Follower {
-    /// The page with everything new; `None` if nothing below the directory has changed.
-    fn next(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
-        let after = self.after;
-        let changed = self.changes.borrow_and_update().after(after);
-        let Some(changed) = changed else {
-            return Err(refusals::changes_expired(after).into());
-        };
-        let Some(last) = changed.last() else {
+    /// Waits for the next page with changes. `None`: the store has stopped.
+    async fn next(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
+        loop {
+            match self.read().await? {
+                Some(page) if !page.changes.is_empty() => return Ok(Some(page)),
+                Some(_) => {}
+                None if self.changes.changed().await.is_err() => return Ok(None),
+                None => {}
+            }
+        }
+    }
+
+    /// Looks at the next changed names. `None`: there are none.
+    async fn read(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
+        let (from, watched) = (self.position, self.watched.clone());
+        let changed = self.changes.borrow_and_update().after(from.after, PAGE_NAMES);
+        let changed = changed.ok_or_else(|| refusals::changes_expired(from.after))?;
+        if changed.is_empty() {
             return Ok(None);
-        };
-        self.after = last.stamp;
-        let changes = self.state.read(|view| {
-            let changes = changed_paths(view, self.directory, &changed)?;
-            // A right may be taken away, and the directory may get another place.
-            let allowed = match changes.is_empty() {
-                true => Ok(()),
-                false => self.reader.check(view, self.directory, "", &self.target),
-            };
-            Ok(allowed.map(|()| changes))
-        })?;
-        let changes = match changes {
-            Ok(changes) => changes,
-            Err(ScanError::Refused(refusal)) => return Err(refusal.into()),
-            Err(ScanError::Storage(error)) => return Err(error.into()),
-            Err(ScanError::TooManyRecords | ScanError::Undelivered) => return Err(Failure::TooSlow),
-        };
-        let page = v1::WatchPage {
-            stamp: self.after.0,
-            changes,
-        };
-        Ok((!page.changes.is_empty()).then_some(page))
+        }
+        let call = Call::of_tenant(self.tenant, self.backend.settings.request_timeout);
+        let scan = self
+            .backend
+            .scanner
+            .scan(&call, move |view| watched.page(view, &changed, from));
+        let (changes, position) = scan.await?;
+        self.position = position;
+        let stamp = position.after.0;
+        let page = v1::WatchPage { stamp, changes };
+        count_page(&mut self.memory, &page)?;
+        Ok(Some(page))
     }
 }
 
-/// The changed names below `directory`, each once, with what they stand for now.
-fn changed_paths(
-    view: &StateView<'_>,
-    directory: InodeId,
-    changed: &[Arc<ChangedNames>],
-) -> Result<Vec<v1::ChangedPath>, StorageError> {
-    let mut paths = Vec::new();
-    let mut seen = std::collections::HashSet::new();
-    for (parent, name) in changed.iter().flat_map(|changed| &changed.names) {
-        if !seen.insert((parent, name)) {
-            continue;
+impl Watched {
+    /// The changed names below the directory, each once, with what they stand for now; and where the next page begins.
+    fn page(
+        &self,
+        view: &StateView<'_>,
+        changed: &[Arc<ChangedNames>],
+        mut position: Position,
+    ) -> Result<(Vec<v1::ChangedPath>, Position), ScanError> {
+        let (mut paths, mut bytes) = (Vec::new(), 0);
+        let (mut seen, mut directories) = (HashSet::new(), HashMap::new());
+        let work = view.budget().work;
+        'entries: for entry in changed {
+            for (parent, name) in entry.names.iter().skip(position.names) {
+                if seen.len() >= PAGE_NAMES
+                    || bytes >= PAGE_BYTES
+                    || work - view.budget().work > MEDIUM.work / 2
+                {
+                    break 'entries;
+                }
+                position.names += 1;
+                view.spend(1)?;
+                if !seen.insert((parent, name)) {
+                    continue;
+                }
+                if !directories.contains_key(parent) {
+                    directories.insert(parent, path_below(view, self.directory, *parent)?);
+                }
+                let Some(Some(above)) = directories.get(parent) else {
+                    continue;
+                };
+                let entry = view.entry(*parent, name)?;
+                let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
+                let path = v1::ChangedPath {
+                    path: format!("{above}{name}"),
+                    node: node.transpose()?,
+                };
+                bytes += path.encoded_len();
+                paths.push(path);
+            }
+            position = Position {
+                after: entry.stamp,
+                names: 0,
+            };
         }
-        let Some(mut path) = path_below(view, directory, *parent)? else {
-            continue;
-        };
-        path.push_str(name);
-        let entry = view.entry(*parent, name)?;
-        let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
-        paths.push(v1::ChangedPath {
-            path,
-            node: node.transpose()?,
-        });
+        // A right may be taken away, and the directory may get another place.
+        if !paths.is_empty() {
+            self.reader.check(view, self.directory, "", &self.target)?;
+        }
+        Ok((paths, position))
     }
-    Ok(paths)
 }
 
 /// The path of `inode` seen from `top`, with a slash at the end unless it is empty; `None` if it is not below `top`, or
@@ -158,15 +204,17 @@ fn path_below(
     top: InodeId,
     mut inode: InodeId,
 ) -> Result<Option<String>, StorageError> {
-    let mut path = String::new();
+    let mut names = Vec::new();
     while inode != top {
         match view.directory(inode)? {
             Some(record) if record.deleted.is_none() && record.parent != InodeId::NONE => {
-                path.insert_str(0, &format!("{}/", record.name));
+                names.push(record.name);
                 inode = record.parent;
             }
             Some(_) | None => return Ok(None),
         }
     }
-    Ok(Some(path))
+    Ok(Some(
+        names.iter().rev().flat_map(|name| [name.as_str(), "/"]).collect(),
+    ))
 }

@@ -11,17 +11,17 @@ use minfs_proto::admin::{
     BlockProblem, CheckFilesRequest, CheckFilesResponse, FileCounts, FileProblem, FileState,
 };
 use minfs_proto::ids::ServerId;
-use minfs_proto::path::CleanPath;
+use minfs_proto::path::{CleanPath, InvalidPath, MAX_PATH_BYTES};
 use prost::Message;
 
 use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::locator::runs_of;
 use crate::actors::gateway::scanner::{ScanError, entry_at};
 use crate::actors::gateway::status::Failure;
 use crate::domain::access::Demand;
 use crate::domain::command::Refusal;
-use crate::domain::pieces::runs_of_file;
 use crate::domain::replica_map::{BlockView, Health, ReplicaMap};
 use crate::domain::state::{Entry, EntryKind, UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
@@ -52,7 +52,7 @@ pub(super) async fn check_files(
     };
     let after = match request.after.as_str() {
         "" => None,
-        given => Some(below(&path, CleanPath::parse(given)?)?),
+        given => Some(below(&path, position(given)?)?),
     };
     backend.confirm_leadership(call).await?;
     let reports = backend.neighbours.registry.reports(call).await?;
@@ -62,13 +62,22 @@ pub(super) async fn check_files(
             "the leader is new and waits for the reports of the DataServers",
         ));
     }
-    let now = Instant::now();
-    let time = call.deadline.for_service().saturating_duration_since(now);
-    let page = Page::new(&reports, request.max_problems, now + time / 2);
+    let page = Page::new(&reports, request.max_problems, call.deadline.halfway());
     let scan = backend
         .scanner
         .scan_large(call, move |view| page.fill(view, &path, after.as_ref()));
     scan.await
+}
+
+/// The path where a page ended. Renames make paths longer than a request may name them.
+fn position(path: &str) -> Result<CleanPath, InvalidPath> {
+    if path.len() <= MAX_PATH_BYTES {
+        return CleanPath::parse(path);
+    }
+    for name in path.split('/') {
+        CleanPath::parse(&format!("/{name}"))?;
+    }
+    Ok(CleanPath::root().child(path.trim_start_matches('/')))
 }
 
 /// Checks that a page of `path` can begin after `after`.
@@ -163,11 +172,11 @@ impl Page {
             bad_blocks: 0,
             described: Vec::new(),
         };
-        for used in runs_of_file(view, file)? {
-            self.examine(view, &used, &mut seen)?;
+        for used in runs_of(view, file) {
+            self.examine(view, &used?, &mut seen)?;
         }
-        self.counts.blocks += seen.blocks;
-        self.counts.bytes += file.size;
+        self.counts.blocks = self.counts.blocks.saturating_add(seen.blocks);
+        self.counts.bytes = self.counts.bytes.saturating_add(file.size);
         let (count, state) = match seen.worst {
             Health::Healthy => (&mut self.counts.healthy, FileState::FileHealthy),
             Health::OverReplicated => (&mut self.counts.over_replicated, FileState::FileOverReplicated),
@@ -203,7 +212,8 @@ impl Page {
         };
         let moved = view.moved_in(run.first, run.count)?;
         let mut blocks = self.replica_map.views(run, &moved);
-        while let Some(block) = blocks.next() {
+        while let Some((block, alike)) = blocks.next_alike() {
+            view.spend(1)?;
             let health = self.replica_map.health(&block, at_ms);
             seen.worst = seen.worst.max(health);
             // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
@@ -215,7 +225,7 @@ impl Page {
                 continue;
             }
             seen.corrupt |= !block.corrupt.is_empty();
-            seen.bad_blocks += 1;
+            seen.bad_blocks += alike;
             if seen.described.len() < BLOCKS_DESCRIBED {
                 seen.described
                     .push(self.describe(&block, before + block.block.0 - run.first.0));

@@ -78,8 +78,7 @@ async fn check_data_server(
         ));
     }
     let replica_map = ReplicaMap::from(reports);
-    let now = Instant::now();
-    let until = now + call.deadline.for_service().saturating_duration_since(now) / 2;
+    let until = call.deadline.halfway();
     let scan = move |view: &StateView<'_>| {
         let mut next = Some(BlockId(from.max(1)));
         while let Some(from) = next {

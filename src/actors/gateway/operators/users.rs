@@ -10,9 +10,8 @@ use minfs_proto::admin::{
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::guard::owner_of;
-use crate::actors::gateway::scanner::answer;
 use crate::actors::gateway::status::Failure;
-use crate::domain::command::{Refusal, UserChange, UserOp};
+use crate::domain::command::{Refusal, Subject, UserChange, UserOp};
 use crate::domain::state;
 use crate::domain::tables::ReadTables;
 use crate::encoding::{grant_to_proto, user_op_from_proto};
@@ -60,16 +59,17 @@ pub(super) async fn add_key(
 pub(super) async fn list_users(backend: &Backend, call: &Call) -> Result<ListUsersResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
-    let read = |view: &StateView<'_>| {
+    let read = move |view: &StateView<'_>| {
         let access = reader.look(view)?.access;
-        let is_admin = access.check_path(state::Right::Administer, "/").is_ok();
-        let users = view.users()?;
-        Ok(users
-            .into_iter()
-            .filter(|user| is_admin || access.is_by(&user.name))
-            .collect())
+        Ok(match &reader.subject {
+            Subject::User(own) if access.check_path(state::Right::Administer, "/").is_err() => {
+                Vec::from_iter(view.user(&own.user)?)
+            }
+            Subject::User(_) | Subject::Anyone => view.users()?,
+            Subject::DataServer => Vec::new(),
+        })
     };
-    let users: Vec<state::User> = answer(call, backend.scanner.state.read(|view| Ok(read(view)))?)?;
+    let users = backend.scanner.scan(call, read).await?;
     Ok(ListUsersResponse {
         users: users.into_iter().map(user_to_proto).collect(),
     })
@@ -100,7 +100,7 @@ pub(super) async fn get_key(
     request: GetKeyRequest,
 ) -> Result<GetKeyResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
-    let users = backend.scanner.state.read(|view| view.users())?;
+    let users = backend.scanner.scan(call, |view| Ok(view.users()?)).await?;
     let unknown = || Refusal::not_found(format!("there is no key {}", request.id));
     let user = holder_of(users, &request.id).ok_or_else(unknown)?;
     let secret = backend.secret_of(&user, &request.id)?.ok_or_else(unknown)?;

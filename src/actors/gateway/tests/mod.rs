@@ -46,6 +46,7 @@ use crate::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOpti
 mod bounds;
 mod checks;
 mod cluster;
+mod costs;
 mod data_servers;
 mod inline;
 mod lifecycle;
@@ -469,7 +470,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         min_write_replicas: 2,
         backup_to: None,
         max_file_size: LARGEST,
-        block_size: 4 << 20,
+        block_size: BLOCK,
         member_since_ms: 0,
         security: Default::default(),
     }

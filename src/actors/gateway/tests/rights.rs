@@ -187,6 +187,10 @@ impl Secured {
                 target,
                 ..Default::default()
             })),
+            Rpc::LocatePage => ask!(files.locate_page(v1::LocatePageRequest {
+                target,
+                ..Default::default()
+            })),
             Rpc::LocateEach => {
                 let files_asked = vec![v1::LocateRequest {
                     target,

@@ -1,0 +1,262 @@
+//! Locate, LocateEach and LocatePage: the blocks of files, and where they are.
+//!
+//! Invariant: only a client that has asked for pages gets less than all blocks of a file.
+
+use std::time::Instant;
+
+use minfs_proto::blocks::{MAX_INLINE_BYTES, PAGE_BLOCKS};
+use minfs_proto::ids::BlockId;
+use minfs_proto::{refusals, v1};
+use minfs_security::tickets::Operation;
+
+use super::reads::{block, existing, node};
+use super::refused;
+use crate::actors::gateway::about::path_of;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::locator::{Locator, expect_blocks, runs_of};
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
+use crate::connections::Encoded;
+use crate::domain::access::Demand;
+use crate::domain::command::{Refusal, Target};
+use crate::domain::state::{Entry, Stamp, UsedRun};
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::{LastLink, entry_at};
+use crate::domain::versions::place_at;
+use crate::encoding::{moment_from_proto, target_from_proto};
+use crate::storage::StorageError;
+use crate::storage::tables::StateView;
+
+/// The most files of one request.
+const MAX_FILES: usize = 1000;
+
+/// No more files are located when an answer has so many blocks, or so many bytes.
+const MAX_LOCATED: u64 = 10_000;
+const MAX_BYTES: usize = 1 << 20;
+
+/// The most bytes of contents for one file.
+const MAX_CONTENTS: usize = 1 << 20;
+
+/// The numbers of the fields that are encoded here.
+const BLOCKS: u32 = 2;
+const RESULTS: u32 = 1;
+const LOCATED: u32 = 1;
+
+/// The blocks of a file: a `LocateResponse`.
+pub(super) async fn locate(
+    backend: &Backend,
+    call: &Call,
+    request: v1::LocateRequest,
+) -> Result<Encoded, Failure> {
+    backend.neighbours.raft_node.await_read(call).await?;
+    Ok(locate_now(backend, call, request).await?.0)
+}
+
+/// The blocks of several files, of as many as fit into the answer and into half of its time: a `LocateEachResponse`.
+pub(super) async fn locate_each(
+    backend: &Backend,
+    call: &Call,
+    request: v1::LocateEachRequest,
+) -> Result<Encoded, Failure> {
+    let count = request.files.len();
+    if !(1..=MAX_FILES).contains(&count) {
+        let why = format!("a request must have 1 to {MAX_FILES} files, has {count}");
+        return Err(Refusal::invalid_argument(why).into());
+    }
+    let _request = backend.reserve(call, count * size_of::<v1::LocateRequest>())?;
+    backend.neighbours.raft_node.await_read(call).await?;
+    let (mut answer, mut blocks) = (backend.answer(call), 0);
+    let until = call.deadline.halfway();
+    for file in request.files {
+        let about = path_of(file.target.as_ref());
+        match locate_now(backend, call, file).await {
+            Ok((located, count)) => {
+                blocks += count;
+                answer.nest(RESULTS, located.nested(LOCATED)?)?;
+            }
+            Err(Failure::Refused(refusal)) => {
+                let mut trace = call.trace();
+                trace.deed.path = about;
+                backend.record_denial(&trace, &Failure::Refused(refusal.clone()));
+                let result = Some(v1::locate_result::Result::Refusal(refused(refusal)));
+                answer.push(RESULTS, &v1::LocateResult { result })?;
+            }
+            // The client asks for this file again. The others need not fail with it.
+            Err(Failure::NoMemory) if answer.bytes() > 0 => break,
+            Err(failure) => return Err(failure),
+        }
+        if blocks >= MAX_LOCATED || answer.bytes() >= MAX_BYTES || Instant::now() >= until {
+            break;
+        }
+    }
+    Ok(answer)
+}
+
+/// The blocks of a file, and how many they are. The node may read its state.
+async fn locate_now(
+    backend: &Backend,
+    call: &Call,
+    request: v1::LocateRequest,
+) -> Result<(Encoded, u64), Failure> {
+    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
+    let (reader, office, empty) = (
+        call.reader(),
+        backend.settings.tickets.clone(),
+        backend.answer(call),
+    );
+    let most = if call.takes_pages() {
+        PAGE_BLOCKS as u64
+    } else {
+        u64::MAX
+    };
+    let room = if request.contents { MAX_CONTENTS } else { 0 };
+    let scan = backend.scanner.scan(call, move |view| {
+        let look = reader.look(view)?;
+        let (name, entry) = existing(view, look.demand(), &target, at, LastLink::Follow)?;
+        if entry.is_directory() {
+            return Err(refusals::is_a_directory(&target).into());
+        }
+        let mut answer = empty.sibling();
+        expect_blocks(
+            view,
+            &answer,
+            entry.pieces().iter().map(|piece| piece.blocks()),
+            most,
+        )?;
+        let mut located = v1::LocateResponse {
+            needs_rewrite: entry.needs_rewrite(),
+            ..v1::LocateResponse::default()
+        };
+        let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
+        let (mut room, mut count) = (room, 0);
+        for used in runs_of(view, &entry) {
+            let used = used?;
+            for id in used.run.blocks().take(at_most(most - count)) {
+                answer.push(BLOCKS, &readable(view, &mut locator, &used, id, &mut room)?)?;
+                count += 1;
+            }
+            located.replication = located.replication.max(used.run.replication);
+            located.block_size = used.run.block_size;
+            if count == most {
+                break;
+            }
+        }
+        located.node = Some(node(view, name, entry, at)?);
+        answer.merge(&located)?;
+        Ok((answer, count))
+    });
+    scan.await
+}
+
+fn at_most(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
+}
+
+/// Some blocks of a file that was located before.
+pub(super) async fn locate_page(
+    backend: &Backend,
+    call: &Call,
+    mut request: v1::LocatePageRequest,
+) -> Result<v1::LocatePageResponse, Failure> {
+    let target = target_from_proto(request.target.take())?;
+    backend.neighbours.raft_node.await_read(call).await?;
+    let (reader, office) = (call.reader(), backend.settings.tickets.clone());
+    let scan = backend.scanner.scan(call, move |view| {
+        let entry = located_before(view, reader.look(view)?.demand(), &target, &request)?;
+        let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
+        let (mut page, mut room) = (v1::LocatePageResponse::default(), MAX_CONTENTS);
+        for used in runs_of(view, &entry) {
+            let used = used?;
+            let (first, count) = (used.run.first.0, used.run.count);
+            let mut skipped = 0;
+            if page.blocks.is_empty() {
+                let inside = request.offset.saturating_sub(page.offset);
+                skipped = match inside < used.bytes_in(first..first + count) {
+                    true => inside / used.run.block_size.max(1),
+                    false => count,
+                };
+                page.index = page.index.saturating_add(skipped);
+                page.offset = page.offset.saturating_add(used.bytes_in(first..first + skipped));
+            }
+            for id in first + skipped..first + count {
+                if page.blocks.len() == PAGE_BLOCKS {
+                    return Ok(page);
+                }
+                page.blocks
+                    .push(readable(view, &mut locator, &used, BlockId(id), &mut room)?);
+            }
+        }
+        Ok(page)
+    });
+    scan.await
+}
+
+/// The file that `request` describes: this very version if the state has it, or else one with the same content.
+fn located_before(
+    view: &StateView<'_>,
+    demand: Demand<'_>,
+    target: &Target,
+    request: &v1::LocatePageRequest,
+) -> Result<Entry, ScanError> {
+    let (at, version) = (moment_from_proto(request.at), Stamp(request.version));
+    let stored = if request.stored == 0 {
+        version
+    } else {
+        Stamp(request.stored)
+    };
+    let is_it = |entry: &Entry| entry.is_file() && entry.stored() == stored && entry.size == request.size;
+    // The second moment finds it when a directory above it was renamed or deleted.
+    let earlier = (at == Stamp::PRESENT).then_some(version.max(view.counters()?.horizon));
+    let mut why = Refusal::from(refusals::other_version_required(target));
+    for moment in [Some(at), earlier].into_iter().flatten() {
+        let place = match place_at(view, demand, target, moment, LastLink::Follow)? {
+            Ok(place) => place,
+            Err(refusal) => {
+                if moment == at && Failure::Refused(refusal.clone()).is_denial() {
+                    why = refusal;
+                }
+                continue;
+            }
+        };
+        let then = entry_at(view, place.directory, &place.name, version)?;
+        for entry in [then, place.entry].into_iter().flatten().filter(is_it) {
+            if demand.is_met(view, place.directory, &place.name, Some(&entry))? {
+                return Ok(entry);
+            }
+        }
+    }
+    Err(why.into())
+}
+
+/// A block for a reader. It has its content if the MetaServers have it and it fits into `room`, in bytes.
+fn readable(
+    view: &StateView<'_>,
+    locator: &mut Locator<'_, '_>,
+    used: &UsedRun,
+    id: BlockId,
+    room: &mut usize,
+) -> Result<v1::Block, ScanError> {
+    let mut block = block(locator.block(&used.run, id)?, used.bytes_of(id));
+    match content_of(view, used, room)? {
+        Some(content) => block.content = content.into(),
+        None if used.is_undelivered() => return Err(ScanError::Undelivered),
+        None => {}
+    }
+    Ok(block)
+}
+
+/// The content of a small run, if the MetaServers have it and it fits into `room`, in bytes.
+fn content_of(
+    view: &StateView<'_>,
+    used: &UsedRun,
+    room: &mut usize,
+) -> Result<Option<Vec<u8>>, StorageError> {
+    let size = at_most(used.bytes_of(used.run.first));
+    if used.run.count > 1 || size > MAX_INLINE_BYTES.min(*room) {
+        return Ok(None);
+    }
+    let content = view.content(used.run.first)?;
+    *room = room.saturating_sub(content.as_ref().map_or(0, Vec::len));
+    Ok(content)
+}

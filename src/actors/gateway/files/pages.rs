@@ -1,0 +1,85 @@
+//! Streams of pages. Each page is read in a transaction of its own, and is limited in names, work and bytes.
+
+use std::sync::Arc;
+
+use futures::stream::{self, StreamExt};
+use prost::Message;
+use tonic::codegen::BoxStream;
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::{Failure, status_of};
+use crate::connections::{Share, UNCOUNTED};
+use crate::storage::tables::StateView;
+
+/// Names in the first page, and in a page whose records are large.
+const FEW: usize = 64;
+
+/// Names in the other pages.
+const MANY: usize = 1000;
+
+/// A page ends when it has so many bytes. Clients accept 4 MiB.
+pub(super) const PAGE_BYTES: usize = 1 << 20;
+
+/// A stream of pages. `read` gets where a page begins and its size, and returns the page and where the next one begins.
+pub(super) fn pages<P, S>(
+    backend: Arc<Backend>,
+    asked_by: &Call,
+    first: S,
+    read: impl Fn(&StateView<'_>, S, usize) -> Result<(P, Option<S>), ScanError> + Send + Sync + 'static,
+) -> BoxStream<P>
+where
+    P: Message + 'static,
+    S: Clone + Send + Sync + 'static,
+{
+    let (read, trace, tenant) = (Arc::new(read), Arc::new(asked_by.trace()), asked_by.tenant);
+    let start = (Some(first), FEW, backend.memory(asked_by));
+    let pages = stream::try_unfold(start, move |(from, size, mut memory)| {
+        let (backend, read, trace) = (backend.clone(), read.clone(), trace.clone());
+        async move {
+            let Some(from) = from else {
+                return Ok(None);
+            };
+            // A long list takes longer than one request may. So each page has a time of its own.
+            let call = Call::of_tenant(tenant, backend.settings.request_timeout);
+            let scanner = &backend.scanner;
+            let page = async {
+                let many = match size {
+                    FEW => None,
+                    _ => {
+                        scanner
+                            .scan_medium(&call, |view| read(view, from.clone(), size))
+                            .await?
+                    }
+                };
+                let (page, next) = match many {
+                    Some(page) => page,
+                    None => {
+                        scanner
+                            .scan(&call, move |view| read(view, from.clone(), FEW))
+                            .await?
+                    }
+                };
+                count_page(&mut memory, &page)?;
+                Ok((page, next))
+            };
+            match page.await {
+                Ok((page, next)) => Ok(Some((page, (next, MANY, memory)))),
+                Err(failure) => {
+                    backend.record_denial(&trace, &failure);
+                    Err(status_of(failure, None))
+                }
+            }
+        }
+    });
+    pages.boxed()
+}
+
+/// tonic keeps the buffer of a stream's largest message until the stream ends. `memory` must live as long.
+pub(super) fn count_page(memory: &mut Share, page: &impl Message) -> Result<(), Failure> {
+    match page.encoded_len() {
+        ..=UNCOUNTED => Ok(()),
+        bytes => Ok(memory.grow_to(bytes)?),
+    }
+}

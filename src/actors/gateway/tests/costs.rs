@@ -1,0 +1,130 @@
+//! Large answers come in pages, and one user leaves room for the others.
+
+use minfs_proto::v1::file_system_client::FileSystemClient;
+use minfs_proto::v1::operation::Operation;
+use minfs_proto::v1::{self, ChangeRequest};
+use prost::Message;
+
+use super::*;
+
+/// A file with the most bytes of attributes.
+fn fat(path: &str) -> Operation {
+    Operation::Create(v1::Create {
+        target: Some(path.into()),
+        attributes: Some(v1::AttributeChange {
+            set_extended: [("user.fat".to_owned(), vec![7; 65_000])].into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    })
+}
+
+async fn change(files: &mut FileSystemClient<Channel>, operations: impl Iterator<Item = Operation>) {
+    let operations = operations.map(|operation| v1::Operation {
+        operation: Some(operation),
+    });
+    let request = ChangeRequest {
+        operations: operations.collect(),
+        atomic: true,
+    };
+    files.change(request).await.unwrap();
+}
+
+#[actix::test]
+async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts() {
+    const MOST: usize = (1 << 20) + (65 << 10);
+    let rig = Rig::leading().await;
+    let mut files = FileSystemClient::new(rig.channel.clone());
+    let target = || Some("/".into());
+    let watch = v1::WatchRequest {
+        target: target(),
+        after: 0,
+    };
+    let mut watch = files.watch(watch).await.unwrap().into_inner();
+    let names: Vec<String> = (100..250).map(|n| n.to_string()).collect();
+    for some in names.chunks(15) {
+        change(&mut files, some.iter().map(|name| fat(&format!("/{name}")))).await;
+    }
+
+    let (mut watched, mut last_stamp) = (Vec::new(), 0);
+    while watched.len() < names.len() {
+        let page = watch.message().await.unwrap().unwrap();
+        assert!(page.encoded_len() < MOST / 3 && page.stamp >= last_stamp);
+        last_stamp = page.stamp;
+        watched.extend(
+            page.changes
+                .into_iter()
+                .map(|change| change.path)
+                .filter(|path| !path.is_empty()),
+        );
+    }
+    assert_eq!(watched, names);
+
+    let list = v1::ListRequest {
+        target: target(),
+        ..Default::default()
+    };
+    let (mut pages, mut listed) = (files.list(list).await.unwrap().into_inner(), Vec::new());
+    while let Some(page) = pages.message().await.unwrap() {
+        assert!(page.encoded_len() < MOST);
+        listed.extend(page.nodes.into_iter().map(|node| node.name));
+    }
+    assert_eq!(listed, names);
+
+    let file = v1::LocateRequest {
+        target: Some("/100".into()),
+        ..Default::default()
+    };
+    let each = v1::LocateEachRequest {
+        files: vec![file; 1000],
+    };
+    let located = files.locate_each(each).await.unwrap().into_inner();
+    assert!(!located.results.is_empty() && located.encoded_len() < MOST);
+
+    let delete = |name: &String| {
+        Operation::Delete(v1::Delete {
+            target: Some(format!("/{name}").as_str().into()),
+            recursive: false,
+        })
+    };
+    change(&mut files, names.iter().map(delete)).await;
+    let history = v1::HistoryRequest {
+        target: target(),
+        deleted: true,
+    };
+    let (mut pages, mut deleted) = (files.history(history).await.unwrap().into_inner(), Vec::new());
+    while let Some(page) = pages.message().await.unwrap() {
+        assert!(page.encoded_len() < MOST);
+        deleted.extend(
+            page.versions
+                .into_iter()
+                .map(|version| version.node.unwrap().name),
+        );
+    }
+    assert_eq!(deleted, names);
+}
+
+#[actix::test]
+async fn a_user_who_fills_the_server_does_not_keep_another_out() {
+    let rig = Rig::leading().await;
+    let gate = Arc::new(Semaphore::new(0));
+    rig.with(move |neighbour, _| neighbour.on_read = Script::Hold(gate))
+        .await;
+    let stat = |user: &str| {
+        let mut request = tonic::Request::new(GetNodeInfoRequest { path: "/".into() });
+        request
+            .metadata_mut()
+            .insert("test-identity", format!("user {user}").parse().unwrap());
+        let mut client = rig.client.clone();
+        actix::spawn(async move { client.get_node_info(request).await })
+    };
+    let mut waiting = Vec::new();
+    for (user, admitted) in [("anna", 64), ("bob", 4)] {
+        waiting.extend((0..admitted).map(|_| stat(user)));
+        until("the reads wait", async || {
+            rig.with(|neighbour, _| neighbour.reads.len()).await == waiting.len()
+        })
+        .await;
+        assert_eq!(refused(stat(user).await.unwrap()).0, Code::ResourceExhausted);
+    }
+}

@@ -1,0 +1,331 @@
+//! The proposals that wait, and the order in which they are sent.
+//!
+//! Callers take turns. What a command costs is known only after it was applied, so a caller whose commands took long is
+//! throttled for some time: it has one log entry under way, with as many operations as take about [`SLOW`].
+//!
+//! Invariants: the proposals of one caller stay in order. A caller that has the cluster for itself never pauses.
+
+use std::collections::{HashMap, VecDeque};
+use std::rc::{Rc, Weak};
+use std::time::{Duration, Instant};
+
+use super::messages::ProposeError;
+use super::proposals::{MAX_BYTES, MAX_COMMANDS, Proposal};
+use crate::domain::command::{Command, Op, Refusal};
+use crate::storage::costs::Cost;
+
+/// What a command takes in the log besides its parameters of variable size, in bytes.
+const FIXED_BYTES: usize = 64;
+
+/// A caller whose commands in one entry took so long is throttled. Beside other callers it then pauses for as long again.
+const SLOW: Duration = Duration::from_millis(20);
+
+/// How long a caller stays throttled, and how long it counts as active.
+const MEMORY: Duration = Duration::from_secs(10);
+
+/// The limits of a caller whose commands took long.
+struct Throttle {
+    until: Instant,
+    paused_until: Instant,
+    /// Operations in its next entry. It doubles with each entry, until one takes long again.
+    window: usize,
+    /// Its proposals that are under way hold this.
+    under_way: Weak<()>,
+}
+
+/// The proposals that wait.
+#[derive(Default)]
+pub struct Queue {
+    /// Of each caller that has some, oldest first.
+    waiting: HashMap<Rc<str>, VecDeque<Proposal>>,
+    /// The keys of `waiting`, the next caller first.
+    turns: VecDeque<Rc<str>>,
+    len: usize,
+    /// How many of them are forwarded ones. A follower needs this number for every proposal that arrives.
+    forwarded: usize,
+    throttles: HashMap<String, Throttle>,
+    /// The last client that proposed, and until when another one counts as active.
+    last_client: String,
+    shared_until: Option<Instant>,
+}
+
+/// The proposals of the next log entry.
+#[derive(Default)]
+struct Batch {
+    proposals: Vec<Proposal>,
+    operations: usize,
+    bytes: usize,
+    is_full: bool,
+}
+
+impl Queue {
+    /// How many wait.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Adds one behind the others of its caller.
+    pub fn push(&mut self, proposal: Proposal) {
+        let caller = proposal.command.caller.tenant();
+        // Upkeep has no name.
+        if !caller.is_empty() && caller != self.last_client {
+            self.shared_until = (!self.last_client.is_empty()).then(|| Instant::now() + MEMORY);
+            caller.clone_into(&mut self.last_client);
+        }
+        self.add(proposal, VecDeque::push_back);
+    }
+
+    fn add(&mut self, mut proposal: Proposal, insert: fn(&mut VecDeque<Proposal>, Proposal)) {
+        self.len += 1;
+        self.forwarded += usize::from(proposal.forwarded);
+        proposal.under_way = None;
+        let caller = proposal.command.caller.tenant();
+        if let Some(own) = self.waiting.get_mut(caller) {
+            return insert(own, proposal);
+        }
+        let caller: Rc<str> = caller.into();
+        self.turns.push_back(caller.clone());
+        self.waiting.insert(caller, [proposal].into());
+    }
+
+    /// Puts proposals without a result back at the front, if they may be sent again. Answers the others with `Unknown`
+    /// and `why`.
+    pub fn put_back(&mut self, proposals: Vec<Proposal>, why: &str) {
+        for proposal in proposals.into_iter().rev() {
+            if proposal.may_be_sent_again() {
+                self.add(proposal, VecDeque::push_front);
+            } else {
+                proposal.answer(Err(ProposeError::Unknown(why.to_owned())));
+            }
+        }
+    }
+
+    /// Records that the commands of `caller` took long. Returns for how long it pauses.
+    pub fn charge(&mut self, caller: String, cost: Cost, now: Instant) -> Option<Duration> {
+        let is_shared = self.shared_until.is_some_and(|until| now < until);
+        let is_slow = cost.time >= SLOW;
+        self.throttles.retain(|_, throttle| now < throttle.until);
+        if caller.is_empty() || !(is_slow || is_shared || self.throttles.contains_key(&caller)) {
+            return None;
+        }
+        let pause = (is_slow && is_shared).then_some(cost.time);
+        let window = (cost.operations as f64 * SLOW.div_duration_f64(cost.time)) as usize;
+        let before = self.throttles.remove(&caller);
+        let throttle = Throttle {
+            until: now + MEMORY,
+            paused_until: now + pause.unwrap_or_default(),
+            window: window.clamp(1, MAX_COMMANDS),
+            under_way: before.map(|before| before.under_way).unwrap_or_default(),
+        };
+        self.throttles.insert(caller, throttle);
+        pause
+    }
+
+    /// Removes the next proposals that share a log entry. Drops those whose callers have stopped waiting. `prepare`
+    /// completes each command. If it refuses one, the caller gets the refusal.
+    pub fn next_batch(
+        &mut self,
+        now: Instant,
+        mut prepare: impl FnMut(&mut Command) -> Result<(), Refusal>,
+    ) -> Vec<Proposal> {
+        let (mut batch, mut skipped) = (Batch::default(), Vec::new());
+        while !batch.is_full
+            && let Some(caller) = self.turns.pop_front()
+        {
+            let throttle = self
+                .throttles
+                .get(&*caller)
+                .filter(|throttle| now < throttle.until);
+            let must_wait = throttle.is_some_and(|throttle| {
+                // A batch is answered as a whole, so others do not share one with it.
+                !batch.proposals.is_empty()
+                    || now < throttle.paused_until
+                    || throttle.under_way.strong_count() > 0
+            });
+            if must_wait {
+                skipped.push(caller);
+                continue;
+            }
+            let window = throttle.map(|throttle| throttle.window);
+            let before = batch.proposals.len();
+            self.take_of(
+                &caller,
+                window.unwrap_or(MAX_COMMANDS),
+                &mut batch,
+                now,
+                &mut prepare,
+            );
+            let got_its_turn = batch.proposals.len() > before;
+            if let Some(throttle) = self
+                .throttles
+                .get_mut(&*caller)
+                .filter(|_| window.is_some() && got_its_turn)
+            {
+                let under_way = Rc::new(());
+                throttle.under_way = Rc::downgrade(&under_way);
+                throttle.window = (2 * throttle.window).min(MAX_COMMANDS);
+                batch.proposals[0].under_way = Some(under_way);
+                batch.is_full = true;
+            }
+            match self.waiting.get(&caller).is_some_and(|own| !own.is_empty()) {
+                true if got_its_turn => self.turns.push_back(caller),
+                true => skipped.push(caller),
+                false => drop(self.waiting.remove(&caller)),
+            }
+        }
+        skipped
+            .into_iter()
+            .rev()
+            .for_each(|caller| self.turns.push_front(caller));
+        batch.proposals
+    }
+
+    /// Moves the proposals of one caller into `batch`, until it is full or has `most` operations.
+    fn take_of(
+        &mut self,
+        caller: &str,
+        most: usize,
+        batch: &mut Batch,
+        now: Instant,
+        prepare: &mut impl FnMut(&mut Command) -> Result<(), Refusal>,
+    ) {
+        let Some(own) = self.waiting.get_mut(caller) else {
+            return;
+        };
+        while !batch.is_full
+            && let Some(mut proposal) = own.pop_front()
+        {
+            let operations = batch.operations + proposal.command.op.client_ops().len().max(1);
+            let bytes = batch.bytes + FIXED_BYTES + proposal.command.op.size_hint();
+            let is_wanted = !proposal.is_abandoned(now);
+            if is_wanted && !batch.proposals.is_empty() && (operations > most || bytes > MAX_BYTES) {
+                own.push_front(proposal);
+                batch.is_full = true;
+                return;
+            }
+            self.len -= 1;
+            self.forwarded -= usize::from(proposal.forwarded);
+            if !is_wanted {
+                continue;
+            }
+            if let Err(refusal) = prepare(&mut proposal.command) {
+                proposal.reject(ProposeError::Refused(refusal));
+                continue;
+            }
+            batch.operations = operations;
+            // With the plan that it has now.
+            batch.bytes += FIXED_BYTES + proposal.command.op.size_hint();
+            // A backup has the state between two entries. So nothing that comes after its snapshot is in the same entry.
+            batch.is_full = proposal.command.op.creates_snapshot();
+            batch.proposals.push(proposal);
+        }
+    }
+
+    /// Removes the forwarded proposals: only a leader may answer them.
+    pub fn take_forwarded(&mut self) -> Vec<Proposal> {
+        match self.forwarded {
+            0 => Vec::new(),
+            _ => self.take_where(|proposal| proposal.forwarded),
+        }
+    }
+
+    /// Removes the proposals whose command matches.
+    pub fn take_matching(&mut self, matches: impl Fn(&Op) -> bool) -> Vec<Proposal> {
+        self.take_where(|proposal| matches(&proposal.command.op))
+    }
+
+    fn take_where(&mut self, matches: impl Fn(&Proposal) -> bool) -> Vec<Proposal> {
+        (self.len, self.forwarded) = (0, 0);
+        let mut taken = Vec::new();
+        for caller in std::mem::take(&mut self.turns) {
+            for proposal in self.waiting.remove(&caller).unwrap_or_default() {
+                match matches(&proposal) {
+                    true => taken.push(proposal),
+                    false => self.add(proposal, VecDeque::push_back),
+                }
+            }
+        }
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::messages::Propose;
+    use super::super::proposals::Waiter;
+    use super::*;
+    use crate::actors::testing::create;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn push(queue: &mut Queue, caller: &str, count: usize) -> Vec<Waiter> {
+        let push = |_| {
+            let (proposal, waiter) = Proposal::new(Propose {
+                op: create("/f"),
+                request_id: None,
+                caller: caller.into(),
+                deadline: Instant::now() + Duration::from_secs(3600),
+                forwarded: false,
+            });
+            queue.push(proposal);
+            waiter
+        };
+        (0..count).map(push).collect()
+    }
+
+    fn next(queue: &mut Queue, now: Instant) -> Vec<Proposal> {
+        queue.next_batch(now, |_| Ok(()))
+    }
+
+    fn callers(batch: &[Proposal]) -> Vec<&str> {
+        batch
+            .iter()
+            .map(|proposal| proposal.command.caller.tenant())
+            .collect()
+    }
+
+    fn cost(ms: u32, operations: usize) -> Cost {
+        let time = ms * MS;
+        Cost { time, operations }
+    }
+
+    #[test]
+    fn a_caller_does_not_wait_behind_all_proposals_of_another() {
+        let mut queue = Queue::default();
+        let _waiters = (push(&mut queue, "anna", 4000), push(&mut queue, "bob", 1));
+        assert_eq!(callers(&next(&mut queue, Instant::now())), ["anna"; MAX_COMMANDS]);
+        assert_eq!(callers(&next(&mut queue, Instant::now()))[..2], ["bob", "anna"]);
+        assert_eq!(queue.len(), 4001 - 2 * MAX_COMMANDS);
+    }
+
+    #[test]
+    fn a_slow_caller_has_one_small_entry_under_way_and_pauses_for_others() {
+        let mut queue = Queue::default();
+        let _waiters = (push(&mut queue, "anna", 100), push(&mut queue, "bob", 1));
+        let now = Instant::now();
+        assert_eq!(queue.charge("anna".into(), cost(50, 6), now), Some(50 * MS));
+        assert_eq!(callers(&next(&mut queue, now)), ["bob"]);
+        assert!(next(&mut queue, now + 49 * MS).is_empty());
+
+        let _waiter = push(&mut queue, "bob", 1);
+        let under_way = next(&mut queue, now + 50 * MS);
+        assert_eq!(callers(&under_way), ["anna"; 2]);
+        assert_eq!(callers(&next(&mut queue, now + 50 * MS)), ["bob"]);
+        assert!(next(&mut queue, now + 50 * MS).is_empty());
+        drop(under_way);
+        assert_eq!(next(&mut queue, now + 50 * MS).len(), 4, "that entry was fast");
+        assert_eq!(next(&mut queue, now + MEMORY).len(), 94);
+    }
+
+    #[test]
+    fn a_caller_that_is_alone_does_not_pause() {
+        let mut queue = Queue::default();
+        let _waiters = (push(&mut queue, "anna", 3000), push(&mut queue, "", 1));
+        let now = Instant::now();
+        assert_eq!(queue.charge("anna".into(), cost(19, 1000), now), None);
+        let under_way = [next(&mut queue, now), next(&mut queue, now)];
+        assert_eq!(under_way.each_ref().map(Vec::len), [MAX_COMMANDS; 2]);
+        assert_eq!(queue.charge("anna".into(), cost(40, 1000), now), None);
+        assert_eq!(next(&mut queue, now).len(), 500);
+    }
+}

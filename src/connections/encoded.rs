@@ -1,0 +1,261 @@
+//! A response that is encoded while it is built, within a memory budget.
+//!
+//! A response with a million elements takes several times its size as structs, and tonic would encode and drop them on the
+//! thread that serves all others. Protobuf allows the fields of a message in any order, so elements can be appended one by one.
+//!
+//! Invariant: all but its first [`UNCOUNTED`] bytes are in the budget before they are allocated.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http_body::Frame;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::Status;
+
+use super::admission::status_trailers;
+use super::fairness::{Exhausted, Share};
+
+/// So many bytes take nothing from the budget: the limit on the number of requests limits them.
+pub const UNCOUNTED: usize = 16 << 10;
+
+/// A chunk is closed at this size, in bytes.
+const CHUNK: usize = 256 << 10;
+
+/// The bytes of a protobuf message.
+#[derive(Debug)]
+pub struct Encoded {
+    closed: Vec<Vec<u8>>,
+    open: Vec<u8>,
+    len: usize,
+    share: Share,
+}
+
+impl Encoded {
+    /// A message without fields. It takes its memory from `share`.
+    pub fn new(share: Share) -> Self {
+        Encoded {
+            closed: Vec::new(),
+            open: Vec::new(),
+            len: 0,
+            share,
+        }
+    }
+
+    /// Another message without fields, of the same tenant.
+    pub fn sibling(&self) -> Self {
+        Encoded::new(self.share.sibling())
+    }
+
+    /// Its size in bytes.
+    pub fn bytes(&self) -> usize {
+        self.len
+    }
+
+    /// Checks that `bytes` more would fit now, so that work which cannot end does not begin.
+    ///
+    /// # Errors
+    /// They would not.
+    pub fn expect(&self, bytes: u64) -> Result<(), Exhausted> {
+        match usize::try_from(bytes).map_err(|_| Exhausted)? {
+            ..=UNCOUNTED => Ok(()),
+            bytes => self.share.could_grow_by(bytes),
+        }
+    }
+
+    /// Adds the fields of `message`.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn merge(&mut self, message: &impl Message) -> Result<(), Exhausted> {
+        message.encode_raw(self.room(message.encoded_len())?);
+        Ok(())
+    }
+
+    /// Adds `message` as the field `tag`, or as its next element.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn push(&mut self, tag: u32, message: &impl Message) -> Result<(), Exhausted> {
+        self.begin_field(tag, message.encoded_len())?;
+        self.merge(message)
+    }
+
+    /// The same for a message that is encoded already.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn nest(&mut self, tag: u32, inner: Encoded) -> Result<(), Exhausted> {
+        self.begin_field(tag, inner.len)?;
+        drop(inner.share);
+        if !inner.closed.is_empty() {
+            self.count(inner.len - inner.open.len())?;
+            self.closed.push(std::mem::take(&mut self.open));
+            self.closed.extend(inner.closed);
+        }
+        self.room(inner.open.len())?.extend_from_slice(&inner.open);
+        Ok(())
+    }
+
+    /// A message that has this one as its field `tag`.
+    ///
+    /// # Errors
+    /// The budget is exhausted.
+    pub fn nested(self, tag: u32) -> Result<Encoded, Exhausted> {
+        let mut outer = self.sibling();
+        outer.nest(tag, self)?;
+        Ok(outer)
+    }
+
+    fn begin_field(&mut self, tag: u32, len: usize) -> Result<(), Exhausted> {
+        let bytes = prost::encoding::key_len(tag) + prost::length_delimiter_len(len);
+        let room = self.room(bytes)?;
+        encode_key(tag, WireType::LengthDelimited, room);
+        encode_varint(len as u64, room);
+        Ok(())
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.len += bytes;
+        match self.len {
+            ..=UNCOUNTED => Ok(()),
+            len => self
+                .share
+                .grow_to(len.next_power_of_two().min(len.next_multiple_of(CHUNK))),
+        }
+    }
+
+    /// Counts `bytes`, and returns where the caller must append exactly so many.
+    fn room(&mut self, bytes: usize) -> Result<&mut Vec<u8>, Exhausted> {
+        self.count(bytes)?;
+        if !self.open.is_empty() && self.open.len() + bytes > CHUNK {
+            let mut full = std::mem::replace(&mut self.open, Vec::with_capacity(CHUNK));
+            full.shrink_to_fit();
+            self.closed.push(full);
+        }
+        self.open
+            .reserve(bytes.max(if self.open.is_empty() { 64 } else { 0 }));
+        Ok(&mut self.open)
+    }
+
+    /// A response that [`Limited`](super::Limited) sends with these bytes in place of its message, which is an `M`.
+    pub fn into_response<M: Message + Default>(self) -> tonic::Response<M> {
+        let mut response = tonic::Response::new(M::default());
+        let replacement = Replacement(Arc::new(Mutex::new(Some(self))));
+        response.extensions_mut().insert(replacement);
+        response
+    }
+}
+
+/// The real message, among the extensions of a response.
+#[derive(Clone)]
+pub(super) struct Replacement(Arc<Mutex<Option<Encoded>>>);
+
+impl Replacement {
+    /// The body of the response.
+    pub(super) fn into_body(self) -> Option<EncodedBody> {
+        let encoded = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let mut chunks = encoded.closed;
+        chunks.push(encoded.open);
+        // gRPC's prefix: not compressed, and the length. Budgets are far below 4 GiB.
+        let [a, b, c, d] = u32::try_from(encoded.len).unwrap_or(u32::MAX).to_be_bytes();
+        chunks[0].splice(..0, [0, a, b, c, d]);
+        Some(EncodedBody {
+            chunks: chunks.into_iter(),
+            ended: false,
+            _share: encoded.share,
+        })
+    }
+}
+
+/// One message, and the status OK.
+pub(super) struct EncodedBody {
+    chunks: std::vec::IntoIter<Vec<u8>>,
+    ended: bool,
+    _share: Share,
+}
+
+impl EncodedBody {
+    /// Whether it is sent in several frames.
+    pub(super) fn is_large(&self) -> bool {
+        self.chunks.len() > 1
+    }
+}
+
+impl http_body::Body for EncodedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match self.chunks.next() {
+            Some(chunk) => Some(Ok(Frame::data(chunk.into()))),
+            None if std::mem::replace(&mut self.ended, true) => None,
+            None => Some(Ok(status_trailers(&Status::ok("")))),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use minfs_proto::dfs::{GetNodeInfoResponse, ReplicaData, StatInfo};
+
+    use super::*;
+    use crate::connections::{FairBudget, Tenant};
+
+    fn replica(n: usize) -> ReplicaData {
+        ReplicaData {
+            id: n.to_string(),
+            ds_node: "x".repeat(n % 300),
+            path: String::new(),
+        }
+    }
+
+    #[test]
+    fn it_has_the_bytes_that_prost_makes_and_counts_until_it_is_sent() {
+        let budget = FairBudget::new(8 << 20);
+        for count in [0, 1, 200, 10_000] {
+            let mut info = StatInfo {
+                path: "/f".to_owned(),
+                ..StatInfo::default()
+            };
+            let mut encoded = Encoded::new(budget.share(Tenant::default()));
+            encoded.merge(&info).unwrap();
+            info.replica_data = (0..count).map(replica).collect();
+            info.replica_data
+                .iter()
+                .for_each(|replica| encoded.push(5, replica).unwrap());
+            let mut response = encoded.nested(1).unwrap().into_response::<GetNodeInfoResponse>();
+            let body = response.extensions_mut().remove::<Replacement>().unwrap();
+            let body = body.into_body().unwrap();
+
+            let expected = GetNodeInfoResponse {
+                stat_info: Some(info),
+            }
+            .encode_to_vec();
+            let length = u32::try_from(expected.len()).unwrap().to_be_bytes();
+            assert!(body.chunks.as_slice().concat() == [&[0][..], &length, &expected].concat());
+            assert_eq!(budget.taken() >= expected.len(), expected.len() > UNCOUNTED);
+            drop(body);
+            assert_eq!(budget.taken(), 0);
+        }
+    }
+
+    #[test]
+    fn it_does_not_grow_beyond_the_budget() {
+        let mut encoded = Encoded::new(FairBudget::new(1 << 20).share(Tenant::default()));
+        assert_eq!(encoded.expect(1 << 20), Ok(()));
+        assert_eq!(encoded.expect((1 << 20) + 1), Err(Exhausted));
+        let pushed = (0..100_000).try_for_each(|n| encoded.push(5, &replica(n)));
+        assert_eq!(pushed, Err(Exhausted));
+        assert!(encoded.bytes() < (1 << 20) + 400);
+    }
+}

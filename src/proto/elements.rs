@@ -1,0 +1,156 @@
+//! Counts the elements of a request before it is decoded.
+//!
+//! An empty element takes two bytes in a message and hundreds as a struct. So the limit on a request's bytes does not limit
+//! the memory and the time that decoding takes.
+
+use std::any::TypeId;
+
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use tonic::Status;
+
+use crate::v1;
+
+/// The most operations or files of one request.
+const MAX_ELEMENTS: usize = 1000;
+
+/// The most fields in all operations of a request: those of each operation and of its attributes. Each part of a composed
+/// file and each extended attribute is a field.
+const MAX_FIELDS: usize = 65_536;
+
+/// Smaller messages are harmless, in bytes.
+const SMALL: usize = 2 << 10;
+
+/// Checks the encoded message of the type `M`. What is malformed passes: decoding refuses it.
+pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), Status> {
+    let is = |request: TypeId| message.len() > SMALL && TypeId::of::<M>() == request;
+    if is(TypeId::of::<v1::ChangeRequest>()) {
+        check_count(message, 1, "operations")?;
+        check_fields(message)?;
+    } else if is(TypeId::of::<v1::LocateEachRequest>()) {
+        check_count(message, 1, "files")?;
+    } else if is(TypeId::of::<v1::Block>()) {
+        check_count(message, 2, "locations")?;
+        check_count(message, 8, "locations")?;
+    }
+    Ok(())
+}
+
+fn check_count(message: &[u8], tag: u32, what: &str) -> Result<(), Status> {
+    match fields(message).filter(|field| field.0 == tag).count() {
+        ..=MAX_ELEMENTS => Ok(()),
+        count => Err(Status::invalid_argument(format!(
+            "a request must have 1 to {MAX_ELEMENTS} {what}, has {count}"
+        ))),
+    }
+}
+
+fn check_fields(request: &[u8]) -> Result<(), Status> {
+    let operations = fields(request).filter(|field| field.0 == 1);
+    let mut all = operations
+        .flat_map(|(_, operation)| fields(operation))
+        .flat_map(|(kind, operation)| {
+            fields(operation).flat_map(move |(tag, value)| {
+                let attributes = if Some(tag) == attributes_in(kind) {
+                    value
+                } else {
+                    &[]
+                };
+                std::iter::once(()).chain(fields(attributes).map(drop))
+            })
+        });
+    match all.nth(MAX_FIELDS) {
+        None => Ok(()),
+        Some(()) => Err(Status::invalid_argument(format!(
+            "the operations of a request can have {MAX_FIELDS} fields, parts and extended attributes together"
+        ))),
+    }
+}
+
+/// The number of the field `attributes` in the operation that is this field of `Operation`.
+fn attributes_in(operation: u32) -> Option<u32> {
+    match operation {
+        1 | 12 => Some(4), // create, compose
+        4 => Some(2),      // set_attributes
+        11 => Some(6),     // finalize
+        16 => Some(5),     // put
+        _ => None,
+    }
+}
+
+/// The number of each field, and its bytes if it has a length.
+fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        if message.is_empty() {
+            return None;
+        }
+        let (tag, wire_type) = decode_key(&mut message).ok()?;
+        if wire_type != WireType::LengthDelimited {
+            skip_field(wire_type, tag, &mut message, DecodeContext::default()).ok()?;
+            return Some((tag, &[][..]));
+        }
+        let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+        Some((tag, message.split_off(..length)?))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use v1::operation::Operation;
+
+    use super::*;
+
+    fn passes<M: Message + 'static>(message: M) -> bool {
+        check::<M>(&message.encode_to_vec()).is_ok()
+    }
+
+    fn change(operation: Operation, count: usize) -> v1::ChangeRequest {
+        let operation = Some(operation);
+        v1::ChangeRequest {
+            operations: vec![v1::Operation { operation }; count],
+            atomic: false,
+        }
+    }
+
+    #[test]
+    fn a_request_has_a_thousand_elements() {
+        for (count, expected) in [(1000, true), (1001, false)] {
+            let operation = Operation::Delete(v1::Delete::default());
+            assert_eq!(passes(change(operation, count)), expected);
+            let file = v1::LocateRequest {
+                contents: true,
+                ..Default::default()
+            };
+            let files = vec![file; count];
+            assert_eq!(passes(v1::LocateEachRequest { files }), expected);
+            let block = v1::Block {
+                locations: vec!["a".to_owned(); count],
+                ..Default::default()
+            };
+            assert_eq!(passes(block), expected);
+        }
+    }
+
+    #[test]
+    fn the_attributes_of_every_operation_count_and_content_does_not() {
+        macro_rules! with {
+            ($attributes:ident: $($kind:ident)*) => {
+                [$(Operation::$kind(v1::$kind { attributes: $attributes.clone(), ..Default::default() })),*]
+            };
+        }
+        for (names, expected) in [(MAX_FIELDS - 1, true), (MAX_FIELDS, false)] {
+            let attributes = Some(v1::AttributeChange {
+                remove_extended: vec![String::new(); names],
+                ..Default::default()
+            });
+            for operation in with!(attributes: Create SetAttributes Finalize Compose Put) {
+                assert_eq!(passes(change(operation, 1)), expected);
+            }
+        }
+        let put = v1::Put {
+            content: [8, 0].repeat(8 << 10).into(),
+            ..Default::default()
+        };
+        assert!(passes(change(Operation::Put(put), 60)));
+    }
+}
