@@ -249,13 +249,13 @@ fn every_key_changes_its_setting() {
     check("security.legacy_networks", "[10.1.0.0/16]", &|c| {
         c.security.legacy_networks = vec!["10.1.0.0/16".parse().unwrap()]
     });
-    check("security.open_to_all", "true", &|c| c.security.open_to_all = true);
     check("security.legacy_user", "old", &|c| {
         c.security.legacy_user = "old".into()
     });
     check("security.legacy_data_servers", "[ds-1]", &|c| {
         c.security.legacy_data_servers = vec!["ds-1".into()]
     });
+    check("security.open_to_all", "true", &|c| c.security.open_to_all = true);
     check("logging.level", "\"warn,minfs=debug\"", &|c| {
         c.logging.level = "warn,minfs=debug".into()
     });

@@ -1,6 +1,6 @@
-//! Applies the commands of a committed log entry to the state.
+//! Applies a committed command to the state.
 //!
-//! Every node calls [`apply`] for every committed entry, in the order of the log. The result depends only on the
+//! Every node calls [`apply`] for every committed command, in the order of the log. The result depends only on the
 //! state and the commands, so all nodes get the same state and the same answers.
 //!
 //! Invariants:
@@ -14,28 +14,21 @@ use minfs_proto::refusals;
 use super::access::Access;
 use super::command::{Applied, ClientOp, Command, Condition, Group, Op, Outcome, Refusal, UpkeepOp};
 use super::past::Cause;
-use super::state::{Counters, Directory, WITH_LIMITS};
+use super::quotas::Quotas;
+use super::state::{Counters, Directory, Right, Stamp, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
+use super::tree::{LastLink, place_of};
 use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
     allocations, compose, epoch, expiry, forget, format, inline, keys, namespace, replicas, requests,
     restore, servers, users, writes,
 };
 
-/// Applies the commands of one log entry.
+/// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
 ///
 /// # Errors
 /// Only errors of the tables. The caller must then discard the whole batch.
-pub fn apply<T: Tables>(tables: &mut T, commands: &[Command]) -> Result<Vec<Applied>, T::Error> {
-    let mut spent = 0;
-    let each = commands
-        .iter()
-        .map(|command| apply_once(tables, command, &mut spent));
-    each.collect()
-}
-
-/// Applies a command, unless it is a repeat. `spent`: the work of the entry so far.
-fn apply_once<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
+pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
     let Some(id) = &command.request_id else {
         return perform_bounded(tables, command, spent);
@@ -115,7 +108,10 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                 perform_with_stamp(tables, command, &access, time_ms, op)
             };
             match atomic {
-                true => perform_all(tables, ops, change),
+                true => {
+                    let deferred = deferred_quotas(tables, command, &access, ops)?;
+                    perform_all(tables, ops, change, deferred)
+                }
                 false => perform_each(tables, ops, change),
             }
         }
@@ -145,7 +141,7 @@ fn perform_with_stamp<T: Tables>(
         caller: &command.caller.name,
         access,
     };
-    let applied = perform_client_op(tables, cause, op, command.max_file_size)?;
+    let applied = perform_client_op(tables, cause, op, command)?;
     if applied.is_ok() {
         let counters = tables.counters()?;
         tables.put_counters(Counters {
@@ -173,6 +169,7 @@ fn perform_all<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
     ops: &[ClientOp],
     change: impl Fn(&mut Metered<'t, T>, &ClientOp) -> Result<Applied, Stop<T::Error>>,
+    deferred: Option<Quotas>,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_part()?;
     let mut answers = Vec::with_capacity(ops.len());
@@ -188,8 +185,46 @@ fn perform_all<'t, T: Tables>(
         tables.roll_back()?;
         return failure;
     }
-    tables.keep_part();
+    match deferred.map_or(Ok(Ok(())), |before| before.check_since(tables)) {
+        Ok(Ok(())) => tables.keep_part(),
+        failure => {
+            tables.roll_back()?;
+            return failure.map(|refused| refused.map(|()| Outcome::Changed));
+        }
+    }
     Ok(Ok(Outcome::Group(answers)))
+}
+
+/// Whether a command composes a file and deletes something, all or none: that is how a multipart upload ends. The quotas judge
+/// both together, because the parts and the file have the same blocks.
+fn replaces_parts(command: &Command) -> bool {
+    let is_join = |ops: &[ClientOp]| matches!(ops, [ClientOp::Compose { .. }, ClientOp::Delete { .. }]);
+    // Only commands of a format with limits have a largest file.
+    command.max_file_size.is_some()
+        && matches!(&command.op, Op::Group(Group { ops, atomic: true }) if is_join(ops))
+}
+
+/// The quotas above the composed file as they are now, if the command [`replaces_parts`].
+fn deferred_quotas<T: ReadTables>(
+    tables: &T,
+    command: &Command,
+    access: &Access,
+    ops: &[ClientOp],
+) -> Result<Option<Quotas>, T::Error> {
+    let Some(ClientOp::Compose { target, .. }) = ops.first().filter(|_| replaces_parts(command)) else {
+        return Ok(None);
+    };
+    let place = place_of(
+        tables,
+        access.to(Right::Write),
+        target,
+        Stamp::PRESENT,
+        LastLink::Follow,
+    )?;
+    place
+        .ok()
+        .map(|place| Quotas::at(tables, place.directory))
+        .transpose()
 }
 
 /// Carries out changes each by itself, as many as the work allows.
@@ -220,7 +255,7 @@ fn perform_client_op<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     op: &ClientOp,
-    max_size: Option<u64>,
+    command: &Command,
 ) -> Result<Applied, T::Error> {
     match op {
         ClientOp::Create {
@@ -312,7 +347,8 @@ fn perform_client_op<T: Tables>(
                 checksums,
                 attributes,
                 condition: *condition,
-                max_size,
+                max_size: command.max_file_size,
+                is_judged_later: replaces_parts(command),
             };
             compose::compose(tables, cause, target, composition)
         }

@@ -38,6 +38,8 @@ pub(super) struct Composition<'a> {
     pub(super) condition: Condition,
     /// The largest file, in bytes.
     pub(super) max_size: Option<u64>,
+    /// The caller checks the quotas, at the end of the command.
+    pub(super) is_judged_later: bool,
 }
 
 /// What a composition takes from one run.
@@ -98,6 +100,7 @@ pub(super) fn compose<T: Tables>(
         attributes,
         condition,
         max_size,
+        is_judged_later,
     } = composition;
     let place = allowed!(place_to_write(tables, cause, target)?);
     allowed!(check_condition(target, &place, condition));
@@ -141,7 +144,10 @@ pub(super) fn compose<T: Tables>(
     {
         return Ok(Err(refusals::beyond_largest_file(size, most, target).into()));
     }
-    let claim = Claim::of(slices.iter().map(|slice| &slice.used));
+    let claim = match is_judged_later {
+        true => Claim::Deferred,
+        false => Claim::of(slices.iter().map(|slice| &slice.used)),
+    };
     if let Err(refusal) = check_growth(tables, &place, size, successor, claim)? {
         abandon_refused(tables, cause.now_ms, &Vec::from_iter(writes))?;
         return Ok(Err(refusal));

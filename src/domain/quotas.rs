@@ -35,6 +35,8 @@ pub(super) enum Claim {
     New,
     /// It does not: the growth ends a write that has its own reservation.
     Reserved,
+    /// No quota is asked yet: [`Quotas::check_since`] follows.
+    Deferred,
 }
 
 impl Claim {
@@ -96,6 +98,7 @@ pub(super) fn check_claim<T: ReadTables>(
         let open = match claim {
             Claim::New => record.reserved.growth,
             Claim::Reserved => Totals::default(),
+            Claim::Deferred => break,
         };
         if let Some(excess) = Excess::of(&record, open, more).filter(|_| !except.contains(&inode)) {
             return Ok(Err(excess.refusal(tables, inode)?));
@@ -212,6 +215,18 @@ impl Quotas {
         self.first(tables, |record| {
             Excess::of(record, record.reserved.growth, growth).or_else(|| Excess::of_open(record, size))
         })
+    }
+
+    /// Checks what the directories have grown by since they were read.
+    pub(super) fn check_since<T: ReadTables>(&self, tables: &T) -> Result<Result<(), Refusal>, T::Error> {
+        for (inode, before) in &self.0 {
+            if let Some(now) = tables.directory(*inode)?
+                && let Some(excess) = Excess::of(before, now.reserved.growth, used(&now).minus(used(before)))
+            {
+                return Ok(Err(excess.refusal(tables, *inode)?));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Checks that all open writes together may have `size` bytes more.

@@ -8,7 +8,7 @@ use std::any::TypeId;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 
-use crate::v1;
+use crate::{blocks, dfs, v1};
 
 /// The most operations or files of one request.
 const MAX_ELEMENTS: usize = 1000;
@@ -31,6 +31,11 @@ pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), Status> {
     } else if is(TypeId::of::<v1::Block>()) {
         check_count(message, 2, "locations")?;
         check_count(message, 8, "locations")?;
+    } else if is(TypeId::of::<blocks::WriteRequest>()) {
+        check_count(message, 1, "blocks")?;
+        check_locations(message)?;
+    } else if is(TypeId::of::<dfs::WriteBlockRequest>()) {
+        check_locations(message)?;
     }
     Ok(())
 }
@@ -40,6 +45,20 @@ fn check_count(message: &[u8], tag: u32, what: &str) -> Result<(), Status> {
         ..=MAX_ELEMENTS => Ok(()),
         count => Err(Status::invalid_argument(format!(
             "a request must have 1 to {MAX_ELEMENTS} {what}, has {count}"
+        ))),
+    }
+}
+
+/// For a write to a DataServer: its field 1 describes a block, and the field 2 of that names the replicas.
+fn check_locations(request: &[u8]) -> Result<(), Status> {
+    let blocks = fields(request).filter(|field| field.0 == 1);
+    let mut locations = blocks
+        .flat_map(|(_, block)| fields(block))
+        .filter(|field| field.0 == 2);
+    match locations.nth(MAX_FIELDS) {
+        None => Ok(()),
+        Some(_) => Err(Status::invalid_argument(format!(
+            "a request can have {MAX_FIELDS} locations"
         ))),
     }
 }

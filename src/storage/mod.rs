@@ -204,8 +204,9 @@ impl Storage {
                         what: format!("log entry {}", record.log_id.index),
                         source,
                     })?;
-let mut spent = 0;
-self.costs.measure(&commands, |command| apply(&mut txn, command, &mut spent))?
+                    let mut spent = 0;
+                    self.costs
+                        .measure(&commands, |command| apply(&mut txn, command, &mut spent))?
                 }
                 RecordContent::Membership(membership) => {
                     txn.put_membership(&pb::StoredMembership {

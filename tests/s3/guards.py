@@ -213,11 +213,11 @@ def test_uploads_count_for_the_quota(_bucket):
     """The quota is 1 MiB."""
     target, body = {"Bucket": "small", "Key": "k"}, bytes(400 << 10)
     upload = target | {"UploadId": S3.create_multipart_upload(**target)["UploadId"]}
-    for number in (1, 2, 2):
-        S3.upload_part(**upload, PartNumber=number, Body=body)
+    etags = {n: S3.upload_part(**upload, PartNumber=n, Body=body)["ETag"] for n in (1, 2, 2)}
     refused("QuotaExceeded", 403, ONCE.upload_part, **upload, PartNumber=3, Body=body)
     refused("QuotaExceeded", 403, ONCE.put_object, **target, Body=body)
-    S3.abort_multipart_upload(**upload)
+    parts = [{"PartNumber": number, "ETag": etag} for number, etag in etags.items()]
+    S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
     for size in (MIB - 1, MIB):
         S3.put_object(**target, Body=bytes(size))
     refused("QuotaExceeded", 403, ONCE.put_object, **target, Body=bytes(MIB + 1))

@@ -105,6 +105,29 @@ fn an_overwrite_that_fits_in_the_end_succeeds_but_not_any_number_at_once() {
 }
 
 #[test]
+fn a_file_that_replaces_its_parts_counts_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_quota(dir.path(), 10 * KB);
+    write(&mut storage, "/a/d/part", 6 * KB, MIB).unwrap();
+    let mut complete = |parts: &[&str]| {
+        let mut command = at(
+            9000,
+            group(true, [join("/a/object", parts), remove("/a/d", true)]),
+        );
+        command.max_file_size = Some(MIB);
+        apply(&mut storage, &[command])
+            .remove(0)
+            .map_err(|refusal| refusal.message)
+    };
+    assert_eq!(
+        complete(&["/a/d/part"; 2]).unwrap_err(),
+        "quota exceeded: /a may have 10000 bytes"
+    );
+    complete(&["/a/d/part"]).unwrap();
+    assert_eq!(find(&storage, "/a").unwrap().size, 6 * KB);
+}
+
+#[test]
 fn open_writes_count_as_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = with_users(dir.path());
