@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use minfs_client::{Client, MAX_OPERATIONS, Operation};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
+use minfs_proto::limits::MAX_DEPTH;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::{self, Target};
 use minfs_proto::{dfs, metadata};
@@ -36,7 +37,6 @@ macro_rules! kinds {
     };
 }
 
-const MAX_DEPTH: u64 = 2048;
 const HUGE: &str = "/anna/huge";
 
 pub const KINDS: &[Kind] = kinds! { door:
@@ -227,7 +227,7 @@ pub async fn prepare(anna: &Client, fat: usize, levels: u64) -> u64 {
     // Two levels are above it, and one stays free.
     for _ in 0..levels.min(MAX_DEPTH - 3) / 20 {
         let path = |levels: usize| "/d".repeat(levels);
-        anna.change_all((1..=20).map(|levels| mkdir(bottom, &path(levels))).collect())
+        anna.change_each((1..=20).map(|levels| mkdir(bottom, &path(levels))).collect())
             .await
             .unwrap();
         let last = Target {
