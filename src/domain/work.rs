@@ -1,6 +1,6 @@
 //! Counts the work of a command while it is applied, and stops a command that needs too much.
 //!
-//! [`super::apply`] wraps the tables in [`Metered`], so the rules need not count. Each access has a price that follows from the
+//! [`super::apply`] wraps the tables in `Metered`, so the rules need not count. Each access has a price that follows from the
 //! records alone. So every node stops at the same access. The prices are part of the format: never change one.
 
 use std::cell::Cell;

@@ -14,7 +14,7 @@ use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::memory::{Memory, memory};
 use crate::support::minfs::{done, ended, got, minfs};
-use crate::support::wait::until;
+use crate::support::wait::{until, until_newest_format};
 
 async fn one_node() -> (Cluster, DataServers) {
     let setup = Setup {
@@ -25,6 +25,7 @@ async fn one_node() -> (Cluster, DataServers) {
     };
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, 1).await;
+    until_newest_format(&cluster.any_client().await).await;
     (cluster, data_servers)
 }
 
@@ -122,10 +123,7 @@ async fn all_pages_have_the_content_that_was_opened() {
         crc32c: crc32c::crc32c(&piece),
         ..Put::default()
     });
-    until("the new cluster takes content", EVENTUALLY, async || {
-        client.change(put.clone()).await.ok()
-    })
-    .await;
+    client.change(put).await.unwrap();
     // Without a DataServer no file is rewritten. The MetaServer has the content of this block.
     data_servers.kill(0);
     repeat(&client, "/piece", 700, "/some").await;

@@ -43,6 +43,7 @@ mod old_clients_failover;
 mod old_data_server;
 mod partial_partition;
 mod puts_across_a_failover;
+mod quotas;
 mod ranges;
 mod recovery;
 mod replaced_disks;

@@ -14,3 +14,14 @@ pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
+
+/// Waits until a new cluster uses the newest format. Before that, it stores no CRC-32C, for example.
+pub async fn until_newest_format(client: &minfs_client::Client) {
+    // It changes nothing, and older formats do not have it.
+    let abandon = minfs_client::Operation::Abandon(Default::default());
+    let bound = Duration::from_secs(60);
+    until("the newest format", bound, async || {
+        client.change(abandon.clone()).await.ok()
+    })
+    .await;
+}
