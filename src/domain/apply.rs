@@ -198,7 +198,15 @@ fn perform_all<'t, T: Tables>(
 /// Whether a command composes a file and deletes something, all or none: that is how a multipart upload ends. The quotas judge
 /// both together, because the parts and the file have the same blocks.
 fn replaces_parts(command: &Command) -> bool {
-    let is_join = |ops: &[ClientOp]| matches!(ops, [ClientOp::Compose { .. }, ClientOp::Delete { .. }]);
+    let is_join = |ops: &[ClientOp]| {
+        matches!(
+            ops,
+            [
+                ClientOp::Compose { .. },
+                ClientOp::Delete { .. } | ClientOp::DeleteForever { .. }
+            ]
+        )
+    };
     // Only commands of a format with limits have a largest file.
     command.max_file_size.is_some()
         && matches!(&command.op, Op::Group(Group { ops, atomic: true }) if is_join(ops))
