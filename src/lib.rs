@@ -62,3 +62,9 @@ pub mod raft;
 pub mod space;
 pub mod standalone;
 pub mod storage;
+
+/// The client of the first release (7fa99fd). Deprecated: new programs use the crate `minfs-client`.
+#[allow(deprecated)]
+pub use minfs_client::first_release as client;
+/// The messages that [`client`] takes and returns. New programs use the crate `minfs-proto`.
+pub use minfs_proto as proto;

@@ -75,6 +75,9 @@ mod cluster;
 mod endpoints;
 mod error;
 pub mod files;
+#[deprecated(note = "use the crate minfs-client")]
+#[doc(hidden)]
+pub mod first_release;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gather;

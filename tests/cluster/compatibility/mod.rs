@@ -7,6 +7,8 @@
 #[allow(dead_code, clippy::needless_update)]
 mod client_api;
 mod command_lines;
+#[allow(deprecated)]
+mod first_client;
 mod json;
 #[allow(dead_code, clippy::needless_update)]
 mod proto_api;
@@ -16,6 +18,9 @@ mod settings;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use crate::support::blocks::DataServers;
+use crate::support::cluster::{Cluster, Setup, shared_turn};
 
 /// Lines that each say one thing about the surface.
 type Facts = BTreeSet<String>;
@@ -55,4 +60,18 @@ fn assert_kept(file: &str, present: &Facts) {
         fs::rename(new, released(file)).unwrap();
     }
     assert!(fs::metadata(released(file)).unwrap().len() > 0, "{file} is empty");
+}
+
+#[tokio::test]
+async fn a_program_for_the_first_client_compiles_and_works() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    let _data = DataServers::started(&cluster, 2).await;
+    first_client::run(&cluster.servers(), cluster.dir())
+        .await
+        .unwrap();
 }

@@ -1,0 +1,292 @@
+//! The client with the signatures of the first release (7fa99fd), which programs know as `minfs::client`.
+//!
+//! Each item only translates to the present client. What is unchanged is re-exported. Nothing is ever added here: programs
+//! build these structs with literals, and match these enums exhaustively.
+#![allow(missing_docs, deprecated)]
+
+pub mod files;
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use minfs_proto::admin::{
+    CheckFilesRequest, CheckFilesResponse, GetNodeStatusResponse, GetUpkeepResponse, VerifyStateResponse,
+};
+use minfs_proto::dfs::{
+    ClusterInfo, CreateNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
+    GetBlockLocationsResponse, GetLeaderResponse, GetNodeInfoRequest, GetReplicationInfoResponse,
+    HeartbeatRequest, HeartbeatResponse, ListDirectoryRequest, StatInfo,
+};
+pub use minfs_proto::etcd::META_SERVERS as NODES;
+use tonic::Code;
+
+use crate::client::missing_content;
+pub use crate::host_port;
+use crate::retry::OperationKind;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// See [`crate::Error`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    AlreadyExists(String),
+    #[error("{0}")]
+    InvalidArgument(String),
+    #[error("{0}")]
+    FailedPrecondition(String),
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    OutcomeUnknown(String),
+    #[error("server error {code:?}: {message}")]
+    Server { code: Code, message: String },
+    #[error("not an address of the form host:port: {0:?}")]
+    Address(String),
+}
+
+impl From<crate::Error> for Error {
+    fn from(error: crate::Error) -> Self {
+        match error {
+            crate::Error::NotFound(message) => Error::NotFound(message),
+            crate::Error::AlreadyExists(message) => Error::AlreadyExists(message),
+            crate::Error::InvalidArgument(message) => Error::InvalidArgument(message),
+            crate::Error::FailedPrecondition(message) => Error::FailedPrecondition(message),
+            crate::Error::Unavailable(message) => Error::Unavailable(message),
+            crate::Error::OutcomeUnknown(message) => Error::OutcomeUnknown(message),
+            crate::Error::Server { code, message } => Error::Server { code, message },
+            crate::Error::Denied(message) => Error::Server {
+                code: Code::PermissionDenied,
+                message,
+            },
+            crate::Error::Address(address) => Error::Address(address.0),
+        }
+    }
+}
+
+impl Error {
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Error::NotFound(_) => "not_found",
+            Error::AlreadyExists(_) => "already_exists",
+            Error::InvalidArgument(_) => "invalid_argument",
+            Error::FailedPrecondition(_) => "failed_precondition",
+            Error::Unavailable(_) => "unavailable",
+            Error::OutcomeUnknown(_) => "outcome_unknown",
+            Error::Server { .. } => "server",
+            Error::Address(_) => "usage",
+        }
+    }
+
+    pub fn is_user_mistake(&self) -> bool {
+        matches!(
+            self,
+            Error::NotFound(_)
+                | Error::AlreadyExists(_)
+                | Error::InvalidArgument(_)
+                | Error::FailedPrecondition(_)
+        )
+    }
+}
+
+/// See [`crate::Source`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    Servers(Vec<String>),
+    Etcd(Vec<String>),
+}
+
+impl Source {
+    pub fn servers(list: &str) -> Result<Self> {
+        addresses(list).map(Source::Servers)
+    }
+
+    pub fn etcd(list: &str) -> Result<Self> {
+        addresses(list).map(Source::Etcd)
+    }
+}
+
+fn addresses(list: &str) -> Result<Vec<String>> {
+    minfs_proto::address::parse_list(list).map_err(|invalid| Error::Address(invalid.0))
+}
+
+/// See [`crate::Options`].
+#[derive(Debug, Clone)]
+pub struct Options {
+    pub timeout: Duration,
+    pub attempt_timeout: Duration,
+    pub pinned: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let crate::Options {
+            timeout,
+            attempt_timeout,
+            pinned,
+            ..
+        } = crate::Options::default();
+        Options {
+            timeout,
+            attempt_timeout,
+            pinned,
+        }
+    }
+}
+
+/// A [`crate::Client`], whose other methods it has, too. For a secured cluster, make that one and convert it.
+#[derive(Debug, Clone)]
+pub struct Client(crate::Client);
+
+impl From<crate::Client> for Client {
+    fn from(client: crate::Client) -> Self {
+        Client(client)
+    }
+}
+
+impl Deref for Client {
+    type Target = crate::Client;
+
+    fn deref(&self) -> &crate::Client {
+        &self.0
+    }
+}
+
+/// Methods that differ from the present ones only in their error.
+macro_rules! same {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {$(
+        pub async fn $name(&self, $($argument: $type),*) -> Result<$answer> {
+            Ok(self.0.$name($($argument),*).await?)
+        }
+    )*};
+}
+
+/// One call of the service for old clients, with the client's retries.
+macro_rules! call {
+    ($client:expr, $kind:expr, $method:ident, $request:expr) => {
+        $client.0.call($kind, $request, |server, request| {
+            Box::pin(async move { server.meta().$method(request).await })
+        })
+    };
+}
+
+impl Client {
+    pub async fn connect(source: Source, options: Options) -> Result<Self> {
+        let source = match source {
+            Source::Servers(addresses) => crate::Source::Servers(addresses),
+            Source::Etcd(endpoints) => crate::Source::Etcd(endpoints),
+        };
+        let Options {
+            timeout,
+            attempt_timeout,
+            pinned,
+        } = options;
+        let options = crate::Options {
+            timeout,
+            attempt_timeout,
+            pinned,
+            ..crate::Options::default()
+        };
+        Ok(Client(crate::Client::connect(source, options).await?))
+    }
+
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Client(self.0.with_timeout(timeout))
+    }
+
+    same! {
+        create_with_parents(path: &str) -> Vec<String>;
+        delete(path: &str, recursive: bool) -> ();
+        cluster_info() -> ClusterInfo;
+        replication_info(path: &str) -> GetReplicationInfoResponse;
+        heartbeat(beat: HeartbeatRequest) -> HeartbeatResponse;
+        check_files(request: CheckFilesRequest) -> CheckFilesResponse;
+        upkeep() -> GetUpkeepResponse;
+        allow_mass_delete() -> u64;
+        leader() -> GetLeaderResponse;
+        node_status(addr: &str, limit: Duration) -> GetNodeStatusResponse;
+        verify_state(addr: &str, begin: bool, limit: Duration) -> VerifyStateResponse;
+    }
+
+    pub async fn create(&self, path: &str, kind: FileType) -> Result<()> {
+        let request = CreateNodeRequest {
+            path: path.to_owned(),
+            r#type: kind.into(),
+        };
+        call!(self, OperationKind::Write, create_node, request).await?;
+        Ok(())
+    }
+
+    pub async fn stat(&self, path: &str) -> Result<StatInfo> {
+        let request = GetNodeInfoRequest {
+            path: path.to_owned(),
+        };
+        let answer = call!(self, OperationKind::Read, get_node_info, request).await?;
+        Ok(answer.stat_info.ok_or_else(|| missing_content("GetNodeInfo"))?)
+    }
+
+    pub async fn list(&self, path: &str) -> Result<Vec<StatInfo>> {
+        let request = ListDirectoryRequest {
+            path: path.to_owned(),
+        };
+        Ok(call!(self, OperationKind::Read, list_directory, request)
+            .await?
+            .nodes)
+    }
+
+    /// The blocks of a file, in order.
+    pub async fn block_locations(&self, path: &str) -> Result<GetBlockLocationsResponse> {
+        self.blocks(OperationKind::Read, path, 0, false).await
+    }
+
+    /// New blocks for a file, which [`Self::finalize`] makes its content.
+    pub async fn allocate(&self, path: &str, size: i64) -> Result<GetBlockLocationsResponse> {
+        self.blocks(OperationKind::Write, path, size, false).await
+    }
+
+    /// New blocks for a file that nobody sees before [`Self::finalize_staged`].
+    pub async fn stage(&self, path: &str, size: i64) -> Result<GetBlockLocationsResponse> {
+        self.blocks(OperationKind::Write, path, size, true).await
+    }
+
+    async fn blocks(
+        &self,
+        kind: OperationKind,
+        path: &str,
+        size: i64,
+        staged: bool,
+    ) -> Result<GetBlockLocationsResponse> {
+        let request = GetBlockLocationsRequest {
+            path: path.to_owned(),
+            size,
+            staged,
+        };
+        Ok(call!(self, kind, get_block_locations, request).await?)
+    }
+
+    pub async fn finalize(&self, path: &str, inode: u64, size: i64, md5: &str) -> Result<()> {
+        self.finalize_staged(path, inode, 0, size, md5).await
+    }
+
+    /// Puts the staged file whose first block is `staged_block` at `path`.
+    pub async fn finalize_staged(
+        &self,
+        path: &str,
+        inode: u64,
+        staged_block: u64,
+        size: i64,
+        md5: &str,
+    ) -> Result<()> {
+        let request = FinalizeWriteRequest {
+            path: path.to_owned(),
+            inode,
+            size,
+            md5: md5.to_owned(),
+            staged_block,
+        };
+        call!(self, OperationKind::Write, finalize_write, request).await?;
+        Ok(())
+    }
+}
