@@ -58,6 +58,9 @@ raft:
   # are proportional to election_timeout.
   heartbeat_timeout: 1s
   election_timeout: 1s
+  # A node without data waits so long after its start before it forms a cluster. In this time an existing cluster that has
+  # it as a member calls it, also if `peers` lists none of the others.
+  bootstrap_wait: 3s
   # A node makes a snapshot when it has applied this many log entries since the newest one, and at most one in this
   # interval. The first snapshot after a start does not wait for the interval.
   snapshot_interval: 120s

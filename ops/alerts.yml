@@ -37,6 +37,14 @@ groups:
         for: 10m
         labels: { severity: ticket }
         annotations: { summary: "The disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a write to the log" }
+      - alert: MinfsCertificateExpires
+        # A new CA needs more time: all certificates change with it.
+        expr: |
+          minfs_certificate_expiry_timestamp_seconds{certificate="own"} - time() < 14 * 86400
+            or minfs_certificate_expiry_timestamp_seconds{certificate="authority"} - time() < 60 * 86400
+        for: 10m
+        labels: { severity: ticket }
+        annotations: { summary: "A certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}" }
 
       # --- the files are safe ---
       - alert: MinfsBlocksMissing

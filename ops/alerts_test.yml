@@ -30,6 +30,8 @@ tests:
       - { series: minfs_data_servers_free_bytes, values: "9x60" }
       - { series: minfs_data_servers_capacity_bytes, values: "100x60" }
       # Time begins at 0 in these tests.
+      - { series: 'minfs_certificate_expiry_timestamp_seconds{certificate="own"}', values: "1000000x60" }
+      - { series: 'minfs_certificate_expiry_timestamp_seconds{certificate="authority"}', values: "5000000x60" }
       - { series: minfs_history_start_timestamp_seconds, values: "0x60" }
       - { series: minfs_history_keep_seconds, values: "604800x60" }
     promql_expr_test:
@@ -37,6 +39,7 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="MinfsBlocksMissing"}', value: 1 }
+          - { labels: '{alertname="MinfsCertificateExpires"}', value: 2 }
           - { labels: '{alertname="MinfsCorruptBlocks"}', value: 1 }
           - { labels: '{alertname="MinfsDataServersNearlyFull"}', value: 1 }
           - { labels: '{alertname="MinfsDeletesHeldBack"}', value: 1 }
@@ -86,5 +89,7 @@ tests:
       - { series: minfs_data_servers_capacity_bytes, values: "100x60" }
       - { series: minfs_history_start_timestamp_seconds, values: "0x60" }
       - { series: minfs_history_keep_seconds, values: "0x60" }
+      - { series: 'minfs_certificate_expiry_timestamp_seconds{certificate="own"}', values: "1300000x60" }
+      - { series: 'minfs_certificate_expiry_timestamp_seconds{certificate="authority"}', values: "5300000x60" }
     promql_expr_test:
       - { expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m, exp_samples: [] }

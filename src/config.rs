@@ -138,6 +138,8 @@ section! {
         heartbeat_timeout: Duration = seconds(1), duration;
         /// `election_timeout`, as the first server defined it; see [`Raft::timing`].
         election_timeout: Duration = seconds(1), duration;
+        /// `bootstrap_wait`: how long a node without data waits for a cluster that it is a member of, before it forms one.
+        bootstrap_wait: Duration = seconds(3), duration_or_zero;
         /// `snapshot_interval`: the minimum time between two snapshots. Does not delay the first snapshot of a process.
         snapshot_interval: Duration = seconds(120), duration;
         /// `snapshot_threshold`: log entries between two snapshots. About as many older entries stay in the log for

@@ -12,9 +12,10 @@ use chrono::Utc;
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
 use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
-use minfs_daemon::metrics::{Durations, Labeled, registry};
+use minfs_daemon::metrics::{Durations, Labeled, certificates, registry};
 use minfs_daemon::monitoring::Monitored;
 use minfs_proto::ids::InodeId;
+use minfs_security::Tls;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -51,6 +52,8 @@ pub struct Monitor {
     pub state: StateReader,
     /// The requests to the gateway.
     pub calls: Calls,
+    /// The certificates.
+    pub tls: Tls,
     /// The flushes of the Raft log.
     pub log_flushes: Durations,
     /// `history.keep`.
@@ -78,6 +81,7 @@ impl Monitored for Monitor {
     async fn metrics(&self) -> Registry {
         let mut registry = registry();
         self.calls.register(&mut registry);
+        certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
         registry.register_with_unit(
             "raft_log_flush_duration",
             "Time from a write to the Raft log until it is on the disk",

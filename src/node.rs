@@ -377,7 +377,7 @@ fn start_tasks(
     );
     vec![
         actix::spawn(watch_space),
-        actix::spawn(membership.run(bootstrap)),
+        actix::spawn(membership.run(bootstrap.then_some(config.bootstrap_wait))),
         actix::spawn(snapshots),
         actix::spawn(async move {
             // Fails when the node is being stopped.

@@ -245,11 +245,13 @@ struct MetaServer {
 }
 
 impl MetaServer {
-    async fn start(settings: NodeSettings) -> Result<MetaServer> {
+    async fn start(mut settings: NodeSettings) -> Result<MetaServer> {
         let (started, starting) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
         let (fail, failed) = oneshot::channel();
         let serve = async move {
+            // It is a member of no other cluster.
+            settings.config.raft.bootstrap_wait = Duration::ZERO;
             let mut node = match Node::start(settings, true).await {
                 Ok(node) => node,
                 Err(error) => return drop(started.send(Err(error))),

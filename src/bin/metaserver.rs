@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     let Arguments {
         node,
         bootstrap,
+        bootstrap_with_peers,
         command,
     } = Arguments::parse();
     minfs_daemon::private::set_umask();
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
                     return ExitCode::from(2);
                 }
             };
+            let bootstrap = bootstrap || bootstrap_with_peers && settings.config.raft.peers.len() > 1;
             return system.block_on(serve(settings, bootstrap));
         }
         Some(Command::Recover {

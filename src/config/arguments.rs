@@ -17,9 +17,12 @@ pub struct Arguments {
     /// Which node this is.
     #[command(flatten)]
     pub node: NodeArguments,
-    /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts
+    /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts if raft.peers lists all members
     #[arg(long)]
     pub bootstrap: bool,
+    /// The same, but only if raft.peers lists other nodes, too. This is the one for unit files
+    #[arg(long)]
+    pub bootstrap_with_peers: bool,
     /// `None`: it serves.
     #[command(subcommand)]
     pub command: Option<Command>,

@@ -214,6 +214,9 @@ fn every_key_changes_its_setting() {
     check("raft.snapshot_interval", "1m30s", &|c| {
         c.raft.snapshot_interval = seconds(90)
     });
+    check("raft.bootstrap_wait", "0s", &|c| {
+        c.raft.bootstrap_wait = Duration::ZERO
+    });
     check("raft.snapshot_threshold", "9", &|c| c.raft.snapshot_threshold = 9);
     check("scheduler.fsck_interval", "1h", &|c| {
         c.scheduler.fsck_interval = seconds(3600)
@@ -766,7 +769,7 @@ fn the_listen_address_depends_on_the_advertised_host() {
         ("127.0.0.1", "127.0.0.1"),
         ("127.0.0.2", "127.0.0.2"),
         ("[::1]", "[::1]"),
-        ("meta1.example", "0.0.0.0"),
+        ("meta1.example", "[::]"),
         ("10.0.0.1", "0.0.0.0"),
         ("[fd00::1]", "[::]"),
     ] {
@@ -783,7 +786,7 @@ fn ports_of_the_command_line_override_those_of_raft_peers() {
     let settings = node(peers.clone(), named("a")).unwrap();
     assert_eq!(
         (settings.grpc_listen.as_str(), settings.raft_listen.as_str()),
-        ("0.0.0.0:20", "0.0.0.0:10")
+        ("[::]:20", "[::]:10")
     );
     assert_eq!(settings.warnings(), Vec::<String>::new());
 
@@ -795,24 +798,24 @@ fn ports_of_the_command_line_override_those_of_raft_peers() {
     let settings = node(peers.clone(), moved).unwrap();
     assert_eq!(
         (settings.grpc_listen.as_str(), settings.raft_listen.as_str()),
-        ("0.0.0.0:21", "0.0.0.0:11")
+        ("[::]:21", "[::]:11")
     );
     let warnings = settings.warnings();
     assert_eq!(
         warnings[0],
-        "a listens on 0.0.0.0:21, but raft.peers says grpc_addr h:20: check --port"
+        "a listens on [::]:21, but raft.peers says grpc_addr h:20: check --port"
     );
     assert_eq!(
         warnings[1],
-        "a listens on 0.0.0.0:11, but raft.peers says raft_addr h:10: check --raft-port"
+        "a listens on [::]:11, but raft.peers says raft_addr h:10: check --raft-port"
     );
 
     let settings = node(peers, Overrides::default()).unwrap();
     assert_eq!(
         (settings.name.as_str(), settings.grpc_listen.as_str()),
-        ("meta-9090", "0.0.0.0:9090")
+        ("meta-9090", "[::]:9090")
     );
-    assert_eq!(settings.raft_listen, "0.0.0.0:30");
+    assert_eq!(settings.raft_listen, "[::]:30");
 }
 
 #[test]

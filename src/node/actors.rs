@@ -74,6 +74,7 @@ impl Actors {
             get_upkeep: scheduler.clone().recipient(),
             state: core.reader.clone(),
             calls: calls.clone(),
+            tls: core.channels.tls().clone(),
             log_flushes: core.log_flushes.clone(),
             keep_past: core.settings.config.history.keep,
             backups: start_backups(core, &leadership),

@@ -209,7 +209,11 @@ impl Listeners {
 }
 
 async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
-    TcpListener::bind(addr).await.map_err(|source| NodeError::Listen {
+    let bound = match addr.parse() {
+        Ok(address) => minfs_daemon::listener::bind(address).await,
+        Err(_) => TcpListener::bind(addr).await,
+    };
+    bound.map_err(|source| NodeError::Listen {
         addr: addr.to_owned(),
         source,
     })

@@ -59,13 +59,14 @@ impl<'a> HostPort<'a> {
     }
 
     /// The IP address on which a server must listen to be reachable at this address: the same loopback
-    /// address, or all addresses.
+    /// address, or all addresses. A name may stand for addresses of either family, now or later, so it needs `::`, which
+    /// takes IPv4, too.
     pub fn listen_ip(&self) -> IpAddr {
         match self.ip() {
             Some(ip) if ip.is_loopback() => ip,
-            Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
             None if self.is_loopback() => Ipv4Addr::LOCALHOST.into(),
-            Some(IpAddr::V4(_)) | None => Ipv4Addr::UNSPECIFIED.into(),
+            Some(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+            Some(IpAddr::V6(_)) | None => Ipv6Addr::UNSPECIFIED.into(),
         }
     }
 }
@@ -171,7 +172,7 @@ mod tests {
             ("127.0.0.21:1", "127.0.0.21"),
             ("[::1]:1", "::1"),
             ("10.0.0.1:1", "0.0.0.0"),
-            ("ds-1:1", "0.0.0.0"),
+            ("ds-1:1", "::"),
             ("[fd00::7]:1", "::"),
         ] {
             assert_eq!(

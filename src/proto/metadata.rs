@@ -32,6 +32,9 @@ pub const PEER: &str = "minfs-peer";
 /// Between MetaServers: the id of the cluster that the call is for.
 pub const CLUSTER: &str = "minfs-cluster";
 
+/// Between MetaServers, with `Identify`: the id of the caller's cluster, if that has a member at the called address.
+pub const MEMBER_OF: &str = "minfs-member-of";
+
 /// Between MetaServers: the Raft node id of the caller.
 pub const FROM: &str = "minfs-from";
 

@@ -10,7 +10,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 
@@ -156,6 +156,8 @@ struct Inner {
     name: String,
     incarnation: NodeId,
     cluster: Mutex<Option<ClusterId>>,
+    /// See [`Identity::member_of`]. Only in memory.
+    member_of: OnceLock<ClusterId>,
     _lock: File,
 }
 
@@ -233,6 +235,7 @@ impl Identity {
                 name,
                 incarnation,
                 cluster,
+                member_of: OnceLock::new(),
                 _lock: lock,
             }),
         })
@@ -271,6 +274,17 @@ impl Identity {
     pub fn cluster(&self) -> Option<ClusterId> {
         // The value changes in one assignment: a panic leaves it whole.
         *self.inner.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The cluster that has called this node as one of its members since the start. A node that lost its disk knows it only
+    /// from such a call.
+    pub fn member_of(&self) -> Option<ClusterId> {
+        self.inner.member_of.get().copied()
+    }
+
+    /// Sets [`Identity::member_of`], unless it is set.
+    pub fn called_as_member_of(&self, cluster: ClusterId) {
+        self.inner.member_of.get_or_init(|| cluster);
     }
 
     /// Begins an epoch of the cluster, with the number `epoch` or a higher one. Only before the node runs. The change is on

@@ -27,6 +27,7 @@ mod golden_data;
 mod idle;
 mod inline_content;
 mod intruders;
+mod ipv6;
 mod large_files;
 mod leader_cut_off;
 mod leader_killed;

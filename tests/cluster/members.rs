@@ -8,7 +8,7 @@ use minfs_proto::dfs::FileType;
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::minfs::{ended, minfs, node, put, refused, succeeds};
+use crate::support::minfs::{done, ended, minfs, node, put, refused, succeeds};
 use crate::support::wait::until;
 use crate::support::writers::Writers;
 
@@ -214,4 +214,170 @@ async fn all_nodes_move_at_the_same_time() {
     cluster.level().await;
     let client = cluster.any_client().await;
     client.create("/after", FileType::File).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_added_node_that_lost_its_disk_forms_no_cluster() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup {
+        nodes: 2,
+        ..Setup::default()
+    })
+    .await;
+    let new = cluster.start_new().await;
+    succeeds(&cluster, &["add", &cluster.node(new).grpc_addr]).await;
+    let ours = cluster.answers(new).await.cluster_id;
+    // Its configuration lists only itself, and has the default wait.
+    let config = format!("{}.yaml", cluster.node(new).name);
+    let text = fs::read_to_string(cluster.dir().join(&config)).unwrap();
+    fs::write(
+        cluster.dir().join(&config),
+        text.replace("  bootstrap_wait: 0s\n", ""),
+    )
+    .unwrap();
+
+    // The only other node that runs has no majority, so it cannot refill this one.
+    let leader = cluster.leader_of(&[0, 1, new]).await;
+    let off = if leader == 1 { 1 } else { 0 };
+    cluster.kill(off);
+    cluster.kill(new);
+    cluster.wipe(new);
+    cluster.start_with(new, &config, &["--bootstrap"]);
+    cluster
+        .logged(new, &format!("it is a member of cluster {ours}"))
+        .await;
+
+    // With the option of the unit file it also waits while nobody can call it.
+    cluster.kill(1 - off);
+    cluster.kill(new);
+    cluster.wipe(new);
+    let unit = include_str!("../../ops/metaserver.service");
+    let start = unit.lines().find(|line| line.starts_with("ExecStart=")).unwrap();
+    let options: Vec<_> = start
+        .split(' ')
+        .filter(|word| word.starts_with("--bootstrap"))
+        .collect();
+    cluster.start_with(new, &config, &options);
+    cluster.logged(new, "or start one of them with --bootstrap").await;
+
+    cluster.start(0);
+    cluster.start(1);
+    cluster.complete().await;
+    assert_eq!(cluster.answers(new).await.cluster_id, ours);
+}
+
+#[tokio::test]
+async fn a_replacement_ends_when_the_asked_leader_leaves() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    let (name, asked) = (cluster.node(0).name.clone(), cluster.node(0).grpc_addr.clone());
+    refused(&cluster, &["replace", &name, &asked], 5, "its own place").await;
+    let new = cluster.start_new().await;
+    let said = done(&asked, &["node", "replace", &name, &cluster.node(new).grpc_addr]);
+    assert!(said.contains("votes in the place of"), "{said}");
+}
+
+#[tokio::test]
+async fn the_servers_of_a_host_or_zone_are_judged_together() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::new(Setup::default());
+    for (n, host) in ["127.0.0.11", "127.0.0.12", "127.0.0.13"].into_iter().enumerate() {
+        cluster.move_node(n, host);
+    }
+    cluster.write_config("config.yaml", &cluster.all());
+    for n in cluster.all() {
+        cluster.start_with(n, "config.yaml", &["--bootstrap-with-peers"]);
+    }
+    cluster.complete().await;
+    let mut data = DataServers::new(cluster.servers(), 4);
+    for (n, (host, zone)) in [(11, "a"), (11, "a"), (12, "a"), (13, "b")]
+        .into_iter()
+        .enumerate()
+    {
+        let addr = data.addr(n);
+        let addr = format!("127.0.0.{host}:{}", addr.rsplit_once(':').unwrap().1);
+        data.start_with(
+            n,
+            &[
+                "--id",
+                &format!("d{n}"),
+                "--advertise",
+                &addr,
+                "--zone",
+                zone,
+                "--heartbeat-interval",
+                "1s",
+            ],
+        );
+    }
+    let client = cluster.any_client().await;
+    data.alive(&client, 4).await;
+    let local = cluster.dir().join("file");
+    fs::write(&local, content(1, 300_000)).unwrap();
+    put(&cluster.servers(), &local, "/file");
+    let names: Vec<_> = cluster
+        .all()
+        .into_iter()
+        .map(|n| cluster.node(n).name.clone())
+        .collect();
+
+    // Each host has one replica of the block.
+    let said = succeeds(&cluster, &["safe-to-stop", "--host", "127.0.0.11"]).await;
+    assert_eq!(
+        said,
+        format!("127.0.0.11 ({}, d0, d1) can be stopped\n", names[0])
+    );
+    succeeds(&cluster, &["safe-to-stop", "--host", "127.0.0.12"]).await;
+    for why in ["no majority", "writes need 2"] {
+        refused(&cluster, &["safe-to-stop", "--zone", "a"], 1, why).await;
+    }
+    until("the replicas are reported", EVENTUALLY, async || {
+        let output = node(&cluster, &["safe-to-stop", "--zone", "a", "b"]).await;
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .contains("1 blocks could not be read")
+            .then_some(())
+    })
+    .await;
+    refused(
+        &cluster,
+        &["safe-to-stop", &names[0], &names[1]],
+        1,
+        "no majority",
+    )
+    .await;
+    refused(
+        &cluster,
+        &["safe-to-stop", "--zone", "c"],
+        3,
+        "no DataServer is in the zone",
+    )
+    .await;
+    refused(
+        &cluster,
+        &["safe-to-stop", "--host", "127.0.0.14"],
+        3,
+        "no server is on the host",
+    )
+    .await;
+    refused(&cluster, &["safe-to-stop", "d0", "d9"], 3, "no DataServer d9").await;
+
+    let in_maintenance = async || {
+        let servers = client.upkeep().await.unwrap().data_servers;
+        servers.iter().filter(|server| server.maintenance_ms > 0).count()
+    };
+    refused(&cluster, &["maintenance", "--for", "1h", "d0", "d9"], 3, "d9").await;
+    assert_eq!(in_maintenance().await, 0);
+    let output = node(&cluster, &["maintenance", "--for", "1h", "--zone", "a"]).await;
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("no majority"),
+        "{output:?}"
+    );
+    assert_eq!(in_maintenance().await, 3);
+    succeeds(&cluster, &["maintenance", "--end", "--host", "127.0.0.11"]).await;
+    assert_eq!(in_maintenance().await, 1);
 }

@@ -120,6 +120,7 @@ async fn the_versions_of_objects_stay_with_their_ids() {
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
         history: "{ keep: 7d, min_free: 0 }",
+        bootstrap_wait: None,
         ..Setup::default()
     });
     cluster.binary(0, &former.join("metaserver"));
@@ -178,6 +179,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     let mut cluster = Cluster::new(Setup {
         // The new release balances the DataServers. At the end, no replica is on its way.
         scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
+        bootstrap_wait: None,
         ..Setup::default()
     });
     for n in cluster.all() {

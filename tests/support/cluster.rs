@@ -73,6 +73,8 @@ pub struct Setup {
     pub reads: &'static str,
     /// `raft.election_timeout`.
     pub election_timeout: &'static str,
+    /// `raft.bootstrap_wait`. `None` leaves it out, as a former release needs it.
+    pub bootstrap_wait: Option<&'static str>,
     /// `raft.snapshot_interval`.
     pub snapshot_interval: &'static str,
     /// `raft.snapshot_threshold`.
@@ -115,6 +117,7 @@ impl Default for Setup {
             etcd: vec![],
             reads: "linearizable",
             election_timeout: "1s",
+            bootstrap_wait: Some("0s"),
             snapshot_interval: "120s",
             snapshot_threshold: 8192,
             database: "{}",
@@ -226,6 +229,7 @@ impl Cluster {
             etcd,
             reads,
             election_timeout,
+            bootstrap_wait,
             snapshot_interval,
             snapshot_threshold,
             database,
@@ -241,6 +245,7 @@ impl Cluster {
         let newer = [("backup", backup), ("security", security)];
         let newer = newer.into_iter().filter(|(_, values)| *values != "{}");
         let newer: String = newer.map(|(key, values)| format!("{key}: {values}\n")).collect();
+        let wait = bootstrap_wait.map_or_else(String::new, |wait| format!("  bootstrap_wait: {wait}\n"));
         let record = if security == "{}" {
             ""
         } else {
@@ -248,7 +253,7 @@ impl Cluster {
         };
         let text = format!(
             "etcd: {{ endpoints: {etcd:?}, timeout: 1s }}\n\
-             raft:\n  peers:\n{peers}  \
+             raft:\n  peers:\n{peers}{wait}  \
              election_timeout: {election_timeout}\n  \
              snapshot_interval: {snapshot_interval}\n  \
              snapshot_threshold: {snapshot_threshold}\n\

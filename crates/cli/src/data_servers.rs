@@ -1,4 +1,4 @@
-//! `node drain`, `node maintenance`, `node forget`, and the table of the DataServers.
+//! `node drain`, `node forget`, and the table of the DataServers.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{DataServerUpkeep, GetUpkeepResponse};
 use serde_json::{Value, json};
 
-use super::members::{Wait, problems_without, report};
+use super::members::{Wait, report};
 use super::output::{Output, printable, table};
 use super::usage::human;
 use super::{Exit, Failure};
@@ -66,26 +66,6 @@ async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Fa
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Begins a maintenance; `None` ends it.
-pub(super) async fn maintenance(
-    client: &Client,
-    out: &mut Output,
-    lasts: Option<Duration>,
-    name: &str,
-) -> Result<Exit, Failure> {
-    let ms = lasts.map_or(0, |lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
-    let id = client.change_data_server(name, Change::MaintenanceMs(ms)).await?;
-    let Some(lasts) = lasts else {
-        return report(out, &id, "maintenance_ended", "is not in maintenance any more");
-    };
-    for problem in problems_without(client, &id).await? {
-        out.remark(printable(&format!("while {id} is stopped: {problem}")));
-    }
-    let lasts = humantime::format_duration(lasts);
-    let done = format!("may be stopped for {lasts}: its blocks are not copied meanwhile");
-    report(out, &id, "maintenance", &done)
 }
 
 /// Removes a DataServer that is down for good from all lists.

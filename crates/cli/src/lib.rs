@@ -42,6 +42,7 @@ mod security;
 mod shell;
 mod size_change;
 mod stand_ins;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod transfer;

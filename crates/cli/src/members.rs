@@ -1,19 +1,20 @@
-//! `node`: the MetaServers of the cluster, and whether a server can be stopped. [`data_servers`] has the commands for
-//! DataServers.
+//! `node`: the MetaServers of the cluster. [`data_servers`] has the commands for DataServers, and [`stop`] those for
+//! servers that stop for a while.
 //!
 //! A change is one request. The cluster carries it out by itself, also when this command is interrupted. The command waits
 //! until the members are as wanted.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use minfs_client::{Client, Error};
-use minfs_proto::admin::{ChangeMembersRequest, CheckStopRequest, GetNodeStatusResponse, Member};
+use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member};
 use serde_json::json;
 
 use super::arguments::duration;
 use super::cluster::{Answers, NODE_TIMEOUT, most_recent, query};
 use super::output::{Output, printable, table};
+use super::stop::{self, Selection};
 use super::{Exit, Failure, data_servers};
 
 /// The pause between two looks at the members.
@@ -25,8 +26,8 @@ pub(crate) enum NodeCommand {
     List,
     /// Add a MetaServer
     ///
-    /// Start it first, with an empty data directory and without --bootstrap. Its configuration needs its own entry in
-    /// raft.peers. It is filled, and then it votes.
+    /// Start it first, with an empty data directory. In its configuration, raft.peers lists the members and
+    /// itself. It is filled, and then it votes.
     Add {
         #[command(flatten)]
         wait: Wait,
@@ -67,9 +68,9 @@ pub(crate) enum NodeCommand {
         /// Its id or address
         name: String,
     },
-    /// Say that a DataServer will be away for a while: its blocks are not copied to others meanwhile
+    /// Say that DataServers will be away for a while: their blocks are not copied to others meanwhile
     ///
-    /// It gets no new blocks until the time is over. Blocks that lose another replica are repaired as always.
+    /// They get no new blocks until the time is over. Blocks that lose another replica are repaired as always.
     Maintenance {
         /// How long, such as 30m or 2h; at most 24h
         #[arg(long = "for", value_name = "TIME", value_parser = duration, required_unless_present = "end")]
@@ -77,8 +78,8 @@ pub(crate) enum NodeCommand {
         /// End it now
         #[arg(long, conflicts_with = "lasts")]
         end: bool,
-        /// Its id or address
-        name: String,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Remove a DataServer that does not come back from all lists
     ///
@@ -90,12 +91,12 @@ pub(crate) enum NodeCommand {
         /// Its id or address
         name: String,
     },
-    /// Say what would be unavailable or less safe without a MetaServer or DataServer
+    /// Say what would be unavailable or less safe without some servers, a host or a zone
     ///
-    /// The exit code is 0 if it can be stopped, otherwise 1.
+    /// All servers are judged together. The exit code is 0 if they can be stopped, otherwise 1.
     SafeToStop {
-        /// A MetaServer's name, or a DataServer's id or address
-        node: String,
+        #[command(flatten)]
+        selection: Selection,
     },
 }
 
@@ -116,8 +117,7 @@ pub(super) async fn run(client: &Client, out: &mut Output, command: NodeCommand)
                 remove: name.clone(),
                 ..ChangeMembersRequest::default()
             };
-            client.change_members(request).await?;
-            until(client, wait, |members| is_gone(members, &name)).await;
+            change(client, request, wait, |members| is_gone(members, &name)).await?;
             let done = match wait.no_wait {
                 true => "is being removed",
                 false => "is no member any more; its data directory can be deleted",
@@ -127,13 +127,15 @@ pub(super) async fn run(client: &Client, out: &mut Output, command: NodeCommand)
         NodeCommand::Drain { wait, cancel, name } => {
             data_servers::drain(client, out, wait, cancel, &name).await
         }
-        NodeCommand::Maintenance { lasts, end: _, name } => {
-            data_servers::maintenance(client, out, lasts, &name).await
-        }
+        NodeCommand::Maintenance {
+            lasts,
+            end: _,
+            selection,
+        } => stop::maintenance(client, out, lasts, selection).await,
         NodeCommand::Forget { lose_blocks, name } => {
             data_servers::forget(client, out, lose_blocks, &name).await
         }
-        NodeCommand::SafeToStop { node } => safe_to_stop(client, out, node).await,
+        NodeCommand::SafeToStop { selection } => stop::safe_to_stop(client, out, selection).await,
     }
 }
 
@@ -167,8 +169,7 @@ async fn add(
         add: raft_addr,
         remove: replaces.clone().unwrap_or_default(),
     };
-    client.change_members(request).await?;
-    until(client, wait, |members| {
+    change(client, request, wait, |members| {
         let votes = members
             .iter()
             .any(|member| member.incarnation == incarnation && member.voter);
@@ -177,7 +178,7 @@ async fn add(
                 .as_ref()
                 .is_none_or(|replaced| is_gone(members, replaced))
     })
-    .await;
+    .await?;
     let done = match (wait.no_wait, &replaces) {
         (true, _) => "is being filled and votes then".to_owned(),
         (false, None) => "votes".to_owned(),
@@ -190,30 +191,47 @@ fn is_gone(members: &[Member], name: &str) -> bool {
     members.iter().all(|member| member.name != name)
 }
 
-/// Waits until the leader's list of members is as wanted.
-async fn until(client: &Client, wait: Wait, wanted: impl Fn(&[Member]) -> bool) {
+/// Asks for a change, and waits until the leader's list of members is as wanted.
+async fn change(
+    client: &Client,
+    request: ChangeMembersRequest,
+    wait: Wait,
+    wanted: impl Fn(&[Member]) -> bool,
+) -> Result<(), Error> {
     if wait.no_wait {
-        return;
+        return client.change_members(request).await;
     }
+    // The servers that the client was given may leave, so the others are remembered from before the change on.
+    let mut answers = statuses(client, Vec::new()).await;
+    client.change_members(request).await?;
+    let mut led = Instant::now();
     loop {
-        let answers = statuses(client).await;
+        answers = statuses(client, answers.into_keys().collect()).await;
         // A removed node has an old list.
         let leader = answers
             .values()
             .flatten()
             .filter(|status| status.leader.as_ref() == Some(&status.name))
             .max_by_key(|status| status.term);
-        if leader.is_some_and(|status| wanted(&status.members)) {
-            return;
+        match leader {
+            Some(status) if wanted(&status.members) => return Ok(()),
+            Some(_) => led = Instant::now(),
+            None if led.elapsed() > client.timeout() => {
+                let why =
+                    "the change is recorded, but no leader answers: `minfs node list` shows when it is done";
+                return Err(Error::Unavailable(why.to_owned()));
+            }
+            None => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The answers of all MetaServers that the client or a member knows.
-async fn statuses(client: &Client) -> Answers {
+/// The answers of the MetaServers at the `known` addresses, and of all that the client or a member knows.
+pub(super) async fn statuses(client: &Client, mut known: Vec<String>) -> Answers {
     let mut answers = Answers::new();
-    query(client, client.addresses(), &mut answers).await;
+    known.extend(client.addresses());
+    query(client, known, &mut answers).await;
     let members = answers.values().flatten().flat_map(|status| &status.members);
     let members = members.map(|member| member.grpc_addr.clone()).collect();
     query(client, members, &mut answers).await;
@@ -221,7 +239,7 @@ async fn statuses(client: &Client) -> Answers {
 }
 
 async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-    let answers = statuses(client).await;
+    let answers = statuses(client, Vec::new()).await;
     let Some(status) = most_recent(&answers).filter(|status| !status.members.is_empty()) else {
         return Err(Error::Unavailable("no member of a cluster answers".to_owned()).into());
     };
@@ -272,48 +290,4 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     }));
     table(&lines).into_iter().for_each(|line| out.line(line));
     Ok(Exit::Ok)
-}
-
-/// The problems that would follow if a server stopped.
-pub(super) async fn problems_without(client: &Client, node: &str) -> Result<Vec<String>, Error> {
-    let (mut problems, mut last, mut single, mut from) = (Vec::new(), 0, 0, 0);
-    loop {
-        let request = CheckStopRequest {
-            node: node.to_owned(),
-            from,
-        };
-        let page = client.check_stop(request).await?;
-        problems.extend(page.problems);
-        last += page.last_replicas;
-        single += page.single_replicas;
-        from = page.next;
-        if from == 0 {
-            break;
-        }
-    }
-    if last > 0 {
-        problems.push(format!(
-            "{last} blocks could not be read: their only replica is there"
-        ));
-    }
-    if single > 0 {
-        problems.push(format!("{single} blocks would have a single replica left"));
-    }
-    Ok(problems)
-}
-
-async fn safe_to_stop(client: &Client, out: &mut Output, node: String) -> Result<Exit, Failure> {
-    let problems = problems_without(client, &node).await?;
-    let safe = problems.is_empty();
-    if out.json() {
-        out.document(&json!({"node": node, "safe": safe, "problems": problems}));
-    } else if safe {
-        out.line(printable(&format!("{node} can be stopped")));
-    } else {
-        out.line(printable(&format!("do not stop {node}:")));
-        problems
-            .iter()
-            .for_each(|problem| out.line(printable(&format!("  {problem}"))));
-    }
-    Ok(if safe { Exit::Ok } else { Exit::Differences })
 }

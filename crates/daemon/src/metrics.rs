@@ -6,12 +6,13 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::metrics::{MetricType, TypedMetric};
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Registry, Unit};
 
 pub use prometheus_client;
 
@@ -26,6 +27,23 @@ pub fn registry() -> Registry {
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     registry.register("build", "The version of this server", Info::new(version));
     registry
+}
+
+/// Registers when the certificate of this server expires, and when that of a CA does. Without TLS there are no values.
+pub fn certificates(registry: &mut Registry, own: Option<SystemTime>, authority: Option<SystemTime>) {
+    let ends = [("own", own), ("authority", authority)]
+        .into_iter()
+        .filter_map(|(kind, end)| {
+            let seconds = end?.duration_since(UNIX_EPOCH).ok()?.as_secs();
+            Some((vec![("certificate", kind.to_owned())], ConstGauge::new(seconds)))
+        });
+    let help = "When this server's certificate expires, and when the first certificate of a CA does";
+    registry.register_with_unit(
+        "certificate_expiry_timestamp",
+        help,
+        Unit::Seconds,
+        Labeled::from_iter(ends),
+    );
 }
 
 /// A histogram of how long something takes. Clones share it. The histogram of `prometheus-client` has a lock.

@@ -64,7 +64,7 @@ pub async fn listen(port: Option<u16>, grpc: SocketAddr) -> Result<Option<TcpLis
         Some(0) => Ok(None),
         Some(port) => {
             let addr = SocketAddr::new(grpc.ip(), port);
-            let listener = TcpListener::bind(addr).await;
+            let listener = crate::listener::bind(addr).await;
             listener.map(Some).map_err(|source| ListenError { addr, source })
         }
         None => {
@@ -76,7 +76,7 @@ pub async fn listen(port: Option<u16>, grpc: SocketAddr) -> Result<Option<TcpLis
                 return Ok(None);
             };
             let addr = SocketAddr::new(grpc.ip(), port);
-            match TcpListener::bind(addr).await {
+            match crate::listener::bind(addr).await {
                 Ok(listener) => Ok(Some(listener)),
                 Err(error) => {
                     log::warn!("no /metrics: cannot listen on {addr}: {error}");

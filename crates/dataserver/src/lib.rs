@@ -66,7 +66,6 @@ use minfs_security::accounts::Owner;
 use minfs_security::old_clients::{OldClients, address_for_old_clients, port_for_old_clients};
 use minfs_security::tickets::TicketKeys;
 use minfs_security::{Mode, Role, Tls, TlsError};
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
@@ -187,7 +186,7 @@ impl DataServer {
         let (store, owning_cluster, id) = open(&settings, given).await?;
         let addr = settings.listen;
         let listen_error = |source| StartError::Listen { addr, source };
-        let listener = TcpListener::bind(addr).await.map_err(listen_error)?;
+        let listener = minfs_daemon::listener::bind(addr).await.map_err(listen_error)?;
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
         let port = local_addr.port();
@@ -277,6 +276,7 @@ impl DataServer {
                 store: store.clone(),
                 orders: orders.clone(),
                 calls,
+                tls: tls.clone(),
             };
             tasks.spawn(minfs_daemon::monitoring::serve(listener, monitor));
         }
@@ -477,7 +477,9 @@ async fn serve_old_clients(
     let listen_error = |source| StartError::Listen { addr, source };
     let port = port_for_old_clients(addr.port()).map_err(|why| listen_error(io::Error::other(why)))?;
     listening.set_port(port);
-    let listener = TcpListener::bind(listening).await.map_err(listen_error)?;
+    let listener = minfs_daemon::listener::bind(listening)
+        .await
+        .map_err(listen_error)?;
     let own_address = OwnAddress {
         advertised: address_for_old_clients(advertised),
         listening,

@@ -3,8 +3,9 @@
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
 use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
-use minfs_daemon::metrics::registry;
+use minfs_daemon::metrics::{certificates, registry};
 use minfs_daemon::monitoring::Monitored;
+use minfs_security::Tls;
 use tokio::sync::watch;
 
 use super::block_store::BlockStore;
@@ -17,6 +18,7 @@ pub(super) struct Monitor {
     pub store: BlockStore,
     pub orders: Orders,
     pub calls: Calls,
+    pub tls: Tls,
 }
 
 impl Monitored for Monitor {
@@ -30,6 +32,7 @@ impl Monitored for Monitor {
     async fn metrics(&self) -> Registry {
         let mut registry = registry();
         self.calls.register(&mut registry);
+        certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
         self.orders.register(&mut registry);
         registry.register_with_unit(
             "block_flush_duration",

@@ -325,7 +325,7 @@ mod tests {
         assert_eq!(listen("--advertise 127.0.0.21:9"), "127.0.0.21");
         assert_eq!(listen("--advertise [::1]:9"), "::1");
         assert_eq!(listen("--advertise [fd00::7]:9"), "::");
-        assert_eq!(listen("--advertise ds-1.local:9"), "0.0.0.0");
+        assert_eq!(listen("--advertise ds-1.local:9"), "::");
         assert_eq!(listen("--advertise ds-1:9 --listen 10.0.0.1"), "10.0.0.1");
     }
 

@@ -235,7 +235,8 @@ fn owner(dir: &Path) -> Option<Identity> {
 
 fn host_name(host: &str) -> Result<SanType, IssueError> {
     let wrong = |_| IssueError::Name(format!("not a host name or IP address: `{host}`"));
-    match host.parse() {
+    // In an address with a port, people write an IPv6 address in brackets.
+    match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => Ok(SanType::IpAddress(ip)),
         Err(_) => {
             rustls::pki_types::DnsName::try_from(host.to_owned())

@@ -181,7 +181,7 @@ pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
     Ok(read_blocks(path, Content::Key)?.swap_remove(0).to_pem())
 }
 
-fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     Some(UNIX_EPOCH + Duration::from_secs(seconds))

@@ -277,6 +277,11 @@ impl Tls {
         self.shared.as_ref()?.current().expires
     }
 
+    /// When the first certificate of a CA expires: of those in `ca.pem`, and those between them and this program's.
+    pub fn authority_expires(&self) -> Option<SystemTime> {
+        self.shared.as_ref()?.current().trust.expires()
+    }
+
     /// Opens a connection to the `expected` server at `host`. `dial` makes the TCP connection: a second time, if the server
     /// turns out not to speak TLS and [`Mode::Optional`] allows that.
     ///
@@ -409,7 +414,7 @@ impl Tls {
     /// # Errors
     /// The client disconnected, does not speak TLS correctly, or does not encrypt although it must.
     pub async fn accept_http(&self, socket: TcpStream) -> io::Result<Stream> {
-        let address = socket.peer_addr()?.ip();
+        let address = socket.peer_addr()?.ip().to_canonical();
         let accepted = self.handshake_http(socket).await;
         accepted.inspect_err(|error| self.report(address, error))
     }

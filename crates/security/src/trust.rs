@@ -33,6 +33,14 @@ pub(crate) struct Trust {
 }
 
 impl Trust {
+    /// When the first certificate of a CA expires.
+    pub fn expires(&self) -> Option<std::time::SystemTime> {
+        self.authorities
+            .iter()
+            .filter_map(crate::certificates::expiry)
+            .min()
+    }
+
     /// Reads `dir`. In `node.pem`, the certificates after the first one belong to CAs, too: these may have lists.
     pub fn load(
         dir: &Path,

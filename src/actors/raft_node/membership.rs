@@ -149,12 +149,15 @@ impl Membership {
         }
     }
 
-    /// Waits until this node belongs to a cluster. With `bootstrap` it may form one. Then checks the membership whenever
-    /// this node leads, until Raft stops.
-    pub async fn run(mut self, bootstrap: bool) {
+    /// Waits until this node belongs to a cluster. With `bootstrap` it may form one after that time. Then checks the
+    /// membership whenever this node leads, until Raft stops.
+    pub async fn run(mut self, bootstrap: Option<Duration>) {
         self.join_or_form(bootstrap).await;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             self.check().await;
+            if bootstrap.is_some() {
+                self.warn_of_lone_bootstrap();
+            }
             let next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
             match timeout_at(next_check, self.ports.requests.recv()).await {
                 Ok(Some(request)) => self.answer(request).await,
@@ -205,15 +208,14 @@ impl Membership {
     /// Asks every other known node for its identity. Returns those that answered.
     async fn find_peers(&mut self) -> Vec<FoundPeer> {
         let known = self.known_peers();
+        let membership = self.metrics().membership_config;
+        let is_member = |name: &str| membership.nodes().any(|(_, node)| node.name == name);
         let answers = known
             .iter()
-            .map(|peer| self.peers.identify(&peer.id, PEER_TIMEOUT));
+            .map(|peer| self.peers.identify(&peer.id, is_member(&peer.id), PEER_TIMEOUT));
         let answers = join_all(answers).await;
-        let membership = self.metrics().membership_config;
         // `raft.peers` may still name nodes that were removed.
-        let matters = |name: &str| {
-            membership.nodes().next().is_none() || membership.nodes().any(|(_, node)| node.name == name)
-        };
+        let matters = |name: &str| membership.nodes().next().is_none() || is_member(name);
         let mut found = Vec::new();
         for (peer, answer) in known.into_iter().zip(answers) {
             let Ok(answer) = answer else { continue };

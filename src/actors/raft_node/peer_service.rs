@@ -9,6 +9,7 @@ use futures::stream::BoxStream;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
 use minfs_proto::grpc_timeout;
+use minfs_proto::metadata::MEMBER_OF;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use minfs_proto::state_hash::StateHash;
@@ -91,8 +92,12 @@ impl PeerServer {
 impl PeerService for PeerServer {
     async fn identify(
         &self,
-        _: Request<pb::IdentifyRequest>,
+        request: Request<pb::IdentifyRequest>,
     ) -> Result<Response<pb::IdentifyResponse>, Status> {
+        let member_of = request.metadata().get(MEMBER_OF);
+        if let Some(cluster) = member_of.and_then(|id| id.to_str().ok()?.parse().ok()) {
+            self.identity.called_as_member_of(cluster);
+        }
         let initialized = self.raft.is_initialized().await;
         let initialized = initialized.map_err(|error| Status::unavailable(error.to_string()))?;
         let membership = self

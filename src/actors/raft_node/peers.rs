@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use minfs_proto::metadata::MEMBER_OF;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
 use minfs_security::{Role, Tls};
@@ -114,12 +115,23 @@ impl GrpcPeers {
         Ok(request)
     }
 
-    /// Asks the node at the address of `peer` for its identity.
+    /// Asks the node at the address of `peer` for its identity. With `is_member`, tells it that this cluster has a member
+    /// there.
     ///
     /// # Errors
     /// It did not answer in time.
-    pub async fn identify(&self, peer: &str, within: Duration) -> Result<pb::IdentifyResponse, PeerError> {
-        identify(self.client(peer), within).await
+    pub async fn identify(
+        &self,
+        peer: &str,
+        is_member: bool,
+        within: Duration,
+    ) -> Result<pb::IdentifyResponse, PeerError> {
+        identify(
+            self.client(peer),
+            self.identity.cluster().filter(|_| is_member),
+            within,
+        )
+        .await
     }
 
     /// Asks the node at `address` for its identity.
@@ -132,7 +144,7 @@ impl GrpcPeers {
         within: Duration,
     ) -> Result<pb::IdentifyResponse, PeerError> {
         let client = client_at(self.channels.tls(), address)?;
-        identify(client, within).await
+        identify(client, None, within).await
     }
 
     /// Another node answered instead of this peer.
@@ -239,9 +251,13 @@ pub async fn find_at(
 
 async fn identify(
     mut client: PeerServiceClient<Channel>,
+    member_of: Option<ClusterId>,
     within: Duration,
 ) -> Result<pb::IdentifyResponse, PeerError> {
     let mut request = tonic::Request::new(pb::IdentifyRequest {});
+    if let Some(cluster) = member_of.and_then(|cluster| cluster.to_string().parse().ok()) {
+        request.metadata_mut().insert(MEMBER_OF, cluster);
+    }
     request.set_timeout(within);
     answered(within, client.identify(request)).await
 }

@@ -1,7 +1,8 @@
-//! CheckStop: what would be unavailable or less safe without a MetaServer or a DataServer.
+//! CheckStop: what would be unavailable or less safe without some MetaServers and DataServers, which stop together.
 //!
-//! For a DataServer, all blocks are compared with the reports, one page at a time.
+//! For DataServers, all blocks are compared with the reports, one page at a time.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use minfs_proto::admin::{CheckStopRequest, CheckStopResponse};
@@ -25,7 +26,7 @@ const SLICE: SliceBounds = SliceBounds {
     blocks: 1 << 16,
 };
 
-/// Says what speaks against stopping a server.
+/// Says what speaks against stopping servers.
 pub(super) async fn check_stop(
     backend: &Backend,
     call: &Call,
@@ -38,28 +39,69 @@ pub(super) async fn check_stop(
     for report in &mut reports.servers {
         report.alive &= !report.has_left;
     }
-    if let Some(server) = reports.named(&node) {
-        return check_data_server(backend, call, &reports, server.server, from).await;
+    let (members, data_servers) = named(&node, &reports, &backend.members());
+    let mut problem = None;
+    if !members.is_empty() && from == 0 {
+        problem = check_members(backend, call, members).await?;
     }
-    let asked = MemberRequest::CheckStop(node.clone());
+    let mut answer = match data_servers.is_empty() {
+        true => CheckStopResponse::default(),
+        false => check_data_servers(backend, call, &reports, data_servers, from).await?,
+    };
+    answer.problems.splice(..0, problem);
+    Ok(answer)
+}
+
+/// The MetaServers and the DataServers that `node` names. Unknown names are among the first.
+fn named(
+    node: &str,
+    reports: &DataServerReports,
+    members: &[(String, String)],
+) -> (Vec<String>, BTreeSet<ServerId>) {
+    let is_member = |name: &str| members.iter().any(|(member, _)| member == name);
+    let names: BTreeSet<_> = match is_member(node) || reports.named(node).is_some() {
+        true => [node].into(),
+        false => node.split(',').collect(),
+    };
+    let data_servers = names
+        .iter()
+        .filter_map(|name| Some(reports.named(name)?.server))
+        .collect();
+    // Both servers of a host may have its name.
+    let members = names
+        .into_iter()
+        .filter(|name| is_member(name) || reports.named(name).is_none());
+    (members.map(str::to_owned).collect(), data_servers)
+}
+
+async fn check_members(
+    backend: &Backend,
+    call: &Call,
+    names: Vec<String>,
+) -> Result<Option<String>, Failure> {
+    let members = backend.members();
+    let unknown = names
+        .iter()
+        .find(|name| members.iter().all(|(member, _)| member != *name));
+    let asked = MemberRequest::CheckStop(names.clone());
     match backend.neighbours.membership.ask(call, asked).await {
-        Ok(()) => Ok(CheckStopResponse::default()),
+        Ok(()) => Ok(None),
         Err(Failure::Propose(ProposeError::Refused(refusal))) => match refusal.kind {
-            RefusalKind::FailedPrecondition => Ok(CheckStopResponse {
-                problems: vec![refusal.message],
-                ..CheckStopResponse::default()
-            }),
-            _ => Err(Refusal::not_found(format!("{}; and no DataServer {node}", refusal.message)).into()),
+            RefusalKind::FailedPrecondition => Ok(Some(refusal.message)),
+            _ => {
+                let name = unknown.unwrap_or(&names[0]);
+                Err(Refusal::not_found(format!("{}; and no DataServer {name}", refusal.message)).into())
+            }
         },
         Err(failure) => Err(failure),
     }
 }
 
-async fn check_data_server(
+async fn check_data_servers(
     backend: &Backend,
     call: &Call,
     reports: &DataServerReports,
-    server: ServerId,
+    stopped: BTreeSet<ServerId>,
     from: u64,
 ) -> Result<CheckStopResponse, Failure> {
     if !reports.complete {
@@ -68,7 +110,10 @@ async fn check_data_server(
             "the leader is new and waits for the reports of the DataServers",
         ));
     }
-    let others = reports.servers.iter().filter(|other| other.server != server);
+    let others = reports
+        .servers
+        .iter()
+        .filter(|other| !stopped.contains(&other.server));
     let writable = others.filter(|other| other.alive && other.takes_blocks).count();
     let needed = backend.settings.min_write_replicas as usize;
     let mut answer = CheckStopResponse::default();
@@ -83,7 +128,7 @@ async fn check_data_server(
         let mut next = Some(BlockId(from.max(1)));
         while let Some(from) = next {
             let slice = read_runs(view, from, SLICE)?;
-            count(&mut answer, &replica_map, &slice, server);
+            count(&mut answer, &replica_map, &slice, &stopped);
             next = slice.next;
             if Instant::now() >= until {
                 answer.next = next.map_or(0, |next| next.0);
@@ -95,8 +140,13 @@ async fn check_data_server(
     backend.scanner.scan_large(call, scan).await
 }
 
-/// Counts the blocks of a slice that need this DataServer.
-fn count(answer: &mut CheckStopResponse, replica_map: &ReplicaMap, slice: &RunSlice, server: ServerId) {
+/// Counts the blocks of a slice that need the `stopped` DataServers.
+fn count(
+    answer: &mut CheckStopResponse,
+    replica_map: &ReplicaMap,
+    slice: &RunSlice,
+    stopped: &BTreeSet<ServerId>,
+) {
     for part in &slice.parts {
         if matches!(part.used.write, WriteState::Open(_)) {
             continue;
@@ -105,9 +155,15 @@ fn count(answer: &mut CheckStopResponse, replica_map: &ReplicaMap, slice: &RunSl
         let moved = slice.moved_from(blocks.start);
         let mut blocks = Views::new(replica_map.sweep(blocks.clone()), run, blocks, moved);
         while let Some(block) = blocks.next() {
-            match block.good {
-                [only] if *only == server => answer.last_replicas += 1,
-                [a, b] if block.wanted > 1 && [a, b].contains(&&server) => answer.single_replicas += 1,
+            let left = block
+                .good
+                .iter()
+                .filter(|server| !stopped.contains(server))
+                .count();
+            match left {
+                _ if left == block.good.len() => {}
+                0 => answer.last_replicas += 1,
+                1 if block.wanted > 1 => answer.single_replicas += 1,
                 _ => {}
             }
         }

@@ -4,6 +4,9 @@
 //! Invariant: a cluster is formed only when all configured nodes answer and all are blank (no vote, no log entry). So
 //! `--bootstrap` can stay set. If disks are replaced while a node with data is down, no new empty cluster replaces the
 //! old one.
+//!
+//! `raft.peers` may lack members that were added later, and that of an added node may list only itself. So every member calls
+//! all others about once a second. A node waits for such a call before it forms a cluster, and forms none after one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -22,6 +25,9 @@ const LOG_AFTER: Duration = Duration::from_secs(3);
 /// A node that heard from no leader for so long looks for the reason.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(5);
 
+/// How often a follower calls the other members: several times within `raft.bootstrap_wait`.
+const ASK_INTERVAL: Duration = Duration::from_millis(900);
+
 /// What a node without data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -32,13 +38,27 @@ pub(super) enum Step {
 }
 
 impl Membership {
-    /// Waits until this node has data: a leader has added it, or it has formed a cluster (with `bootstrap`).
-    pub(super) async fn join_or_form(&mut self, bootstrap: bool) {
+    /// Waits until this node has data: a leader has added it, or it has formed a cluster. It does that only with `bootstrap`,
+    /// and not before that time has passed.
+    pub(super) async fn join_or_form(&mut self, bootstrap: Option<Duration>) {
         let began = Instant::now();
+        let mut unclaimed = self.identity.cluster().is_none();
         while !self.raft.is_initialized().await.unwrap_or(true) {
             let found = self.find_peers().await;
-            match next_step(&self.identity, bootstrap, &self.configured, &found) {
-                Step::Form(cluster) => self.form(cluster, &found).await,
+            // Only a leader claims a node that has no peers. One of an earlier release says nothing else.
+            if let Some(cluster) = self
+                .identity
+                .cluster()
+                .filter(|_| unclaimed && self.configured.len() == 1)
+            {
+                self.identity.called_as_member_of(cluster);
+            }
+            match next_step(&self.identity, bootstrap.is_some(), &self.configured, &found) {
+                Step::Form(_) if bootstrap.is_some_and(|wait| began.elapsed() < wait) => {}
+                Step::Form(cluster) => {
+                    unclaimed = false;
+                    self.form(cluster, &found).await;
+                }
                 Step::Wait(why) if began.elapsed() >= LOG_AFTER => {
                     self.log_throttled(log::Level::Warn, format!("this node has no data: {why}"));
                 }
@@ -71,6 +91,18 @@ impl Membership {
         }
     }
 
+    /// Warns if this node would form a second cluster after the loss of its disk, while the other members are off.
+    pub(super) fn warn_of_lone_bootstrap(&mut self) {
+        let membership = self.metrics().membership_config;
+        let others = membership.nodes().filter(|(_, node)| node.name != self.me.id);
+        let others: Vec<_> = others.map(|(_, node)| &node.name).collect();
+        if !others.is_empty() && self.configured.iter().all(|peer| !others.contains(&&peer.id)) {
+            let message = "raft.peers lists no other member. With --bootstrap this node would form a second cluster if it \
+                lost its disk while the others are off: list all members in raft.peers";
+            self.log_throttled(log::Level::Warn, message.to_owned());
+        }
+    }
+
     /// Asks the others from time to time whether this node was removed while it was off. If it has heard from no leader for
     /// long, also looks whether a majority of the voters has lost its data.
     pub(super) async fn report_lost_majority(
@@ -84,7 +116,7 @@ impl Membership {
             .await;
         let silent = matches!(heard, Ok(Some(heard)) if heard.elapsed() >= LEADERLESS_AFTER);
         // A removed node may get answers to its requests for votes, which look like contact.
-        let due = self.asked.is_none_or(|at| at.elapsed() >= LEADERLESS_AFTER);
+        let due = self.asked.is_none_or(|at| at.elapsed() >= ASK_INTERVAL);
         if !silent && !due {
             return;
         }
@@ -129,6 +161,11 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
             peer.peer.id,
             peer.peer.grpc_addr,
             own.map_or("ADDRESS", |own| &own.grpc_addr)
+        ));
+    }
+    if let Some(cluster) = me.member_of() {
+        return Step::Wait(format!(
+            "it is a member of cluster {cluster}, whose leader refills it. If that cluster is gone for good, start this node again"
         ));
     }
     let others = configured.iter().filter(|peer| peer.id != me.name());

@@ -36,8 +36,8 @@ pub enum MemberRequest {
         /// The new node's address for peers.
         with: String,
     },
-    /// Asks whether the others can go on while the member of this name is stopped. Changes nothing.
-    CheckStop(String),
+    /// Asks whether the others can go on while the members of these names are stopped. Changes nothing.
+    CheckStop(Vec<String>),
 }
 
 /// A request to the leader. The answer to a change comes when it is committed.
@@ -74,10 +74,10 @@ impl Membership {
                 let found = self.members(&metrics, found, cluster).await;
                 removal(&metrics, &found, &name).map_err(ProposeError::Refused)?
             }
-            MemberRequest::CheckStop(name) => {
+            MemberRequest::CheckStop(names) => {
                 let found = self.find_peers().await;
                 let found = self.members(&metrics, found, cluster).await;
-                check_stop(&metrics, &found, &name).map_err(ProposeError::Refused)?;
+                check_stop(&metrics, &found, &names).map_err(ProposeError::Refused)?;
                 None
             }
             MemberRequest::Add(address) => self.addition(&metrics, cluster, &address).await?,
@@ -85,6 +85,11 @@ impl Membership {
                 let former = member_named(&metrics, &member).map_err(ProposeError::Refused)?;
                 let addition = self.addition(&metrics, cluster, &with).await?;
                 let name = self.introduced(&with).await?.peer.id;
+                if name == member {
+                    let why =
+                        format!("{member} cannot take its own place: name the address of another MetaServer");
+                    return Err(ProposeError::Refused(Refusal::about_servers(why)));
+                }
                 // The new node first: if this leader stops in between, the operator repeats the request.
                 self.commit(addition).await?;
                 let former = former.into_iter().map(|(id, node)| {
@@ -225,13 +230,16 @@ pub(super) fn check_addition(
     Ok(())
 }
 
-/// Refuses if the others have no majority while a member is stopped. `found`: the members that answer.
+/// Refuses if the others have no majority while some members are stopped. `found`: the members that answer.
 pub(super) fn check_stop(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
-    name: &str,
+    names: &[impl AsRef<str>],
 ) -> Result<(), Refusal> {
-    let records = member_named(metrics, name)?;
+    let mut records = BTreeMap::new();
+    for name in names {
+        records.append(&mut member_named(metrics, name.as_ref())?);
+    }
     let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
     let (stopped, others): (Vec<_>, Vec<_>) = voters.iter().partition(|id| records.contains_key(id));
     let answers = |id: &&NodeId| found.iter().any(|peer| peer.incarnation == **id);

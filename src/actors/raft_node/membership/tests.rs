@@ -277,9 +277,9 @@ fn a_removal_that_breaks_the_majority_is_refused() {
         "{}",
         refused.message
     );
-    assert!(check_stop(&three, &without_b, "c").is_err());
+    assert!(check_stop(&three, &without_b, &["c"]).is_err());
     assert!(
-        check_stop(&three, &without_b, "b").is_ok(),
+        check_stop(&three, &without_b, &["b"]).is_ok(),
         "it is stopped already"
     );
     assert!(removal(&three, &without_b, "b").unwrap().is_some());

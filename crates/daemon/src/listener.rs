@@ -1,0 +1,32 @@
+//! Opens the ports of servers, so that "all addresses" means both IPv4 and IPv6 on every machine.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use rustix::io::Errno;
+use rustix::net::sockopt::set_ipv6_v6only;
+use tokio::net::{TcpListener, TcpSocket};
+
+/// Connections that wait for `accept`. The kernel cuts it to `net.core.somaxconn`.
+const BACKLOG: u32 = 4096;
+
+/// Listens on `address`. `[::]` takes IPv4 connections, too, whatever `net.ipv6.bindv6only` says. On a kernel without IPv6 it
+/// takes only these.
+///
+/// # Errors
+/// The address is in use, or is not one of this machine.
+pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip() != IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
+        return TcpListener::bind(address).await;
+    }
+    let socket = match TcpSocket::new_v6() {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            return TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await;
+        }
+        socket => socket?,
+    };
+    set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}

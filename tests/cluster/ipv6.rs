@@ -1,0 +1,72 @@
+//! A secured cluster whose servers have only IPv6 addresses works, and shows when its certificates expire.
+
+use std::net::TcpListener;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use minfs_security::{Mode, Role};
+
+use crate::support::blocks::{DataServers, content};
+use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::http::get;
+use crate::support::minfs::done;
+
+#[tokio::test]
+async fn servers_are_reached_over_ipv6_and_show_when_certificates_expire() {
+    let _turn = shared_turn();
+    if TcpListener::bind("[::1]:0").is_err() {
+        return println!("skipped: this machine has no IPv6");
+    }
+    let mut cluster = Cluster::new(Setup {
+        nodes: 2,
+        ..Setup::default()
+    });
+    cluster.certify(&[(Role::DataServer, "ds0"), (Role::DataServer, "ds1")]);
+    cluster.move_node(0, "[::1]");
+    cluster.move_node(1, "[::1]");
+    cluster.secure(Mode::Required);
+    cluster.bootstrap(0);
+    cluster.start(1);
+    cluster.complete().await;
+    let mut data = DataServers::new(cluster.servers(), 2);
+    let on_ipv6 = |address: String| format!("[::1]:{}", address.rsplit_once(':').unwrap().1);
+    for n in 0..2 {
+        let dir = cluster.security_dir(&format!("ds{n}"));
+        let secured = ["--tls", "required", "--security-dir", dir.to_str().unwrap()];
+        data.start_with(
+            n,
+            &[&secured[..], &["--advertise", &on_ipv6(data.addr(n))]].concat(),
+        );
+    }
+    data.alive(&cluster.any_client().await, 2).await;
+
+    let (admin, local) = (cluster.security_dir("admin"), cluster.dir().join("file"));
+    let (secured, path) = (
+        ["--security-dir", admin.to_str().unwrap()],
+        local.to_str().unwrap(),
+    );
+    std::fs::write(&local, content(1, 300_000)).unwrap();
+    done(
+        &cluster.servers(),
+        &[&secured[..], &["put", path, "/file"]].concat(),
+    );
+    std::fs::remove_file(&local).unwrap();
+    done(
+        &cluster.servers(),
+        &[&secured[..], &["get", "/file", path]].concat(),
+    );
+    assert!(std::fs::read(&local).unwrap() == content(1, 300_000));
+
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    for server in [cluster.node(0).monitoring(), data.monitoring(0)] {
+        let (_, metrics) = get(&on_ipv6(server), "/metrics").await.unwrap();
+        let days = |kind: &str| {
+            let name = format!("minfs_certificate_expiry_timestamp_seconds{{certificate=\"{kind}\"}} ");
+            let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
+            (value.expect(&name).parse::<u64>().unwrap() - now) / 86_400
+        };
+        assert!(
+            (364..=365).contains(&days("own")) && days("authority") > 365,
+            "{metrics}"
+        );
+    }
+}
