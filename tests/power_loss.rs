@@ -41,7 +41,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use bytes::Unflushed;
-use machine::Preload;
+use machine::{Failure, Preload};
 use support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use support::wait::until;
 
@@ -57,6 +57,45 @@ fn setting(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).map_or(otherwise, |text| {
         text.parse().unwrap_or_else(|_| panic!("{name}={text}"))
     })
+}
+
+#[tokio::test]
+async fn a_failed_flush_leaves_no_hole_in_the_log() {
+    let _turn = turn();
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        ..Setup::default()
+    });
+    let mut preload = Preload::install(&mut cluster);
+    let create = async |cluster: &Cluster, path: &str| {
+        let (path, r#type) = (path.to_owned(), FileType::Directory.into());
+        cluster
+            .raw(0)
+            .create_node(CreateNodeRequest { path, r#type })
+            .await
+    };
+    cluster.bootstrap(0);
+    cluster.complete().await;
+    create(&cluster, DIRECTORY).await.unwrap();
+
+    preload.machines[0].fail(Failure::Flush);
+    assert!(create(&cluster, "/not-acknowledged").await.is_err());
+    let ended = until("the node stops", EVENTUALLY, async || cluster.ended(0)).await;
+    assert!(!ended.success());
+    preload.process_ended(0);
+    preload.machines[0].fail(Failure::None);
+    cluster.start(0);
+    cluster.complete().await;
+    create(&cluster, &format!("{DIRECTORY}/after")).await.unwrap();
+
+    cluster.kill(0);
+    preload.lose_power(0, Unflushed::Lost, &mut StdRng::seed_from_u64(1));
+    cluster.start(0);
+    cluster.complete().await;
+    assert_eq!(
+        list(&mut cluster.raw(0)).await.unwrap(),
+        [format!("{DIRECTORY}/after")].into()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

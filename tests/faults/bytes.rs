@@ -23,6 +23,8 @@ pub enum Unflushed {
 #[derive(Default)]
 pub struct Bytes {
     durable: Vec<u8>,
+    /// The content before `pending` as processes read it, if a flush has failed.
+    cached: Option<Vec<u8>>,
     pending: Vec<Change>,
 }
 
@@ -44,12 +46,21 @@ impl Bytes {
     pub fn flush(&mut self) {
         for change in std::mem::take(&mut self.pending) {
             change.apply(&mut self.durable);
+            self.cached.iter_mut().for_each(|cached| change.apply(cached));
         }
+    }
+
+    /// Records a failed flush. As in Linux, the written bytes stay readable, and are durable only if they are written again.
+    pub fn flush_fails(&mut self) {
+        let cached = self.now();
+        self.pending.clear();
+        self.durable.resize(cached.len(), 0);
+        self.cached = Some(cached);
     }
 
     /// The content that a process reads now.
     pub fn now(&self) -> Vec<u8> {
-        let mut bytes = self.durable.clone();
+        let mut bytes = self.cached.as_ref().unwrap_or(&self.durable).clone();
         self.pending.iter().for_each(|change| change.apply(&mut bytes));
         bytes
     }
@@ -162,6 +173,7 @@ fn flushed_data_remain_and_any_part_of_the_rest_may_remain() {
         bytes: vec![byte; length],
     };
     let file = Bytes {
+        cached: None,
         durable: vec![1; 700],
         pending: vec![write(700, 2, 100), write(800, 3, 1000)],
     };
@@ -185,6 +197,7 @@ fn flushed_data_remain_and_any_part_of_the_rest_may_remain() {
     let torn = |bytes: &Vec<u8>| bytes.last() == Some(&3) && bytes.contains(&0);
     assert!(left.iter().any(torn));
     let mut shrunk = Bytes {
+        cached: None,
         durable: vec![1; 2000],
         pending: vec![Change::Resize { to: 600 }],
     };

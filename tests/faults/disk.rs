@@ -163,6 +163,11 @@ impl Disk {
             ),
             RESIZED => self.change(file, Change::Resize { to: at as usize }),
             FLUSHED => self.flush(self.inodes[&file]),
+            NOT_FLUSHED => {
+                if let Some(Node::File(bytes)) = self.nodes.get_mut(&self.inodes[&file]) {
+                    bytes.flush_fails();
+                }
+            }
             other => panic!("the journal has a record of kind {other}"),
         }
     }
@@ -399,6 +404,7 @@ const RENAMED: u8 = 3;
 const WRITTEN: u8 = 4;
 const RESIZED: u8 = 5;
 const FLUSHED: u8 = 6;
+const NOT_FLUSHED: u8 = 7;
 
 const NEW_FILE: u8 = 1;
 const NEW_DIRECTORY: u8 = 2;

@@ -1,4 +1,4 @@
-//! Faults of the machine under a node: a wrong clock, slow flushes and power loss.
+//! Faults of the machine under a node: a wrong clock, slow flushes, a failing disk and power loss.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -30,6 +30,18 @@ pub fn compile(dir: &Path) -> PathBuf {
         .unwrap();
     assert!(compiled.success(), "cc: {compiled}");
     library
+}
+
+/// How calls under the data directory fail. `preload.c` has the same order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    None,
+    /// Flushes fail with `EIO`. What they should have written can still be read, but no later flush writes it.
+    Flush,
+    /// Reads and changes fail with `EIO`, too.
+    Io,
+    /// Changes fail with `EROFS`, too.
+    ReadOnly,
 }
 
 /// The disk and the control file of one server.
@@ -105,7 +117,7 @@ impl Machine {
     /// path for the control file.
     pub fn new(library: &Path, data_dir: &Path, orders: &Path) -> (Machine, [(&'static str, PathBuf); 3]) {
         let with = |suffix: &str| PathBuf::from(format!("{}.{suffix}", orders.display()));
-        fs::write(orders, [0; 24]).unwrap();
+        fs::write(orders, [0; 32]).unwrap();
         let disk = Disk::new(data_dir, &with("journal"));
         let environment = [
             ("LD_PRELOAD", library.to_owned()),
@@ -127,6 +139,11 @@ impl Machine {
     /// process is not killed.
     pub fn kill_before_call(&self, calls: i64) {
         self.order(2, calls);
+    }
+
+    /// Makes the disk fail from now on, or work again.
+    pub fn fail(&self, failure: Failure) {
+        self.order(3, failure as i64);
     }
 
     /// See [`Preload::process_ended`].

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::bytes::Unflushed;
 use crate::history::History;
-use crate::machine::Preload;
+use crate::machine::{Failure, Preload};
 use crate::support::cluster::{Cluster, members};
 use crate::support::network::Network;
 use crate::support::small_disk::SmallDisk;
@@ -65,6 +65,9 @@ pub enum Fault {
     SlowFlushLeader,
     SlowFlushFollower,
     DiskFull,
+    FailedFlush,
+    IoErrors,
+    ReadOnly,
     PowerLossLeader,
     PowerLossFollower,
     PowerLossAll,
@@ -72,7 +75,7 @@ pub enum Fault {
 }
 
 /// Every fault, and how often it occurs in one round.
-const WEIGHTS: [(Fault, usize); 24] = [
+const WEIGHTS: [(Fault, usize); 27] = [
     (Fault::KillLeader, 2),
     (Fault::KillFollower, 1),
     (Fault::KillAll, 1),
@@ -93,6 +96,9 @@ const WEIGHTS: [(Fault, usize); 24] = [
     (Fault::SlowFlushLeader, 1),
     (Fault::SlowFlushFollower, 1),
     (Fault::DiskFull, 1),
+    (Fault::FailedFlush, 1),
+    (Fault::IoErrors, 1),
+    (Fault::ReadOnly, 1),
     (Fault::PowerLossLeader, 1),
     (Fault::PowerLossFollower, 1),
     (Fault::PowerLossAll, 1),
@@ -122,10 +128,23 @@ impl Fault {
             | Fault::SlowFlushLeader
             | Fault::SlowFlushFollower
             | Fault::DiskFull
+            | Fault::FailedFlush
+            | Fault::IoErrors
+            | Fault::ReadOnly
             | Fault::PowerLossLeader
             | Fault::PowerLossFollower
             | Fault::PowerLossAll
             | Fault::PowerLossInTurn => false,
+        }
+    }
+
+    /// How the disk of a node fails during this fault.
+    fn failure(self) -> Option<Failure> {
+        match self {
+            Fault::FailedFlush => Some(Failure::Flush),
+            Fault::IoErrors => Some(Failure::Io),
+            Fault::ReadOnly => Some(Failure::ReadOnly),
+            _ => None,
         }
     }
 
@@ -135,6 +154,9 @@ impl Fault {
             Fault::KillLeader
             | Fault::KillFollower
             | Fault::KillAll
+            | Fault::FailedFlush
+            | Fault::IoErrors
+            | Fault::ReadOnly
             | Fault::PowerLossLeader
             | Fault::PowerLossFollower
             | Fault::PowerLossAll => 200..2500,
@@ -182,6 +204,9 @@ impl fmt::Display for Fault {
             Fault::SlowFlushLeader => "slow fsync: leader",
             Fault::SlowFlushFollower => "slow fsync: follower",
             Fault::DiskFull => "disk full: one node",
+            Fault::FailedFlush => "failed flush: one node",
+            Fault::IoErrors => "EIO: one node",
+            Fault::ReadOnly => "read-only: one node",
             Fault::PowerLossLeader => "power loss: leader",
             Fault::PowerLossFollower => "power loss: follower",
             Fault::PowerLossAll => "power loss: all",
@@ -284,8 +309,8 @@ impl Nemesis<'_> {
             self.preload.follow();
             let struck = self.history.now();
             let node = self.strike(fault, leader, follower).await;
-            // A node stops when its disk becomes full before the node notices it.
-            let may_end = fault == Fault::DiskFull && self.left == 0;
+            // A node stops when its disk becomes full before the node notices it, and when its disk fails.
+            let may_end = fault == Fault::DiskFull && self.left == 0 || fault.failure().is_some();
             self.watch(lasts, may_end.then_some(node).flatten()).await;
             let stopped = self.heal(fault, node).await;
             let healed = self.history.now();
@@ -340,7 +365,12 @@ impl Nemesis<'_> {
             | Fault::WipeLeader
             | Fault::SlowFlushLeader
             | Fault::PowerLossLeader => true,
-            Fault::OneLinkOneWay | Fault::ClientsCutOff | Fault::ClockSkew => self.random.random_bool(0.5),
+            Fault::OneLinkOneWay
+            | Fault::ClientsCutOff
+            | Fault::ClockSkew
+            | Fault::FailedFlush
+            | Fault::IoErrors
+            | Fault::ReadOnly => self.random.random_bool(0.5),
             Fault::KillFollower
             | Fault::PauseFollower
             | Fault::FollowerAlone
@@ -379,6 +409,9 @@ impl Nemesis<'_> {
             Fault::SlowFlushLeader | Fault::SlowFlushFollower => {
                 let by = Duration::from_millis(self.random.random_range(50..400));
                 self.preload.slow_flushes(n, by);
+            }
+            Fault::FailedFlush | Fault::IoErrors | Fault::ReadOnly => {
+                self.preload.machines[n].fail(fault.failure().expect("the disk fails"));
             }
             Fault::KillAll
             | Fault::DelayAndLoss
@@ -462,9 +495,36 @@ impl Nemesis<'_> {
                     self.cluster.start(n);
                 }
             }
+            (Fault::FailedFlush | Fault::IoErrors | Fault::ReadOnly, Some(n)) => {
+                self.restart_after_disk_failure(fault, n).await;
+                stopped = true;
+            }
             _ => self.network().heal_all(),
         }
         stopped
+    }
+
+    /// Waits until a node has stopped because of its disk, and starts it with a disk that works. When it has written more,
+    /// it loses power: only then does a hole in its log show.
+    async fn restart_after_disk_failure(&mut self, fault: Fault, n: usize) {
+        let begun = Instant::now();
+        while self.cluster.ended(n).is_none() {
+            if begun.elapsed() > RECOVERY {
+                let log = self.last_words(n);
+                self.findings
+                    .push(format!("node {n} goes on with a failed disk\n{log}"));
+                self.cluster.kill(n);
+                break;
+            }
+            self.watch(Duration::from_millis(50), Some(n)).await;
+        }
+        self.preload.process_ended(n);
+        self.preload.machines[n].fail(Failure::None);
+        self.cluster.start(n);
+        self.comes_back(fault, n).await;
+        self.kill(n);
+        self.lose_power(n, Unflushed::Random);
+        self.cluster.start(n);
     }
 
     /// The last lines of a node's log, and the message of its last panic. Many lines may follow that message.
@@ -518,7 +578,12 @@ impl Nemesis<'_> {
             _ if self.random.random_bool(0.5) => node,
             _ => None,
         };
-        let Some(n) = must_be_back else { return };
+        if let Some(n) = must_be_back {
+            self.comes_back(fault, n).await;
+        }
+    }
+
+    async fn comes_back(&mut self, fault: Fault, n: usize) {
         let begun = Instant::now();
         while !self.is_back(n).await {
             if begun.elapsed() > CATCH_UP {

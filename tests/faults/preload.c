@@ -10,6 +10,7 @@
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <pthread.h>
@@ -28,9 +29,20 @@
 #include <unistd.h>
 
 /* What the test orders, in a file that both have mapped: milliseconds that are added to the clock,
-   milliseconds that a flush takes, and how many more calls there are until the power goes out, 0: it
-   does not. */
+   milliseconds that a flush takes, how many more calls there are until the power goes out (0: it
+   does not), and how the disk fails. */
 static volatile int64_t *orders;
+
+/* `Failure` in tests/faults/machine.rs. */
+enum failure { WORKS, FLUSH_FAILS, IO_FAILS, READ_ONLY };
+
+/* Whether a change of the data directory fails. Sets errno then. */
+static int change_fails(void) {
+    int64_t failure = orders[3];
+    if (failure != IO_FAILS && failure != READ_ONLY) return 0;
+    errno = failure == IO_FAILS ? EIO : EROFS;
+    return 1;
+}
 
 /* Where what happened is written down, the data directory, and what the process takes for the boot id. */
 static int journal = -1;
@@ -43,7 +55,7 @@ __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("MINFS_FAULTS_PRELOAD");
     int file = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
     if (file < 0) return;
-    void *mapped = mmap(NULL, 3 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *mapped = mmap(NULL, 4 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     close(file);
     if (mapped == MAP_FAILED) return;
     char name[PATH_MAX];
@@ -85,7 +97,7 @@ int gettimeofday(struct timeval *restrict time, void *restrict zone) {
 /* --- the journal --- */
 
 /* tests/faults/disk.rs reads these. */
-enum kind { NAMED = 1, UNNAMED, RENAMED, WRITTEN, RESIZED, FLUSHED };
+enum kind { NAMED = 1, UNNAMED, RENAMED, WRITTEN, RESIZED, FLUSHED, NOT_FLUSHED };
 enum what { NEW_FILE = 1, NEW_DIRECTORY, SAME_FILE };
 
 struct record {
@@ -163,6 +175,7 @@ static enum tracked tracked(int file) {
 
 /* At an offset, or at -1: where the file stands. */
 static ssize_t put(enum tracked how, int file, const struct iovec *data, int count, off64_t at) {
+    if (change_fails()) return -1;
     enter(how == YES);
     struct stat64 stat;
     off64_t offset = at;
@@ -202,6 +215,7 @@ ssize_t pwritev64(int file, const struct iovec *data, int count, off64_t at) {
 int ftruncate64(int file, off64_t length) {
     enum tracked how = tracked(file);
     if (!how) return syscall(SYS_ftruncate, file, length);
+    if (change_fails()) return -1;
     enter(how == YES);
     struct stat64 stat;
     int result = syscall(SYS_ftruncate, file, length);
@@ -226,11 +240,29 @@ static int flush(long call, int file) {
     enter(how == YES);
     struct stat64 stat;
     int result = fstat64(file, &stat);
-    struct record head = {.kind = FLUSHED, .file = stat.st_ino};
+    int fails = orders[3] != WORKS;
+    struct record head = {.kind = fails ? NOT_FLUSHED : FLUSHED, .file = stat.st_ino};
     if (result == 0) write_down(head, NULL, NULL, 0, 0);
     leave();
-    return result;
+    if (fails) errno = EIO;
+    return fails ? -1 : result;
 }
+
+static int read_fails(int file) {
+    if (!orders || orders[3] != IO_FAILS || !tracked(file)) return 0;
+    errno = EIO;
+    return 1;
+}
+
+ssize_t read(int file, void *data, size_t length) {
+    return read_fails(file) ? -1 : syscall(SYS_read, file, data, length);
+}
+
+ssize_t pread64(int file, void *data, size_t length, off64_t at) {
+    return read_fails(file) ? -1 : syscall(SYS_pread64, file, data, length, at);
+}
+
+ssize_t pread(int file, void *data, size_t length, off_t at) { return pread64(file, data, length, at); }
 
 int fsync(int file) { return flush(SYS_fsync, file); }
 int fdatasync(int file) { return flush(SYS_fdatasync, file); }
@@ -268,6 +300,13 @@ static int find(int from, const char *path, struct place *place) {
     return 1;
 }
 
+/* Whether a change of this name fails. The call is over then. */
+static int fails_at(const struct place *place) {
+    if (!change_fails()) return 0;
+    close(place->directory);
+    return 1;
+}
+
 static void named(const struct place *place, enum what what) {
     struct stat64 stat;
     if (fstatat64(place->directory, place->name, &stat, AT_SYMLINK_NOFOLLOW) != 0) return;
@@ -280,6 +319,7 @@ static int open_file(int from, const char *path, int flags, mode_t mode) {
     if (orders && strcmp(path, "/proc/sys/kernel/random/boot_id") == 0) path = boot_id;
     if (!(flags & (O_CREAT | O_TRUNC)) || !find(from, path, &place))
         return syscall(SYS_openat, from, path, flags, mode);
+    if (fails_at(&place)) return -1;
     enter(!place.in_database);
     struct stat64 before, after;
     int existed = fstatat64(place.directory, place.name, &before, AT_SYMLINK_NOFOLLOW) == 0;
@@ -327,6 +367,7 @@ int openat(int from, const char *path, int flags, ...) {
 int mkdirat(int from, const char *path, mode_t mode) {
     struct place place;
     if (!find(from, path, &place)) return syscall(SYS_mkdirat, from, path, mode);
+    if (fails_at(&place)) return -1;
     enter(!place.in_database);
     int result = syscall(SYS_mkdirat, place.directory, place.name, mode);
     if (result == 0) named(&place, NEW_DIRECTORY);
@@ -340,6 +381,7 @@ int mkdir(const char *path, mode_t mode) { return mkdirat(AT_FDCWD, path, mode);
 int unlinkat(int from, const char *path, int flags) {
     struct place place;
     if (!find(from, path, &place)) return syscall(SYS_unlinkat, from, path, flags);
+    if (fails_at(&place)) return -1;
     enter(!place.in_database);
     int result = syscall(SYS_unlinkat, place.directory, place.name, flags);
     struct record head = {.kind = UNNAMED, .directory = place.inode};
@@ -357,6 +399,7 @@ int renameat2(int from, const char *old, int to, const char *new, unsigned flags
     if (!find(from, old, &was)) return syscall(SYS_renameat2, from, old, to, new, flags);
     /* Into or out of the data directory: nobody does, and the test would notice. */
     if (!find(to, new, &is)) abort();
+    if (fails_at(&was)) return close(is.directory), -1;
     enter(!is.in_database);
     int result = syscall(SYS_renameat2, was.directory, was.name, is.directory, is.name, flags);
     struct iovec name = {is.name, strlen(is.name)};
@@ -374,6 +417,7 @@ int rename(const char *old, const char *new) { return renameat2(AT_FDCWD, old, A
 int linkat(int from, const char *old, int to, const char *new, int flags) {
     struct place place;
     if (!find(to, new, &place)) return syscall(SYS_linkat, from, old, to, new, flags);
+    if (fails_at(&place)) return -1;
     enter(!place.in_database);
     int result = syscall(SYS_linkat, from, old, place.directory, place.name, flags);
     if (result == 0) named(&place, SAME_FILE);

@@ -2,20 +2,25 @@
 //!
 //! The name of a file is the position of its first record. So each file ends where the next one begins.
 //!
+//! After a failed flush, Linux keeps the pages in its cache as if they were on the disk, and the next flush succeeds without
+//! them. Only the last write can be such a write. So a start reads the newest file from the disk, and writes its end again.
+//!
 //! Invariant: a damaged log is refused, and none of its files is changed.
 
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use minfs_daemon::durable;
 use openraft::LogIdOptionExt;
+use rustix::fs::{Advice, fadvise};
 
 use super::index::Index;
-use super::record::{FILE_FORMAT, Record};
+use super::record::{Checkpoint, FILE_FORMAT, Record};
 use super::tail::{self, Tail};
 use crate::encoding::OtherFormat;
 use crate::raft::types::Entry;
@@ -60,16 +65,22 @@ pub fn delete(dir: &Path, chunk: u64) -> io::Result<()> {
 /// [`io::ErrorKind::InvalidData`]: the log is damaged or has another format. Or an error of the system.
 pub fn load(dir: &Path) -> io::Result<Index> {
     let (mut chunks, mut empty) = (list(dir)?, Vec::new());
+    if let Some(newest) = chunks.last() {
+        drop_cache(&path(dir, *newest))?;
+    }
     // The oldest file has the vote, unless the log is new.
     while let [_, .., newest] | [newest @ 0] = chunks[..] {
         let bytes = read(&path(dir, newest))?;
-        if Record::decode(&bytes).is_ok() || tail::classify(&bytes, 0) == Tail::Damaged {
+        if Record::decode(&bytes).is_ok()
+            || tail::classify(&bytes, 0, &Checkpoint::default()) == Tail::Damaged
+        {
             break;
         }
         empty.extend(chunks.pop());
     }
     let mut index = Index::default();
     index.end = chunks.first().copied().unwrap_or(0);
+    let mut last_write = None;
     for chunk in &chunks {
         let path = path(dir, *chunk);
         if *chunk != index.end {
@@ -81,7 +92,9 @@ pub fn load(dir: &Path) -> io::Result<Index> {
                 ),
             ));
         }
-        replay(&mut index, (&path, read(&path)?), Some(chunk) == chunks.last())?;
+        let bytes = read(&path)?;
+        let place = replay(&mut index, (&path, bytes.clone()), Some(chunk) == chunks.last())?;
+        last_write = Some((path, place.start, bytes.slice(place)));
     }
     let first = index.state.purged.next_index();
     if index.entries().start > first {
@@ -91,18 +104,47 @@ pub fn load(dir: &Path) -> io::Result<Index> {
         ));
     }
     empty.into_iter().try_for_each(|chunk| delete(dir, chunk))?;
+    if let Some((path, at, bytes)) = last_write {
+        write_again(&path, at, &bytes)?;
+    }
     Ok(index)
 }
 
-/// Applies the records of one file.
-pub(super) fn replay(index: &mut Index, (path, bytes): (&Path, Bytes), is_newest: bool) -> io::Result<()> {
-    let mut at = 0;
+/// Flushes a file, and asks the kernel to drop its cached pages.
+fn drop_cache(path: &Path) -> io::Result<()> {
+    let dropped = File::open(path).and_then(|file| {
+        file.sync_data()?;
+        Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
+    });
+    dropped.map_err(|e| durable::with_path(path, &e))
+}
+
+/// Makes the next flush include these bytes, because the kernel need not follow [`drop_cache`].
+fn write_again(path: &Path, at: usize, bytes: &[u8]) -> io::Result<()> {
+    let file = File::options().write(true).open(path);
+    match file.and_then(|file| file.write_all_at(bytes, at as u64)) {
+        // A copy-on-write file system needs space for this, and a node with a full disk must start.
+        Err(e) if e.kind() == io::ErrorKind::StorageFull => Ok(()),
+        written => written.map_err(|e| durable::with_path(path, &e)),
+    }
+}
+
+/// Applies the records of one file. Returns the place of those that can belong to its last write.
+pub(super) fn replay(
+    index: &mut Index,
+    (path, bytes): (&Path, Bytes),
+    is_newest: bool,
+) -> io::Result<Range<usize>> {
+    let (mut at, mut last_write) = (0, 0);
     index.begin_chunk();
     let error = loop {
         let (record, length) = match Record::decode(&bytes.slice(at..)) {
             Ok(read) => read,
             Err(error) => break error,
         };
+        if !matches!(record, Record::Entry(_)) {
+            last_write = at;
+        }
         index
             .apply(record, length)
             .map_err(|e| damaged_record(path, at as u64, e))?;
@@ -116,7 +158,7 @@ pub(super) fn replay(index: &mut Index, (path, bytes): (&Path, Bytes), is_newest
         at += length;
     };
     let may_end = at > 0 && (is_newest || at == bytes.len());
-    match may_end.then(|| tail::classify(&bytes, at)) {
+    match may_end.then(|| tail::classify(&bytes, at, &index.state)) {
         Some(Tail::Unused) => (),
         Some(Tail::Unfinished) => log::warn!(
             "{}: the bytes from {at} on are of a write that was not finished; removing them",
@@ -124,7 +166,7 @@ pub(super) fn replay(index: &mut Index, (path, bytes): (&Path, Bytes), is_newest
         ),
         Some(Tail::Damaged) | None => return Err(damaged_record(path, at as u64, error)),
     }
-    Ok(())
+    Ok(last_write..at)
 }
 
 fn read(path: &Path) -> io::Result<Bytes> {

@@ -11,6 +11,8 @@
 //! All numbers are big-endian. Earlier releases read and write the same bytes with the crate raft-log. A change needs a new
 //! [`FILE_FORMAT`].
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use minfs_proto::raft as pb;
 use prost::Message;
@@ -113,6 +115,17 @@ impl Record {
             true => Ok((record, bytes.len() - rest.len())),
             false => Err(Unreadable::Wrong("checksum")),
         }
+    }
+
+    /// What the header of an entry with commands at `place` says: its id, where its content is, and where it ends. Nothing
+    /// is verified.
+    pub fn batch_header(bytes: &Bytes, place: usize) -> Option<(LogId, Range<usize>, usize)> {
+        let rest = &mut bytes.slice(place.min(bytes.len())..);
+        let (record, id) = (u32::get(rest).ok()?, LogId::get(rest).ok()?);
+        let (kind, length) = (rest.try_get_u8().ok()?, u32::get(rest).ok()? as usize);
+        let start = bytes.len() - rest.len();
+        let end = start + length;
+        (record == ENTRY && kind == BATCH).then_some((id, start..end, end + size_of::<u64>()))
     }
 }
 

@@ -5,14 +5,19 @@
 //! cannot be part of the same write, everything before it was flushed. Bytes that were not written read as zeros, up to the
 //! end of their sector or of the file.
 //!
+//! An entry has the content of small files, and a file may contain log records. So records do not count if they lie inside an
+//! entry whose beginning is intact, or if they contradict the log before them.
+//!
 //! Invariant: a flushed record is never removed, except when its damage looks exactly like an unfinished write: no later write can
 //! be recognized, and the record seems longer than what was written or has a sector of zeros.
 
 use std::ops::Range;
 
 use bytes::Bytes;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::record::{CHECKPOINT, COMMIT, ENTRY, Record, Unreadable, VOTE};
+use super::record::{CHECKPOINT, COMMIT, Checkpoint, ENTRY, Record, Unreadable, VOTE};
+use crate::raft::types::LogId;
 
 /// The bytes that a disk writes at once.
 pub const SECTOR: usize = 512;
@@ -31,8 +36,8 @@ pub enum Tail {
     Damaged,
 }
 
-/// Says what the bytes from `at` on are. No record can be read there.
-pub fn classify(bytes: &Bytes, at: usize) -> Tail {
+/// Says what the bytes from `at` on are. No record can be read there. `log` is the result of the records before.
+pub fn classify(bytes: &Bytes, at: usize, log: &Checkpoint) -> Tail {
     let Some(last) = bytes[at..].iter().rposition(|byte| *byte != 0) else {
         return Tail::Unused;
     };
@@ -41,7 +46,7 @@ pub fn classify(bytes: &Bytes, at: usize) -> Tail {
     let written = (zeros + MIN_MISSING_ZEROS - 1)
         .min(zeros.next_multiple_of(SECTOR))
         .min(bytes.len());
-    match is_unfinished(bytes, at, written) {
+    match is_unfinished(bytes, at, written, log) {
         true => Tail::Unfinished,
         false => Tail::Damaged,
     }
@@ -58,22 +63,16 @@ enum LastWrite {
 }
 
 /// Whether the bytes `at..written` can be part of one unfinished write.
-fn is_unfinished(bytes: &Bytes, at: usize, written: usize) -> bool {
+fn is_unfinished(bytes: &Bytes, at: usize, written: usize, log: &Checkpoint) -> bool {
     // A type that is missing reads as that of a vote.
     let mut last_write = match type_at(bytes, at) {
         None | Some(VOTE | COMMIT | CHECKPOINT) => LastWrite::Commits,
         Some(ENTRY) => LastWrite::Entries,
         Some(_) => LastWrite::Other,
     };
-    let mut next = None;
-    let mut place = at + 1;
-    while place < written {
-        let Some((record, length)) = record_at(bytes, place) else {
-            place += 1;
-            continue;
-        };
-        next = next.or(Some(place));
-        place += length;
+    let records = later_records(bytes, at..written, log);
+    let next = records.first().map(|(place, _)| *place);
+    for (_, record) in records {
         last_write = match (last_write, record) {
             (LastWrite::Commits, Record::Commit(_)) => LastWrite::Commits,
             (LastWrite::Commits | LastWrite::Entries, Record::Entry(_)) => LastWrite::Entries,
@@ -87,8 +86,86 @@ fn is_unfinished(bytes: &Bytes, at: usize, written: usize) -> bool {
     }
 }
 
+/// The complete records of this log in `range`, with their places. A record that cannot be read begins the range.
+fn later_records(bytes: &Bytes, range: Range<usize>, log: &Checkpoint) -> Vec<(usize, Record)> {
+    let (mut found, mut place) = (Vec::new(), range.start);
+    let mut record_begins = true;
+    while place < range.end {
+        let mut series = Vec::new();
+        while let Some((record, length)) = record_at(bytes, place) {
+            series.push((place, record));
+            place += length;
+        }
+        // A record of this log never touches one in a file's content: a header or a checksum is between them.
+        if !series.is_empty() {
+            record_begins = series.iter().all(|(_, record)| can_follow(log, record));
+            found.extend(series.into_iter().filter(|_| record_begins));
+        }
+        match record_begins
+            .then(|| end_of_torn_entry(bytes, place, log))
+            .flatten()
+        {
+            Some(end) => place = end,
+            None => (place, record_begins) = (place + 1, false),
+        }
+    }
+    found
+}
+
+/// Whether the log can have this record at some later place.
+fn can_follow(log: &Checkpoint, record: &Record) -> bool {
+    match record {
+        Record::Vote(vote) => log
+            .vote
+            .is_none_or(|known| known.leader_id.term <= vote.leader_id.term),
+        Record::Entry(entry) => is_after_commit(log, entry.log_id),
+        Record::Commit(id) | Record::Truncate(Some(id)) => {
+            log.committed == Some(*id) || is_after_commit(log, *id)
+        }
+        Record::Truncate(None) => log.committed.is_none(),
+        Record::Purge(id) => Some(*id) >= log.purged,
+        Record::Checkpoint(_) => log.format.is_none(),
+    }
+}
+
+/// Whether an entry can follow the committed one. A term has one leader.
+fn is_after_commit(log: &Checkpoint, id: LogId) -> bool {
+    log.committed.is_none_or(|committed| {
+        let is_later_term = id.leader_id.term > committed.leader_id.term;
+        id.index > committed.index && (id.leader_id == committed.leader_id || is_later_term)
+    })
+}
+
+/// Where the incomplete entry at `place` ends. `None` if its length may be damaged: then the fields of its `CommandBatch` do
+/// not fill this length, as far as they were written.
+fn end_of_torn_entry(bytes: &Bytes, place: usize, log: &Checkpoint) -> Option<usize> {
+    let (id, content, end) = Record::batch_header(bytes, place)?;
+    let mut field = content.start;
+    while field < content.end && !is_missing(bytes, field) {
+        field = end_of_field(bytes, field).filter(|field| *field <= content.end)?;
+    }
+    (is_after_commit(log, id) && field > content.start).then_some(end)
+}
+
+/// Where the field of a `CommandBatch` that begins at `place` ends: its version, or a command.
+fn end_of_field(bytes: &[u8], place: usize) -> Option<usize> {
+    let rest = &mut &bytes[place..];
+    let length = match (decode_key(rest).ok()?, decode_varint(rest).ok()?) {
+        ((1, WireType::Varint), _) => 0,
+        ((2, WireType::LengthDelimited), length) => usize::try_from(length).ok()?,
+        _ => return None,
+    };
+    (bytes.len() - rest.len()).checked_add(length)
+}
+
+/// Whether the sector with this place was not written.
+fn is_missing(bytes: &[u8], place: usize) -> bool {
+    let mut sector = bytes.iter().skip(place / SECTOR * SECTOR).take(SECTOR);
+    place >= bytes.len() || sector.all(|byte| *byte == 0)
+}
+
 fn type_at(bytes: &[u8], place: usize) -> Option<u32> {
-    bytes[place..].first_chunk().copied().map(u32::from_be_bytes)
+    bytes.get(place..)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// The complete record at `place`, if there is one.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use minfs_proto::raft as pb;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
@@ -339,4 +341,104 @@ async fn a_missing_sector_is_refused_also_if_the_commit_index_has_not_changed_si
     bytes[512..1024].fill(0);
     fs::write(newest(dir.path()), bytes).unwrap();
     assert!(refusal(dir.path()).contains("move its data directory away"));
+}
+
+/// An entry whose command has `content`, as that of a small file has.
+fn entry_with(index: u64, content: &[u8]) -> Entry {
+    let command = pb::Command {
+        request_id: [&[7; 600], content, &[7; 600]].concat().into(),
+        ..pb::Command::default()
+    };
+    let commands = pb::CommandBatch {
+        version: 5,
+        commands: vec![command],
+    };
+    batch(index, commands.encode_to_vec())
+}
+
+/// The file of a log with the entries `0..entries` of a leader in `term`.
+async fn log_file(term: u64, entries: u64) -> Vec<u8> {
+    let dir = TempDir::new().unwrap();
+    {
+        let mut log = open(dir.path());
+        log.save_vote(&vote(term)).await.unwrap();
+        for index in 0..entries {
+            let log_id = log_id(term, 1, index);
+            log.blocking_append([Entry {
+                log_id,
+                ..batch(0, "x")
+            }])
+            .await
+            .unwrap();
+            log.save_committed(Some(log_id)).await.unwrap();
+        }
+    }
+    fs::read(newest(dir.path())).unwrap()
+}
+
+#[actix_rt::test]
+async fn log_records_in_a_file_do_not_make_an_unfinished_write_look_like_damage() {
+    let (own, later) = (log_file(1, 4).await, log_file(9, 12).await);
+    // Only the header of the entry tells a part of a later log from this one.
+    for (content, needs_header) in [
+        (&own[..], false),
+        (&own[100..], false),
+        (&later[..400], false),
+        (&later[100..], true),
+    ] {
+        let dir = TempDir::new().unwrap();
+        write(&mut open(dir.path()), 0..6).await;
+        let file = newest(dir.path());
+        let before = fs::metadata(&file).unwrap().len() as usize;
+        open(dir.path())
+            .blocking_append([entry_with(6, content)])
+            .await
+            .unwrap();
+        let good = fs::read(&file).unwrap();
+        let sectors: Vec<_> = (before / 512..good.len().div_ceil(512)).collect();
+        let header_sectors = (before + 100) / 512 - before / 512 + 1;
+        for missing in 1..1_u32 << sectors.len() {
+            if needs_header && (missing.trailing_zeros() as usize) < header_sectors {
+                continue;
+            }
+            let mut torn = good.clone();
+            torn.resize(good.len() + 4096, 0);
+            for (_, sector) in sectors.iter().enumerate().filter(|(n, _)| missing >> n & 1 == 1) {
+                torn[before.max(sector * 512)..(sector + 1) * 512].fill(0);
+            }
+            fs::write(&file, &torn).unwrap();
+            let left = kept(dir.path()).unwrap_or_else(|e| panic!("sectors {missing:b}: {e}"));
+            assert!(
+                (before..good.len()).contains(&(left as usize)),
+                "sectors {missing:b}"
+            );
+        }
+    }
+}
+
+#[actix_rt::test]
+async fn a_damaged_length_of_an_entry_hides_no_later_write() {
+    let dir = TempDir::new().unwrap();
+    write(&mut open(dir.path()), 0..2).await;
+    let file = newest(dir.path());
+    // The commit index has 36 bytes, and the length follows 29 bytes of the entry.
+    let length = fs::metadata(&file).unwrap().len() as usize + 36 + 29;
+    {
+        let mut log = open(dir.path());
+        log.blocking_append([entry_with(2, b"text")]).await.unwrap();
+        write(&mut log, 3..5).await;
+    }
+    let good = fs::read(&file).unwrap();
+    let mut random = StdRng::seed_from_u64(1);
+    for from in length..length + 4 {
+        for bytes in [1, 1, 1, 2, 4, 512] {
+            let mut bad = good.clone();
+            bad[from..from + bytes]
+                .iter_mut()
+                .for_each(|byte| *byte ^= random.random_range(1..=255));
+            bad.resize(good.len() + 70_000, 0);
+            fs::write(&file, &bad).unwrap();
+            assert!(kept(dir.path()).is_err(), "{bytes} bytes from {from}");
+        }
+    }
 }
