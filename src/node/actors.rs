@@ -128,7 +128,7 @@ fn start_raft_node(
             max_waiting: max_waiting(config),
             max_file_size: config.cluster.max_file_size,
         },
-        Openraft::new(core.raft.clone()),
+        Openraft::new(core.raft.clone(), core.confirmations.clone()),
         core.peers.clone().port(),
         AllocationPlanner::new(data_servers.clone(), core.reader.clone(), contacts.subscribe()),
         core.applied.clone(),

@@ -27,6 +27,7 @@ use crate::raft::config::{RaftSettings, openraft_config};
 use crate::raft::identity::{Identity, refuse_first_server};
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::network::Network;
+use crate::raft::read_index::Confirmations;
 use crate::raft::recovery::snapshot_if_ahead_of_log;
 use crate::raft::server::Raft;
 use crate::raft::state_machine::{StateMachine, StateMachinePort};
@@ -47,6 +48,7 @@ pub(super) struct Core {
     pub members: MembersWatch,
     pub peers: GrpcPeers,
     pub raft: Raft,
+    pub confirmations: Confirmations,
     /// How long writes to the Raft log take until they are on the disk.
     pub log_flushes: Durations,
     pub store: Addr<StoreActor>,
@@ -99,7 +101,9 @@ impl Core {
         let channels =
             Channels::with_configured(configured.map(|peer| (peer.id.clone(), peer.raft_addr.clone())))
                 .secured(tls);
-        let (raft, log_flushes) = start_raft(&settings, &identity, &channels, &store).await?;
+        let network = Network::new(identity.clone(), channels.clone());
+        let confirmations = network.confirmations();
+        let (raft, log_flushes) = start_raft(&settings, &identity, network, &store).await?;
 
         // An operator may have mounted a file system of its own at each of these directories.
         let dirs = vec![
@@ -117,6 +121,7 @@ impl Core {
             tickets,
             members: MembersWatch::default(),
             raft,
+            confirmations,
             log_flushes,
             store,
             applied,
@@ -246,7 +251,7 @@ pub(super) fn state_port(store: &Addr<StoreActor>) -> StateMachinePort {
 async fn start_raft(
     settings: &NodeSettings,
     identity: &Identity,
-    channels: &Channels,
+    network: Network,
     store: &Addr<StoreActor>,
 ) -> Result<(Raft, Durations), NodeError> {
     let timing = settings.config.raft.timing();
@@ -266,7 +271,6 @@ async fn start_raft(
     snapshot_if_ahead_of_log(&mut log, &state).await.map_err(data)?;
     let log_flushes = log.flushes();
     let state_machine = StateMachine::new(state, log.clone());
-    let network = Network::new(identity.clone(), channels.clone());
     Raft::new(identity.incarnation(), raft_config, network, log, state_machine)
         .await
         .map(|raft| (raft, log_flushes))

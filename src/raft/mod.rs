@@ -6,7 +6,7 @@
 //!
 //! In reading order: [`types`] and [`ports`]; [`identity`] of a node; [`log_store`], [`state_machine`], and [`recovery`]
 //! when the state is ahead of the log; [`epoch`] after a lost majority; [`network`] calls the peers over [`channels`], [`server`] answers them behind
-//! [`admission`].
+//! [`admission`]; [`read_index`] confirms that this node leads.
 //!
 //! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
 
@@ -26,6 +26,7 @@ pub mod log_store;
 pub mod network;
 mod pipeline;
 pub mod ports;
+pub mod read_index;
 pub mod recovery;
 pub mod request_stream;
 pub mod server;

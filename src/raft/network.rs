@@ -33,6 +33,7 @@ use super::convert::{DecodeError, FromProto, Span, ToProto, append_result};
 use super::identity::Identity;
 use super::pipeline::{self, Pipeline, PipelineError};
 use super::ports::{Snapshot, SnapshotData};
+use super::read_index::{Confirmations, Sent};
 use super::request_stream::{RequestStream, send_or_reopen};
 use super::state_machine::OpenraftSnapshot;
 use super::types::{Node, NodeId, TypeConfig, Vote};
@@ -60,6 +61,7 @@ pub struct Network {
     identity: Identity,
     channels: Channels,
     last_warnings: LastWarnings,
+    confirmations: Confirmations,
 }
 
 /// The time of the last warning about each peer.
@@ -72,7 +74,13 @@ impl Network {
             identity,
             channels,
             last_warnings: LastWarnings::default(),
+            confirmations: Confirmations::default(),
         }
+    }
+
+    /// The requests that the peers have accepted.
+    pub fn confirmations(&self) -> Confirmations {
+        self.confirmations.clone()
     }
 
     fn client(&self, target: NodeId, node: &Node, heartbeats_only: bool) -> PeerClient {
@@ -220,7 +228,8 @@ impl PeerClient {
             )
             .await?;
         let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
-        let results = Pipeline::new(input, requests, responses, timeout).results();
+        let follower = (self.target, self.network.confirmations());
+        let results = Pipeline::new(input, requests, responses, timeout, follower).results();
         Ok(results.map(|result| {
             result.map_err(|e| match e {
                 PipelineError::Refused(status) => self.refused(&status),
@@ -304,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let span = Span::of(&request);
+        let (span, heartbeat) = (Span::of(&request), Sent::now(&request));
         let limit = option.soft_ttl();
         let (open, request) = (self.heartbeats.take(), request.to_proto());
         let sent = send_or_reopen(open, self.open_heartbeats(), request);
@@ -317,6 +326,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Err(_) => return Err(self.timeout(RPCTypes::AppendEntries, limit)),
         };
         let result = append_result(response, span).map_err(|e| self.malformed(&e))?;
+        self.network.confirmations.record(self.target, heartbeat, &result);
         Ok(match result {
             Ok(matching) if matching == span.last => AppendEntriesResponse::Success,
             Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),

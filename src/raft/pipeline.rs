@@ -23,7 +23,8 @@ use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
 
 use super::convert::{DecodeError, Span, ToProto, append_result};
-use super::types::{EntryPayload, TypeConfig};
+use super::read_index::{Confirmations, Sent};
+use super::types::{EntryPayload, NodeId, TypeConfig};
 
 /// The most requests under way.
 pub(super) const MAX_REQUESTS: usize = 64;
@@ -76,10 +77,13 @@ pub(super) struct Pipeline<S> {
     timeout: Duration,
     /// Since when the pipeline waits for the oldest request under way.
     waiting_since: Instant,
+    follower: NodeId,
+    confirmations: Confirmations,
 }
 
 struct UnderWay {
     span: Span,
+    sent: Sent,
     bytes: usize,
     /// How many requests without entries are merged into this one.
     merged: usize,
@@ -130,6 +134,7 @@ where
         requests: mpsc::Sender<pb::AppendRequest>,
         responses: Streaming<pb::AppendResponse>,
         timeout: Duration,
+        (follower, confirmations): (NodeId, Confirmations),
     ) -> Self {
         Pipeline {
             input: Some(input),
@@ -143,6 +148,8 @@ where
             commits: Commits::default(),
             timeout,
             waiting_since: Instant::now(),
+            follower,
+            confirmations,
         }
     }
 
@@ -259,6 +266,7 @@ where
         }
         self.under_way.push_back(UnderWay {
             span: Span::of(&request),
+            sent: Sent::now(&request),
             bytes,
             merged,
         });
@@ -273,10 +281,16 @@ where
     /// Takes the results from a response. A follower that appended entries has their predecessor, which is the result of
     /// the merged requests.
     fn receive(&mut self, response: pb::AppendResponse) -> Result<(), PipelineError> {
-        let UnderWay { span, bytes, merged } = self.under_way.pop_front().ok_or(PipelineError::Unexpected)?;
+        let UnderWay {
+            span,
+            sent,
+            bytes,
+            merged,
+        } = self.under_way.pop_front().ok_or(PipelineError::Unexpected)?;
         self.bytes_under_way -= bytes;
         self.waiting_since = Instant::now();
         let result = append_result(response, span)?;
+        self.confirmations.record(self.follower, sent, &result);
         if result.is_ok() {
             let matching = Ok(span.prev);
             self.results.extend(std::iter::repeat_n(matching, merged));

@@ -10,11 +10,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
-use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{RaftMetrics, ServerState};
 
 use super::messages::{Leader, LeadershipChanged, MemberStatus, RaftStatus, Role};
+use crate::raft::read_index::Confirmations;
+pub use crate::raft::read_index::ReadIndexError;
 use crate::raft::server::Raft;
 use crate::raft::types::{Batch, BatchOutcome, Leaving, NodeId, TypeConfig};
 
@@ -56,24 +57,16 @@ pub(super) fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConf
     }
 }
 
-/// Why there is no read index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadIndexError {
-    /// This node does not lead.
-    NotLeader,
-    /// No majority confirmed in time that this node leads.
-    NoQuorum(String),
-}
-
 /// The implementation with openraft.
 pub struct Openraft {
     raft: Raft,
+    confirmations: Confirmations,
 }
 
 impl Openraft {
-    /// Uses a running Raft.
-    pub fn new(raft: Raft) -> Rc<Self> {
-        Rc::new(Openraft { raft })
+    /// Uses a running Raft, and the confirmations of its network.
+    pub fn new(raft: Raft, confirmations: Confirmations) -> Rc<Self> {
+        Rc::new(Openraft { raft, confirmations })
     }
 }
 
@@ -98,71 +91,58 @@ impl Consensus for Openraft {
         lease: bool,
         timeout: Duration,
     ) -> LocalBoxFuture<'static, Result<u64, ReadIndexError>> {
-        let raft = self.raft.clone();
+        let (raft, confirmations) = (self.raft.clone(), self.confirmations.clone());
         async move {
             #[cfg(feature = "planted-bugs")]
             if let Some(index) = super::planted::read_index(&raft) {
                 return Ok(index);
             }
-            if lease {
-                let recent = LinearizerOption::new(None, false).with_wait_timeout(Duration::ZERO);
-                if let Ok(linearizer) = raft.get_read_linearizer(recent).await {
-                    return Ok(linearizer.read_log_id().index());
-                }
-            }
-            let confirm = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
-            match raft.get_read_linearizer(confirm).await {
-                Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-                Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-                    Err(ReadIndexError::NotLeader)
-                }
-                Err(error) => Err(ReadIndexError::NoQuorum(error.to_string())),
-            }
+            confirmations.read_index(&raft, lease, timeout).await
         }
         .boxed_local()
     }
 
     fn hand_over(&self, timeout: Duration, unfit: BTreeSet<NodeId>) -> LocalBoxFuture<'static, bool> {
-        let raft = self.raft.clone();
-        async move {
-            let deadline = tokio::time::Instant::now() + timeout;
-            let me = *raft.node_id();
-            // Not in the head of the loop: the lock on the metrics would be held until the loop ends.
-            let mut successors = successors(&raft.metrics().borrow_watched());
-            successors.retain(|successor| !unfit.contains(successor));
-            if successors.is_empty() {
-                log::info!("there is no other voter to hand leadership to");
-                return true;
-            }
-            for successor in successors {
-                log::info!("handing leadership over to node {successor}");
-                if raft.trigger().transfer_leader(successor).await.is_err() {
-                    return true;
-                }
-                // A node that lags or is down does not become the leader: then the next one is asked.
-                let wait = deadline
-                    .saturating_duration_since(tokio::time::Instant::now())
-                    .min(timeout / 2);
-                let another_leads = |metrics: &RaftMetrics<TypeConfig>| {
-                    metrics.current_leader.is_some_and(|leader| leader != me)
-                };
-                if raft
-                    .wait(Some(wait))
-                    .metrics(another_leads, "leadership handed over")
-                    .await
-                    .is_ok()
-                {
-                    return true;
-                }
-            }
-            !raft.is_leader()
-        }
-        .boxed_local()
+        hand_over(self.raft.clone(), timeout, unfit).boxed_local()
     }
 
     fn status(&self) -> RaftStatus {
         status(&self.raft.metrics().borrow_watched())
     }
+}
+
+/// See [`Consensus::hand_over`].
+pub(super) async fn hand_over(raft: Raft, timeout: Duration, unfit: BTreeSet<NodeId>) -> bool {
+    let deadline = tokio::time::Instant::now() + timeout;
+    let me = *raft.node_id();
+    // Not in the head of the loop: the lock on the metrics would be held until the loop ends.
+    let mut successors = successors(&raft.metrics().borrow_watched());
+    successors.retain(|successor| !unfit.contains(successor));
+    if successors.is_empty() {
+        log::info!("there is no other voter to hand leadership to");
+        return true;
+    }
+    for successor in successors {
+        log::info!("handing leadership over to node {successor}");
+        if raft.trigger().transfer_leader(successor).await.is_err() {
+            return true;
+        }
+        // A node that lags or is down does not become the leader: then the next one is asked.
+        let wait = deadline
+            .saturating_duration_since(tokio::time::Instant::now())
+            .min(timeout / 2);
+        let another_leads =
+            |metrics: &RaftMetrics<TypeConfig>| metrics.current_leader.is_some_and(|leader| leader != me);
+        if raft
+            .wait(Some(wait))
+            .metrics(another_leads, "leadership handed over")
+            .await
+            .is_ok()
+        {
+            return true;
+        }
+    }
+    !raft.is_leader()
 }
 
 /// The other voters. The one with the longest log is first.

@@ -25,7 +25,7 @@ use tokio::time::timeout_at;
 
 use self::changes::{Change, Progress, next_change, raise_format};
 use self::requests::MembershipRequest;
-use super::consensus::{Consensus, Openraft, WriteError, write_error};
+use super::consensus::{WriteError, hand_over, write_error};
 use super::messages::{PeerSpace, PeerSpaceReports};
 use super::peers::GrpcPeers;
 use crate::actors::store::ClusterFormat;
@@ -443,8 +443,7 @@ impl Membership {
                 self.raft.client_write(Batch(encode_batch([&raise]))).await
             }
             Change::HandOver { leaving } => {
-                let raft = Openraft::new(self.raft.clone());
-                raft.hand_over(HAND_OVER_WITHIN, leaving).await;
+                hand_over(self.raft.clone(), HAND_OVER_WITHIN, leaving).await;
                 return Ok(());
             }
         };

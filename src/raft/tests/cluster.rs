@@ -23,6 +23,7 @@ use crate::raft::config::{RaftSettings, openraft_config};
 use crate::raft::identity::{ClusterId, Identity};
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::network::Network;
+use crate::raft::read_index::Confirmations;
 use crate::raft::server::{Raft, RaftServer};
 use crate::raft::state_machine::StateMachine;
 use crate::raft::testing::{Batches, MemStore};
@@ -38,6 +39,7 @@ pub(super) struct TestNode {
     pub(super) identity: Identity,
     pub(super) node: Node,
     pub(super) raft: Raft,
+    pub(super) confirmations: Confirmations,
     pub(super) store: Addr<MemStore>,
     pub(super) space: watch::Sender<SpaceStatus>,
     stop: oneshot::Sender<()>,
@@ -74,6 +76,7 @@ impl TestNode {
         };
         let config = openraft_config(&settings).unwrap();
         let network = Network::new(identity.clone(), Channels::default());
+        let confirmations = network.confirmations();
         let raft = Raft::build(identity.incarnation(), config, network, log, state)
             .await
             .unwrap();
@@ -117,6 +120,7 @@ impl TestNode {
             identity,
             node,
             raft,
+            confirmations,
             store,
             space,
             stop,

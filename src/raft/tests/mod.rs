@@ -10,6 +10,7 @@ mod identity;
 mod log_store;
 mod log_tail;
 mod pipeline;
+mod read_index;
 mod replication;
 mod space;
 mod stopping;

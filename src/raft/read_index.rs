@@ -1,0 +1,114 @@
+//! The read index: the leader names it when a majority has confirmed that it still leads.
+//!
+//! openraft's confirmation is not enough. It credits a response to the last request that ends at the same log entry, also to
+//! a later request that only carries a commit index. So a leader that was paused can take old responses for new ones, although
+//! another node leads. [`Confirmations`] has the times of the requests that were really answered.
+//!
+//! Invariant: without a lease, a majority has accepted a request of this term that was sent after the read index was asked for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::{LinearizerOption, ReadLogId};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::server::Raft;
+use super::types::{NodeId, TypeConfig};
+
+/// Why there is no read index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadIndexError {
+    /// This node does not lead.
+    NotLeader,
+    /// No majority confirmed in time that this node leads.
+    NoQuorum(String),
+}
+
+/// An append request or heartbeat of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sent {
+    term: u64,
+    at: Instant,
+}
+
+impl Sent {
+    /// Call it before the request leaves.
+    pub(super) fn now(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        Sent {
+            term: request.vote.leader_id.term,
+            at: Instant::now(),
+        }
+    }
+}
+
+type Accepted = BTreeMap<NodeId, Sent>;
+
+/// The newest request that each peer has answered without a higher vote. Clones share them.
+#[derive(Clone, Default)]
+pub struct Confirmations(watch::Sender<Accepted>);
+
+impl Confirmations {
+    /// Records how `peer` answered `request`. A conflict of the logs confirms the leader, too.
+    pub(super) fn record(&self, peer: NodeId, request: Sent, result: &StreamAppendResult<TypeConfig>) {
+        if matches!(result, Err(StreamAppendError::HigherVote(_))) {
+            return;
+        }
+        self.0.send_modify(|accepted| {
+            let newest = accepted.entry(peer).or_insert(request);
+            *newest = request.max(*newest);
+        });
+    }
+
+    /// Confirms that `raft` leads, and returns the read index. With `lease`, a recent confirmation is enough.
+    ///
+    /// # Errors
+    /// It does not lead, or no majority says so within `timeout`.
+    pub async fn read_index(
+        &self,
+        raft: &Raft,
+        lease: bool,
+        timeout: Duration,
+    ) -> Result<u64, ReadIndexError> {
+        let began = Instant::now();
+        if lease && let Some(index) = self.within_lease(raft, began).await {
+            return Ok(index);
+        }
+        let confirm = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
+        let read = match raft.get_read_linearizer(confirm).await {
+            Ok(linearizer) => *linearizer.read_log_id(),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
+                return Err(ReadIndexError::NotLeader);
+            }
+            Err(error) => return Err(ReadIndexError::NoQuorum(error.to_string())),
+        };
+        let mut accepted = self.0.subscribe();
+        let confirmed = accepted.wait_for(|accepted| is_confirmed(raft, accepted, read, began));
+        match timeout_at(began + timeout, confirmed).await {
+            Ok(Ok(_)) => Ok(read.index()),
+            Ok(Err(_)) | Err(_) => Err(ReadIndexError::NoQuorum(format!(
+                "no majority answered within {timeout:?}"
+            ))),
+        }
+    }
+
+    async fn within_lease(&self, raft: &Raft, now: Instant) -> Option<u64> {
+        let recent = LinearizerOption::new(None, false).with_wait_timeout(Duration::ZERO);
+        let read = *raft.get_read_linearizer(recent).await.ok()?.read_log_id();
+        let since = now.checked_sub(Duration::from_millis(raft.config().election_timeout_max))?;
+        is_confirmed(raft, &self.0.borrow(), read, since).then(|| read.index())
+    }
+}
+
+/// Whether a majority of each set of voters has accepted a request that was sent after `since`, in the term of `read`.
+fn is_confirmed(raft: &Raft, accepted: &Accepted, read: ReadLogId<TypeConfig>, since: Instant) -> bool {
+    let term = read.log_id().leader_id.term;
+    let is_new = |sent: &Sent| sent.term == term && sent.at > since;
+    let confirms = |voter: &&NodeId| *voter == raft.node_id() || accepted.get(voter).is_some_and(is_new);
+    let is_majority = |voters: &BTreeSet<NodeId>| voters.iter().filter(confirms).count() * 2 > voters.len();
+    let members = raft.metrics().borrow_watched().membership_config.clone();
+    members.membership().get_joint_config().iter().all(is_majority)
+}
