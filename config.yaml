@@ -2,7 +2,7 @@
 #
 # It shows the default values. Only raft.peers is required. Write durations as 500ms, 1s or 2m, and sizes as a
 # number of bytes or as 4MiB, 64GiB or 16TiB. An unknown key or an impossible value stops the start; the message
-# names the key.
+# names the key. A relative path starts at the working directory, and "${config_dir}/…" at the directory of this file.
 
 server:
   grpc_port: 9090            # for clients and DataServers; --port overrides it

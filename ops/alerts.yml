@@ -79,7 +79,9 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "{{ $value }} blocks without a record wait for your decision" }
       - alert: MinfsNoBackup
-        expr: minfs_backup_failed == 1 or minfs_backup_age_seconds > 2 * minfs_backup_every_seconds
+        expr: >
+          minfs_backup_failed == 1 or minfs_backup_age_seconds > 2 * minfs_backup_every_seconds
+          or (minfs_backup_every_seconds unless minfs_backup_age_seconds)
         for: 15m
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} makes no backups" }

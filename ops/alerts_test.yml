@@ -25,6 +25,8 @@ tests:
       - { series: 'minfs_backup_every_seconds{instance="m1"}', values: "3600x60" }
       # There was none yet.
       - { series: 'minfs_backup_failed{instance="m2"}', values: "1x60" }
+      # The first try does not end.
+      - { series: 'minfs_backup_every_seconds{instance="m3"}', values: "3600x60" }
       - { series: minfs_disk_free_bytes, values: "150x60" }
       - { series: minfs_disk_required_bytes, values: "100x60" }
       - { series: minfs_data_servers_free_bytes, values: "9x60" }
@@ -45,7 +47,7 @@ tests:
           - { labels: '{alertname="MinfsDeletesHeldBack"}', value: 1 }
           - { labels: '{alertname="MinfsHeartbeatsRefused"}', value: 1 }
           - { labels: '{alertname="MinfsHistoryShort"}', value: 1 }
-          - { labels: '{alertname="MinfsNoBackup"}', value: 2 }
+          - { labels: '{alertname="MinfsNoBackup"}', value: 3 }
           - { labels: '{alertname="MinfsNoLeader"}', value: 1 }
           - { labels: '{alertname="MinfsPeerBehind"}', value: 1 }
           - { labels: '{alertname="MinfsReplicasMissing"}', value: 1 }

@@ -2,12 +2,14 @@
 //!
 //! The leader decides from what lies at `backup.to` whether a backup is due. So a new leader does not repeat the last one.
 //! It makes a backup as `minfs backup create` does: it reads the state of a follower.
+//!
+//! Invariant: whatever the clocks say, a leader waits for at most `backup.every` after a backup.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use chrono::{DateTime, Utc};
-use minfs_backup::{Error, Place};
+use chrono::Utc;
+use minfs_backup::{Error, NO_CONTENT, Place, time_of};
 use minfs_client::{Client, Options, Source};
 use minfs_security::Tls;
 use tokio::sync::watch;
@@ -42,7 +44,7 @@ pub struct BackupStatus {
     /// `backup.every`.
     pub every: Duration,
     /// When the newest backup began; `None`: no backup is known.
-    pub newest: Option<DateTime<Utc>>,
+    pub newest: Option<Instant>,
     /// Whether the last try failed.
     pub failed: bool,
 }
@@ -54,22 +56,29 @@ pub async fn make_backups(
     status: watch::Sender<Option<BackupStatus>>,
 ) {
     while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
-        let newest = in_background(schedule.clone()).await;
-        if let Err(error) = &newest {
-            log::error!("no backup was made: {error} (backup.to)");
+        let publish = |newest, failed| {
+            let every = schedule.every;
+            status.send_replace(Some(BackupStatus {
+                every,
+                newest,
+                failed,
+            }));
+        };
+        // An alert must also fire if the first try never ends.
+        let known = status.borrow().as_ref().map(|status| status.newest);
+        if known.is_none() {
+            publish(None, false);
         }
-        let newest = newest.ok();
-        status.send_modify(|status| {
-            let known = status.as_ref().and_then(|status| status.newest);
-            *status = Some(BackupStatus {
-                every: schedule.every,
-                newest: newest.or(known),
-                failed: newest.is_none(),
-            });
-        });
-        let pause = match newest {
-            Some(newest) => schedule.until_next(newest),
-            None => (schedule.every / 10).clamp(RETRY.0, RETRY.1),
+        let pause = match in_background(schedule.clone()).await {
+            Ok(newest) => {
+                publish(Some(newest), false);
+                schedule.every.saturating_sub(newest.elapsed())
+            }
+            Err(error) => {
+                log::error!("no backup was made: {error} (backup.to)");
+                publish(known.flatten(), true);
+                (schedule.every / 10).clamp(RETRY.0, RETRY.1)
+            }
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
@@ -81,7 +90,7 @@ pub async fn make_backups(
 }
 
 /// Hashing and encryption take processor time, so they do not run on the thread of the actors.
-async fn in_background(schedule: Schedule) -> Result<DateTime<Utc>, String> {
+async fn in_background(schedule: Schedule) -> Result<Instant, String> {
     let work = move || -> io::Result<_> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -95,7 +104,7 @@ async fn in_background(schedule: Schedule) -> Result<DateTime<Utc>, String> {
 
 impl Schedule {
     /// Makes a backup if one is due, and deletes old ones. Returns when the newest one began.
-    async fn keep_up(&self) -> Result<DateTime<Utc>, Error> {
+    async fn keep_up(&self) -> Result<Instant, Error> {
         let (place, _) = Place::open(&self.to)?;
         let options = Options {
             tls: self.tls.clone(),
@@ -103,23 +112,28 @@ impl Schedule {
         };
         let client = Client::connect(Source::servers(&self.server)?, options).await?;
         let cluster = client.node_status(&self.server, NODE_TIMEOUT).await?.cluster_id;
-        let newest = place.newest_of(&cluster).await?.map(|newest| newest.time);
-        if let Some(newest) = newest.filter(|newest| !self.until_next(*newest).is_zero()) {
-            return Ok(newest);
+        // The time in a manifest is that of the cluster's history, which stays ahead once a clock was. A name has the time of
+        // a clock. If that is in the future, the age is unknown, and a backup is due.
+        let newest = place.newest_of(&cluster).await?;
+        let age = newest.and_then(|newest| (Utc::now() - time_of(&newest.name)?).to_std().ok());
+        let now = Instant::now();
+        if let Some(began) = age
+            .filter(|age| *age < self.every)
+            .and_then(|age| now.checked_sub(age))
+        {
+            return Ok(began);
         }
         let made = place.create(&client).await?;
-        log::info!("made {} in {place}: {} bytes", made.name, made.bytes);
+        log::info!(
+            "made {} in {place}: {} bytes; {NO_CONTENT}",
+            made.name,
+            made.bytes
+        );
         match place.delete_before(&client, Utc::now() - self.keep).await {
             Ok(deleted) if deleted.is_empty() => {}
             Ok(deleted) => log::info!("deleted old backups: {}", deleted.join(", ")),
             Err(error) => log::warn!("old backups are not deleted: {error}"),
         }
-        Ok(made.time)
-    }
-
-    /// The time until the next backup, if the newest one began then. A time in the future counts as now.
-    fn until_next(&self, newest: DateTime<Utc>) -> Duration {
-        let age = (Utc::now() - newest).to_std().unwrap_or_default();
-        self.every.saturating_sub(age)
+        Ok(now)
     }
 }

@@ -5,11 +5,12 @@
 //! derives the node's name, listen addresses and data directory. `metaserver` calls both at start.
 //!
 //! Durations are written `500ms`, `1s`, `2m`. Numbers of bytes are whole numbers, or numbers with the unit `KiB`,
-//! `MiB`, `GiB` or `TiB`. Relative paths start at the working directory.
+//! `MiB`, `GiB` or `TiB`. Relative paths start at the working directory; `${config_dir}/…` starts at the file's.
 //!
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
 
 pub mod arguments;
+mod paths;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use minfs_security::old_clients::OldClients;
 
 use crate::domain::command::MAX_REPLICAS;
 
+pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
 use read::section;
 use values::*;
 
@@ -454,7 +456,9 @@ impl Config {
             path: path.to_owned(),
             source,
         })?;
-        Config::parse(&text, path)
+        let mut loaded = Config::parse(&text, path)?;
+        loaded.config.resolve_paths(path, &text);
+        Ok(loaded)
     }
 
     /// Validates the text of a file. `path` appears only in errors.

@@ -8,7 +8,6 @@
 use std::time::{Duration, Instant};
 
 use actix::{Message, Recipient};
-use chrono::Utc;
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
 use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
@@ -314,8 +313,7 @@ fn backups(registry: &mut Registry, status: &BackupStatus) {
     let help = "Time between two backups (backup.every)";
     seconds(registry, "backup_every", help, status.every.as_secs_f64());
     if let Some(newest) = status.newest {
-        // The clock of another node may be ahead.
-        let age = (Utc::now() - newest).to_std().unwrap_or_default();
+        let age = newest.elapsed();
         seconds(
             registry,
             "backup_age",

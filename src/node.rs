@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use crate::actors::gateway::{self, GatewayActor, MembershipClient};
+use crate::actors::proposer::Proposer;
 use crate::actors::raft_node::membership::{Membership, MembershipPorts};
 use crate::actors::raft_node::messages::{HandOver, Subscribe};
 use crate::actors::raft_node::peer_service::{PeerServer, PeerServerNeighbours};
@@ -32,8 +33,6 @@ use crate::actors::store::{CloseStore, StoreActor};
 use crate::background;
 use crate::config::NodeSettings;
 use crate::connections::{self, Limited, Threads};
-use crate::domain::tables::ReadTables;
-use crate::encoding::FORMAT;
 use crate::raft::admission::{PeerAdmission, connection_limits};
 use crate::raft::identity::Identity;
 use crate::raft::server::{Raft, RaftServer};
@@ -43,6 +42,7 @@ use crate::storage::{StateReader, UnverifiedState};
 
 mod actors;
 mod core;
+mod former_keys;
 pub mod recover;
 pub mod restore;
 
@@ -197,10 +197,14 @@ impl Node {
         })
     }
 
-    /// Whether the state has the format of this release, and its older records are converted.
-    pub fn has_newest_format(&self) -> bool {
-        let counters = self.state.read(|view| view.counters());
-        counters.is_ok_and(|counters| counters.format == FORMAT && !counters.adoption.is_pending())
+    /// Reads its state.
+    pub fn state(&self) -> StateReader {
+        self.state.clone()
+    }
+
+    /// Proposes upkeep commands while it leads.
+    pub fn proposer(&self) -> Proposer {
+        Proposer::new(self.raft_node.clone().recipient())
     }
 
     /// Completes when this node was removed from its cluster and must stop.
@@ -375,7 +379,8 @@ fn start_tasks(
         (core.channels.clone(), core.members.clone()),
         silence,
     );
-    vec![
+    let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());
+    let mut tasks = vec![
         actix::spawn(watch_space),
         actix::spawn(membership.run(bootstrap.then_some(config.bootstrap_wait))),
         actix::spawn(snapshots),
@@ -383,5 +388,7 @@ fn start_tasks(
             // Fails when the node is being stopped.
             let _ = failed.send(watch_raft.await).await;
         }),
-    ]
+    ];
+    tasks.extend(former_keys.map(actix::spawn));
+    tasks
 }

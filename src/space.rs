@@ -25,7 +25,10 @@ use crate::storage::StateReader;
 pub type SpaceWatch = watch::Receiver<SpaceStatus>;
 
 /// Free bytes that a node needs to start: what it writes during the start, and a reserve for its votes.
-const START_BYTES: u64 = 4 << 20;
+pub const START_BYTES: u64 = 4 << 20;
+
+/// Free bytes that the only node of a cluster needs to start, and to take a delete. Nobody else could serve its clients.
+pub const LAST_BYTES: u64 = 384 << 10;
 
 /// How often a node that waits for space checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -230,19 +233,41 @@ struct Disk {
 
 fn disk_of(dir: &Path) -> io::Result<Disk> {
     let disk = rustix::fs::statvfs(dir).map_err(|e| durable::with_path(dir, &e.into()))?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     Ok(Disk {
-        free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        free: if free < LAST_BYTES && has_room(dir, LAST_BYTES) {
+            LAST_BYTES
+        } else {
+            free
+        },
         size: disk.f_blocks.saturating_mul(disk.f_frsize),
     })
 }
 
-/// Waits until a node can start in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
-pub async fn wait_for_space(dir: &Path) {
+/// Whether this process can write so many bytes to the disk of `dir`. Root may use blocks that do not count as free.
+pub fn has_room(dir: &Path, bytes: u64) -> bool {
+    use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
+    let is_free = |blocks: fn(&rustix::fs::StatVfs) -> u64| {
+        statvfs(dir).map_or(true, |disk| blocks(&disk).saturating_mul(disk.f_frsize) >= bytes)
+    };
+    let probe = || {
+        let file = open(
+            dir,
+            OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+            Mode::RUSR,
+        )?;
+        fallocate(file, FallocateFlags::empty(), 0, bytes)
+    };
+    is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok())
+}
+
+/// Waits until `needed` bytes are free in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
+pub async fn wait_for_space(dir: &Path, needed: u64) {
     for check in 0.. {
         let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
         // If the free space cannot be read, the start itself reports the error.
         let free = disk_of(existing).map_or(u64::MAX, |disk| disk.free);
-        if free >= START_BYTES {
+        if free >= needed {
             if check > 0 {
                 log::info!("there is enough space in {} again: starting", dir.display());
             }
@@ -253,7 +278,7 @@ pub async fn wait_for_space(dir: &Path) {
                 "the disk is full: {} free in {}, {} required to start; waiting until there is space",
                 mebibytes(free),
                 dir.display(),
-                mebibytes(START_BYTES)
+                mebibytes(needed)
             );
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -362,6 +387,6 @@ mod tests {
         assert!(there > 0);
         assert!(disk_of(&dir.path().join("none")).is_err());
         // Returns at once: the disk has enough space.
-        wait_for_space(&dir.path().join("a/b")).await;
+        wait_for_space(&dir.path().join("a/b"), START_BYTES).await;
     }
 }

@@ -402,6 +402,7 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
         UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
+        UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::AddServedTime { ms } => expiry::add_served_time(tables, *ms),
         UpkeepOp::BeginEpoch { skip } => epoch::begin(tables, *skip),
         UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),

@@ -25,7 +25,7 @@
 //! What the leader's upkeep does:
 //! - [`replica_map`]: the records next to what DataServers report. [`slices`]: reads the records in parts.
 //! - [`open_writes`]: finds abandoned writes. [`balance`]: plans which replicas move. [`fsck`] and [`gc`]: plan repairs and
-//!   deletions. [`past_shares`]: finds whose past goes first.
+//!   deletions. [`past_shares`]: finds whose past goes first. [`held_space`]: finds the snapshots that hold space.
 //!
 //! [`state_hash`] finds the node whose state differs from that of a majority.
 
@@ -44,6 +44,7 @@ mod forget;
 mod format;
 pub mod fsck;
 pub mod gc;
+pub mod held_space;
 pub mod inline;
 pub mod keys;
 mod namespace;

@@ -69,6 +69,22 @@ pub(super) fn change<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
+/// Replaces the encrypted secret of a key. A key that was deleted meanwhile stays deleted.
+pub(super) fn reseal<T: Tables>(
+    tables: &mut T,
+    name: &str,
+    id: &str,
+    sealed: &[u8],
+) -> Result<Applied, T::Error> {
+    if let Some(mut user) = tables.user(name)?
+        && let Some(key) = user.keys.iter_mut().find(|key| key.id == id)
+    {
+        key.sealed = sealed.to_vec();
+        tables.put_user(&user)?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
 /// Whoever administers a path decides about rights there. Keys are also the user's own business.
 fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), Refusal> {
     match change {

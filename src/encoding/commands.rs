@@ -78,7 +78,9 @@ fn format_of_op(op: &Op) -> u32 {
             let formats = op.client_ops().iter().map(format_of_client_op);
             formats.max().unwrap_or(OLDEST_FORMAT)
         }
-        Op::Upkeep(UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. }) => WITH_LIMITS,
+        Op::Upkeep(
+            UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. },
+        ) => WITH_LIMITS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
         Op::Upkeep(
             UpkeepOp::AbandonWrites { .. }
@@ -261,6 +263,11 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             limit: *limit,
             horizon: horizon.0,
         }),
+        UpkeepOp::ResealKey { user, id, sealed } => P::ResealKey(pb::ResealKey {
+            user: user.clone(),
+            id: id.clone(),
+            sealed: sealed.clone(),
+        }),
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
         UpkeepOp::RaiseFormat { format } => P::RaiseFormat(*format),
@@ -362,6 +369,9 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             limit: c.limit,
             horizon: Stamp(c.horizon),
         }),
+        P::ResealKey(pb::ResealKey { user, id, sealed }) => {
+            Op::Upkeep(UpkeepOp::ResealKey { user, id, sealed })
+        }
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),

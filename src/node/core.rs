@@ -167,7 +167,11 @@ fn data_error(settings: &NodeSettings, source: io::Error) -> NodeError {
 pub(super) async fn lock_data_dir(settings: &NodeSettings) -> Result<Identity, NodeError> {
     let data = |source| data_error(settings, source);
     refuse_first_server(&settings.data_dir, &settings.config.database.dir).map_err(data)?;
-    space::wait_for_space(&settings.data_dir).await;
+    let needed = match settings.config.raft.peers.len() {
+        1 => space::LAST_BYTES,
+        _ => space::START_BYTES,
+    };
+    space::wait_for_space(&settings.data_dir, needed).await;
     Identity::open(&settings.data_dir, &settings.name).map_err(data)
 }
 

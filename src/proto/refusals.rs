@@ -89,6 +89,9 @@ wordings! {
         TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
         NoSpace: too_few_with_space(need, have, healthy, full) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
+        NoSpace: disk_full(text) = "the disk is full, only reads and deletes work: {text}";
+        NoSpace: space_is_held(need, have, healthy, full, text) =
+            "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full; {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
         InlineRefused: too_much_inline() =
             "the MetaServers have too much content that DataServers lack: write to DataServers";
@@ -133,6 +136,28 @@ impl Reason {
             .trim_start_matches("REASON_")
             .to_ascii_lowercase()
     }
+}
+
+/// Names the snapshots that hold space, for a user whose write was refused. `None`: there are none.
+pub fn held_by(snapshots: &[String]) -> Option<String> {
+    /// A status must fit into the headers of HTTP/2.
+    const MAX_BYTES: usize = 1000;
+    let mut bytes = 0;
+    let fits = |name: &&String| {
+        bytes += name.len() + 2;
+        bytes <= MAX_BYTES
+    };
+    let named: Vec<_> = snapshots.iter().take_while(fits).map(String::as_str).collect();
+    let more = match snapshots.len() - named.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!snapshots.is_empty()).then(|| {
+        format!(
+            "these snapshots hold the space of deleted or replaced files: {}{more} (`minfs snapshot delete` frees it)",
+            named.join(", ")
+        )
+    })
 }
 
 /// `Some` if the message has the wording, up to the first placeholder that stands for anything.

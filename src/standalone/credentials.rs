@@ -4,7 +4,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -45,16 +44,12 @@ impl Credentials {
 
 impl Credentials {
     /// What a new user tries first.
-    pub(super) fn instructions(&self, s3: SocketAddr, meta_server: &str) -> String {
+    pub(super) fn instructions(&self, endpoint: &str, meta_server: &str) -> String {
         let Credentials {
             access_key,
             secret_key,
             file,
         } = self;
-        let endpoint = match s3.ip() {
-            ip if ip.is_loopback() || ip.is_unspecified() => format!("http://localhost:{}", s3.port()),
-            _ => format!("http://{s3}"),
-        };
         let (key, export) = match file {
             Some(file) => (
                 format!("{access_key}, with the secret {secret_key}"),
@@ -121,15 +116,14 @@ fn create(path: &Path) -> io::Result<String> {
 pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let write = || {
+        let mut file = options.open(&new)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&new, path)
+    };
+    write().map_err(|error| durable::with_path(path, &error))?;
     durable::sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 

@@ -60,6 +60,7 @@ mod security;
 mod stand_ins;
 mod standalone;
 mod standalone_accounts;
+mod standalone_directory;
 mod start_order;
 mod state_hash;
 #[path = "../support/mod.rs"]

@@ -20,9 +20,9 @@ pub fn turn() -> impl Sized {
 }
 
 pub struct Standalone {
-    process: Child,
+    pub process: Child,
     /// Where S3 is.
-    endpoint: String,
+    pub endpoint: String,
     /// Where the MetaServer is.
     pub server: String,
 }
@@ -30,13 +30,22 @@ pub struct Standalone {
 impl Standalone {
     /// Starts it, and waits until it says that it is ready.
     pub fn start(data: &Path, more: &[&str]) -> Standalone {
+        Standalone::ready(Standalone::command(data).args(more).stderr(Stdio::inherit()))
+    }
+
+    /// The command that starts it.
+    pub fn command(data: &Path) -> Command {
         let mut command = minfs("", &["server", "--s3", "127.0.0.1:0", "--data"]);
         command
             .arg(data)
-            .args(more)
             .env("MINFS_ACCESS_KEY", "anna")
             .env("MINFS_SECRET_KEY", "a-secret-of-anna");
-        let mut process = command.stderr(Stdio::inherit()).spawn().unwrap();
+        command
+    }
+
+    /// Runs such a command, and waits until it says that it is ready.
+    pub fn ready(command: &mut Command) -> Standalone {
+        let mut process = command.spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut value_of = |name: &str| {
             let line = lines

@@ -12,13 +12,18 @@
 //!
 //! Invariant: a backup that [`Place::names`] returns was complete and sound when it was made.
 
+mod aws;
 mod manifest;
 mod place;
 mod private_file;
 pub mod records;
+mod s3;
 
 pub use self::manifest::{Manifest, name_at, time_of};
 pub use self::place::{Listed, Place};
+
+/// What a user is told whenever a backup is made or listed.
+pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
 
 /// Why a backup cannot be made or used.
 #[derive(Debug, thiserror::Error)]

@@ -5,6 +5,7 @@ use std::fmt;
 
 use chrono::{DateTime, NaiveDateTime, Utc};
 use minfs_proto::admin::StateSummary;
+use minfs_proto::cluster_id::is_later_epoch;
 use serde::{Deserialize, Serialize};
 
 use crate::records::Summary;
@@ -29,7 +30,7 @@ pub fn time_of(name: &str) -> Option<DateTime<Utc>> {
 pub struct Manifest {
     /// The name of the backup, and of the snapshot that keeps its blocks.
     pub name: String,
-    /// Its moment, RFC 3339.
+    /// Its moment in the history of the cluster, RFC 3339. After a clock was ahead, it is later than the time in the name.
     pub time: DateTime<Utc>,
     /// The cluster's id.
     pub cluster: String,
@@ -71,6 +72,12 @@ impl Manifest {
             version: state.version,
             members: members.map(|member| (member.name, member.raft_addr)).collect(),
         }
+    }
+
+    /// Whether this backup was made after `other`, by the log.
+    pub(crate) fn is_after(&self, other: &Manifest) -> bool {
+        is_later_epoch(&self.cluster, &other.cluster)
+            || (self.cluster == other.cluster && self.log_index > other.log_index)
     }
 
     /// Compares the manifest with what was read.

@@ -2,30 +2,20 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use futures::{StreamExt, TryStreamExt, stream};
 use minfs_client::{Client, StateStream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig, WriteMultipart};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart};
 
 use crate::manifest::{Manifest, time_of};
 use crate::private_file::{self, PrivateFile};
 use crate::records::{Reader, Records, Summary};
-use crate::{Error, Result};
+use crate::{Error, Result, aws, s3};
 
 const S3: &str = "s3://";
-
-/// The variables of the environment that lead to credentials: keys, or a service of Kubernetes or ECS.
-const CREDENTIALS: [&str; 4] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-];
 
 /// The bytes of one part of an upload. S3 takes 10,000 parts. With larger ones, a slow server would let the connection to the
 /// MetaServer wait for too long.
@@ -36,9 +26,6 @@ const PARTS: usize = 2;
 
 /// How many manifests are read at once.
 const MANIFESTS: usize = 16;
-
-/// How long a request to S3 is repeated.
-const RETRY: (usize, Duration) = (3, Duration::from_secs(30));
 
 /// A directory, or a part of an S3 bucket. Cheap to clone.
 #[derive(Clone)]
@@ -67,8 +54,8 @@ impl fmt::Display for Place {
 
 impl Place {
     /// Opens `s3://bucket/path` or a directory, which must exist. At the end of `text` there may be the name of a backup,
-    /// which is returned, too. The settings of S3 come from the environment, as for every program of AWS:
-    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT_URL`.
+    /// which is returned, too. The settings of S3 come from the environment and from the shared files, as for every
+    /// program of AWS.
     ///
     /// # Errors
     /// [`Error::Usage`] or [`Error::Place`].
@@ -91,32 +78,13 @@ impl Place {
     }
 
     fn s3(text: &str, address: &str) -> Result<Place> {
-        // TLS needs a provider of cryptography. If there is one already, this call changes nothing. The other provider,
-        // aws-lc, takes minutes to build.
-        #[expect(deprecated)]
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
         let usage = |why: &dyn fmt::Display| Error::Usage(format!("{text}: {why}"));
         if bucket.is_empty() {
             return Err(usage(&"the name of the bucket is missing"));
         }
-        let settings = AmazonS3Builder::from_env().with_bucket_name(bucket);
-        // Without this check, the request for credentials goes to the metadata service of AWS, which is not there elsewhere.
-        if !CREDENTIALS.iter().any(|name| std::env::var_os(name).is_some()) {
-            return Err(usage(&"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set"));
-        }
-        let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-        let endpoint = endpoints.iter().find_map(|key| settings.get_config_value(key));
-        let retry = RetryConfig {
-            max_retries: RETRY.0,
-            retry_timeout: RETRY.1,
-            ..RetryConfig::default()
-        };
-        let store = settings
-            .with_allow_http(endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")))
-            .with_retry(retry)
-            .build()
-            .map_err(|error| usage(&error))?;
+        let settings = aws::settings(aws::environment()).map_err(|why| usage(&why))?;
+        let store = s3::connect(bucket, &settings).map_err(|why| usage(&why))?;
         Ok(Place {
             text: text.to_owned(),
             prefix: Path::parse(prefix).map_err(|error| usage(&error))?,
@@ -197,11 +165,30 @@ impl Place {
         let name = match name {
             Some(name) => name,
             None => {
-                let newest = self.names().await?.pop();
+                let newest = self.newest().await?;
                 newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))?
             }
         };
         self.manifest(&name).await
+    }
+
+    /// The name of the newest backup.
+    async fn newest(&self) -> Result<Option<String>> {
+        let last = self.names().await?.pop();
+        if !last.as_deref().is_some_and(is_in_future) {
+            return Ok(last);
+        }
+        // A clock is or was wrong, so the names do not tell the order.
+        let newest = newest_by_log(&self.manifests().await?).map(|newest| newest.name.clone());
+        Ok(newest.or(last))
+    }
+
+    /// The manifests that are not damaged, in the order of their names.
+    async fn manifests(&self) -> Result<Vec<Manifest>> {
+        let manifests = self.list().await?.into_iter().map(|listed| listed.manifest);
+        manifests
+            .filter(|manifest| !matches!(manifest, Err(Error::Damaged { .. } | Error::NotFound(_))))
+            .collect()
     }
 
     /// The newest backup of the cluster with this id, in any epoch.
@@ -210,7 +197,7 @@ impl Place {
     /// [`Error::Usage`]: another cluster makes its backups here. Each would delete those of the other. [`Error::Place`],
     /// [`Error::Damaged`].
     pub async fn newest_of(&self, cluster: &str) -> Result<Option<Manifest>> {
-        let Some(newest) = self.names().await?.pop() else {
+        let Some(newest) = self.newest().await? else {
             return Ok(None);
         };
         let newest = self.manifest(&newest).await?;
@@ -382,14 +369,28 @@ impl Place {
     }
 
     /// Deletes all backups that began before `time`, but never the newest one. Also deletes what is left of backups that
-    /// were not finished. Returns the names.
+    /// were not finished. A backup whose name is in the future goes with the next one. Returns the names.
     ///
     /// # Errors
     /// Those of [`Place::delete`].
     pub async fn delete_before(&self, client: &Client, time: DateTime<Utc>) -> Result<Vec<String>> {
-        let newest = self.names().await?.pop();
+        let is_old = |name: &str| time_of(name).is_some_and(|begun| begun < time);
+        let manifests = self.manifests().await?;
+        let newest = [
+            newest_by_log(&manifests).map(|newest| newest.name.clone()),
+            self.newest().await?,
+        ];
+        let is_outlived = |name: &str| {
+            let own = manifests.iter().find(|own| own.name == name);
+            own.is_some_and(|own| {
+                manifests
+                    .iter()
+                    .any(|later| is_old(&later.name) && later.is_after(own))
+            })
+        };
         let mut old = self.names_with(".state").await?;
-        old.retain(|name| Some(name) != newest.as_ref() && time_of(name).is_some_and(|begun| begun < time));
+        old.retain(|name| is_old(name) || (is_in_future(name) && is_outlived(name)));
+        old.retain(|name| !newest.iter().flatten().any(|newest| newest == name));
         for name in &old {
             self.delete(client, name).await?;
         }
@@ -397,11 +398,27 @@ impl Place {
     }
 }
 
+fn is_in_future(name: &str) -> bool {
+    time_of(name).is_some_and(|begun| begun > Utc::now())
+}
+
+/// The newest backup, whatever the clocks said.
+fn newest_by_log(manifests: &[Manifest]) -> Option<&Manifest> {
+    let later = |newest, next| {
+        if Manifest::is_after(newest, next) {
+            newest
+        } else {
+            next
+        }
+    };
+    manifests.iter().reduce(later)
+}
+
 /// Converts the error of a store. The name of the library's type is left out.
 fn failed(place: &str, error: object_store::Error) -> Error {
     let why = match error {
-        object_store::Error::Generic { source, .. } => source.to_string(),
-        error => error.to_string(),
+        object_store::Error::Generic { source, .. } => s3::with_causes(&*source),
+        error => s3::with_causes(&error),
     };
     Error::Place {
         place: place.to_owned(),
@@ -437,16 +454,13 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_place_belongs_to_one_cluster_in_all_its_epochs() {
-        let dir = tempfile::tempdir().unwrap();
-        let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
-        assert!(place.newest_of("a").await.unwrap().is_none());
+    /// Writes the manifest of a backup that began at this time.
+    fn store(dir: &std::path::Path, unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
         let manifest = Manifest {
-            name: crate::name_at(1),
+            name: crate::name_at(unix_ms),
             time: DateTime::default(),
-            cluster: "a.7".to_owned(),
-            log_index: 1,
+            cluster: cluster.to_owned(),
+            log_index,
             state_hash: String::new(),
             files: 1,
             file_bytes: 1,
@@ -457,8 +471,29 @@ mod tests {
             members: std::collections::BTreeMap::new(),
         };
         let text = serde_json::to_vec(&manifest).unwrap();
-        std::fs::write(dir.path().join(format!("{}.json", manifest.name)), text).unwrap();
+        std::fs::write(dir.join(format!("{}.json", manifest.name)), text).unwrap();
+        manifest
+    }
+
+    #[tokio::test]
+    async fn a_place_belongs_to_one_cluster_in_all_its_epochs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+        assert!(place.newest_of("a").await.unwrap().is_none());
+        let manifest = store(dir.path(), 1, "a.7", 1);
         assert_eq!(place.newest_of("a").await.unwrap(), Some(manifest));
         assert!(matches!(place.newest_of("b").await, Err(Error::Usage(_))));
+    }
+
+    #[tokio::test]
+    async fn a_backup_from_a_clock_that_was_ahead_is_not_the_newest_for_ever() {
+        let dir = tempfile::tempdir().unwrap();
+        let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+        let next_year = Utc::now().timestamp_millis() + 365 * 86_400_000;
+        store(dir.path(), 1, "a", 10);
+        for (unix_ms, cluster, log_index) in [(next_year, "a", 20), (2, "a", 30), (3, "a.1", 15)] {
+            let made = store(dir.path(), unix_ms, cluster, log_index);
+            assert_eq!(place.find(None).await.unwrap(), made);
+        }
     }
 }

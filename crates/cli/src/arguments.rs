@@ -388,8 +388,9 @@ pub(super) enum Command {
     Leader,
     /// Make, list, verify and delete backups of the MetaServers' state
     ///
-    /// `metaserver restore` begins a cluster from one. The settings of S3 come from the environment, as for every program of
-    /// AWS: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and AWS_ENDPOINT_URL for other providers.
+    /// A backup holds no content of files. `metaserver restore` begins a cluster from one. The settings of S3 come from where
+    /// the programs of AWS take them: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or the profile
+    /// AWS_PROFILE in ~/.aws.
     Backup {
         #[command(subcommand)]
         command: BackupCommand,

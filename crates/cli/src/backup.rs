@@ -3,7 +3,7 @@
 //! `list` and `verify` need no cluster: it may be lost.
 
 use clap::Subcommand;
-use minfs_backup::{Error as BackupError, Manifest, Place};
+use minfs_backup::{Error as BackupError, Manifest, NO_CONTENT, Place};
 use minfs_client::{Client, Error};
 use serde_json::json;
 
@@ -16,8 +16,8 @@ use super::{Exit, Failure};
 pub(crate) enum BackupCommand {
     /// Make a backup, and read it back
     ///
-    /// It has the names, attributes and block locations of all files. Their content stays on the DataServers, which keep it
-    /// for history.keep.
+    /// It holds no content of files, only their names, attributes and block locations. The content stays on the DataServers,
+    /// which keep it for history.keep.
     Create {
         /// A directory or s3://bucket/path [default: backup.to of the cluster]
         place: Option<String>,
@@ -121,9 +121,16 @@ async fn configured(client: &Client) -> Result<String, Failure> {
     })
 }
 
+/// A manifest for `--json`.
+fn document(manifest: &Manifest) -> serde_json::Value {
+    let mut document = json!(manifest);
+    document["has_content"] = false.into();
+    document
+}
+
 fn report(out: &mut Output, manifest: &Manifest, done: &str) {
     if out.json() {
-        return out.document(manifest);
+        return out.document(&document(manifest));
     }
     let Manifest {
         name,
@@ -138,13 +145,14 @@ fn report(out: &mut Output, manifest: &Manifest, done: &str) {
         "{files} files, directories and links; {}; log entry {log_index} with state hash {state_hash}",
         human(*bytes)
     )));
+    out.line(NO_CONTENT);
 }
 
 async fn list(place: &Place, out: &mut Output) -> Result<(), Failure> {
     let backups = place.list().await?;
     if out.json() {
         let backups = backups.iter().map(|backup| match &backup.manifest {
-            Ok(manifest) => json!(manifest),
+            Ok(manifest) => document(manifest),
             Err(error) => json!({"name": backup.name, "problem": error.to_string()}),
         });
         out.document(&json!({"place": place.to_string(), "backups": backups.collect::<Vec<_>>()}));
@@ -161,5 +169,7 @@ async fn list(place: &Place, out: &mut Output) -> Result<(), Failure> {
         }
     }
     table(&lines).into_iter().for_each(|line| out.line(line));
+    // Not a line of the table, which scripts read.
+    out.remark(NO_CONTENT);
     Ok(())
 }

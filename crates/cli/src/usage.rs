@@ -172,6 +172,7 @@ impl Df {
                 "past": only_past,
                 "past_since": time(horizon),
                 "snapshots": past.snapshots.len(),
+                "snapshots_holding_space": past.holding_space,
             }));
             return Ok(Exit::Ok);
         }
@@ -190,7 +191,7 @@ impl Df {
             [
                 "free",
                 &self.units.show(free),
-                "when space is short, the past gives way",
+                "when space is short, the past gives way, but snapshots do not",
             ],
             [
                 "files",
@@ -205,6 +206,9 @@ impl Df {
         ];
         let rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();
         table(&rows).into_iter().for_each(|line| out.line(line));
+        if let Some(held) = refusals::held_by(&past.holding_space) {
+            out.line(printable(&held));
+        }
         Ok(Exit::Ok)
     }
 }

@@ -85,10 +85,13 @@ pub fn lock_directory(dir: &Path) -> io::Result<File> {
         Err(TryLockError::Error(e)) => return Err(at_path(e)),
     }
     // The process id is only for the operator. The lock does not depend on it.
-    file.set_len(0)
-        .and_then(|()| writeln!(file, "{}", std::process::id()))
-        .map_err(at_path)?;
-    Ok(file)
+    let written = file
+        .set_len(0)
+        .and_then(|()| writeln!(file, "{}", std::process::id()));
+    match written {
+        Err(e) if e.kind() != io::ErrorKind::StorageFull => Err(at_path(e)),
+        _ => Ok(file),
+    }
 }
 
 /// Adds to the error of a damaged file what the operator has to do. The node must not continue without the file: it

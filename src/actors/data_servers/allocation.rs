@@ -24,8 +24,10 @@ use tokio::sync::watch;
 use super::health::{LastHeartbeat, Space};
 use super::{DataServersSettings, records};
 use crate::domain::command::{AllocationPlan, Refusal};
+use crate::domain::held_space::snapshots_holding_space;
 use crate::domain::spread::{Place, places};
-use crate::domain::state::{DataServer, ServerMode};
+use crate::domain::state::{DataServer, ServerMode, Stamp};
+use crate::domain::tables::ReadTables;
 use crate::domain::{inline, placement};
 use crate::storage::StateReader;
 
@@ -144,6 +146,8 @@ pub struct AllocationPlanner {
     contacts: watch::Receiver<Contacts>,
     /// Where the last allocation began its walk over the DataServers.
     last_start: u64,
+    /// The snapshots that held space after this change. Refused clients try again and again.
+    holding: Option<(Stamp, Vec<String>)>,
 }
 
 impl AllocationPlanner {
@@ -158,6 +162,7 @@ impl AllocationPlanner {
             state,
             contacts,
             last_start: u64::MAX,
+            holding: None,
         }
     }
 
@@ -196,6 +201,29 @@ impl AllocationPlanner {
             block_size, replicas, ..
         } = self.settings;
         placement::plan(&targets.servers, size, block_size, replicas, self.last_start)
-            .ok_or_else(|| placement::too_few(replicas, targets.servers.len(), targets.full))
+            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full))
+    }
+
+    /// The refusal when only `have` DataServers take blocks, and `full` others lack space. It is decided before the log, so it
+    /// can name snapshots.
+    fn too_few(&mut self, have: usize, full: usize) -> Refusal {
+        let replicas = self.settings.replicas;
+        match (full > 0).then(|| self.held_by()).flatten() {
+            Some(held) => refusals::space_is_held(replicas.at_least, have, have + full, full, held).into(),
+            None => placement::too_few(replicas, have, full),
+        }
+    }
+
+    /// Names the snapshots that hold space, if there are any.
+    pub fn held_by(&mut self) -> Option<String> {
+        let known = self.holding.take();
+        let holding = self.state.read(|view| {
+            let stamp = view.counters()?.last_stamp;
+            match known.filter(|(at, _)| *at == stamp) {
+                Some(known) => Ok(known),
+                None => Ok((stamp, snapshots_holding_space(view)?)),
+            }
+        });
+        refusals::held_by(&self.holding.insert(holding.ok()?).1)
     }
 }

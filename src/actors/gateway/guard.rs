@@ -402,6 +402,6 @@ impl Backend {
 }
 
 /// For whom a secret is encrypted.
-pub(super) fn owner_of(user: &str, key: &str) -> String {
+pub(crate) fn owner_of(user: &str, key: &str) -> String {
     format!("{user}/{key}")
 }

@@ -64,6 +64,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::guard::owner_of;
 use backend::Backend;
 pub(crate) use locator::Locator;
 use messages::Stop;

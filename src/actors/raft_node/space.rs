@@ -8,6 +8,8 @@
 //!   voters has space, since nothing could be committed.
 //! - A voter that did not report for `REPORT_TIMEOUT` counts as one without space, but only if another voter is known
 //!   to be short. Otherwise a lost majority is no question of space.
+//! - The only voter of a cluster still takes commands that do not make the state larger: deletes free the space that its
+//!   DataServer uses on the same disk.
 //! - When the state has reached its size limit, only commands that make it larger are rejected.
 //!
 //! Invariant: a rejected proposal never was in the log.
@@ -16,13 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use minfs_proto::refusals;
 use tokio::sync::watch;
 
 use super::RaftNodeActor;
 use super::messages::{MemberStatus, PeerSpace, PeerSpaceReports, ProposeError, RaftStatus, SpaceMeasured};
 use crate::domain::command::Op;
 use crate::raft::types::NodeId;
-use crate::space::{Level, SpaceMonitor, SpaceStatus};
+use crate::space::{LAST_BYTES, Level, SpaceMonitor, SpaceStatus};
 
 /// How often a node measures its disk space. What all clients write in this time must fit into half of
 /// `database.min_free_space`.
@@ -44,6 +47,8 @@ pub struct WriteRejection {
     pub reason: String,
     /// Only commands that make the state larger are rejected.
     only_growth: bool,
+    /// Neither another node nor a retry helps, so the caller gets a refusal.
+    is_final: bool,
 }
 
 impl WriteRejection {
@@ -51,6 +56,7 @@ impl WriteRejection {
         WriteRejection {
             reason: format!("nothing was changed: {reason}"),
             only_growth: false,
+            is_final: false,
         }
     }
 
@@ -137,6 +143,13 @@ impl ClusterSpace {
         let others = self.other_voters(raft, now);
         let reject = |reason| SpaceDecision::Reject(WriteRejection::of_all(reason));
         match self.own.shortage() {
+            Some(own) if voters == 1 && self.own.measured.free >= LAST_BYTES => {
+                SpaceDecision::Reject(WriteRejection {
+                    reason: refusals::disk_full(own).message,
+                    only_growth: true,
+                    is_final: true,
+                })
+            }
             Some(_) if others.with_space >= majority && others.successors > 0 => {
                 SpaceDecision::HandOver { unfit: others.unfit }
             }
@@ -218,7 +231,18 @@ impl RaftNodeActor {
             SpaceDecision::Reject(rejection) => rejection,
         };
         for proposal in self.queue.take_matching(|op| rejection.applies_to(op)) {
-            proposal.reject(ProposeError::NoSpace(rejection.reason.clone()));
+            proposal.reject(match rejection.is_final {
+                true => {
+                    let parts = self
+                        .space
+                        .own
+                        .shortage()
+                        .into_iter()
+                        .chain(self.planner.held_by());
+                    ProposeError::Refused(refusals::disk_full(parts.collect::<Vec<_>>().join("; ")).into())
+                }
+                false => ProposeError::NoSpace(rejection.reason.clone()),
+            });
         }
         true
     }

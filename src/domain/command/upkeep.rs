@@ -24,6 +24,15 @@ pub enum UpkeepOp {
         /// The oldest first.
         entries: Vec<ExpiryKey>,
     },
+    /// Replaces the encrypted secret of a key by the same one under the cluster's present secret.
+    ResealKey {
+        /// Who has the key.
+        user: String,
+        /// The key's public name.
+        id: String,
+        /// See [`Key::sealed`](crate::domain::state::Key::sealed).
+        sealed: Vec<u8>,
+    },
     /// Records that DataServers have stored blocks whose content the MetaServers have, and removes such content.
     RecordDelivery {
         /// These blocks are on DataServers now.
@@ -142,6 +151,7 @@ impl UpkeepOp {
             | UpkeepOp::AbandonWrites { runs }
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
             UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
+            UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()
             }

@@ -626,6 +626,16 @@ fn the_encoding_of_limits_in_log_entries_does_not_change() {
         ),
         // 27 expire_early { 1 entries { 1 until, 2 directory, 3 name } }
         (
+            UpkeepOp::ResealKey {
+                user: "u".into(),
+                id: "k".into(),
+                sealed: vec![7],
+            }
+            .into(),
+            None,
+            b"\xf2\x01\x09\x0a\x01u\x12\x01k\x1a\x01\x07",
+        ),
+        (
             UpkeepOp::ExpireEarly { entries: vec![key] }.into(),
             None,
             b"\xda\x01\x10\x0a\x0e\x09\x03\0\0\0\0\0\0\0\x10\x04\x1a\x01f",

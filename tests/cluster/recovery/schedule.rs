@@ -45,6 +45,10 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     });
     let first = first.await;
     assert!(run(&["backup", "verify"]).contains("sound"));
+    for command in ["create", "list"] {
+        assert!(run(&["backup", command]).contains("holds no content"));
+        assert!(run(&["backup", command, "--json"]).contains("has_content"));
+    }
     assert!(run(&["backup", "verify", &first]).contains(&first));
     assert!(run(&["snapshot", "list"]).contains("backup-"));
     until(
@@ -60,7 +64,11 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     .await;
 
     let mut without_keys = minfs(&servers, &["backup", "list"]);
-    let without_keys = without_keys.env_remove("AWS_ACCESS_KEY_ID").spawn().unwrap();
+    let without_keys = without_keys
+        .env_clear()
+        .env("HOME", "/nonexistent")
+        .spawn()
+        .unwrap();
     let said = text(&ended(without_keys, "list"));
     assert!(
         said.contains("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set"),

@@ -332,6 +332,15 @@ impl Files {
                 return Ok(replication - write.stored_on.len());
             }
         }
+        // The leader allocates a file that is larger than the free space.
+        if write
+            .errors
+            .iter()
+            .any(|error| error.contains("disk is nearly full"))
+            && let Ok(listed) = self.client.snapshots().await
+        {
+            write.errors.extend(refusals::held_by(&listed.holding_space));
+        }
         Err(TransferError::DataServers(format!(
             "block {} is stored on {} of {replicas} DataServers, {quorum} must store it: {}",
             block.id,

@@ -221,6 +221,7 @@ impl FileSystem for Handler {
             at: *at,
         });
         Ok(Response::new(ListSnapshotsResponse {
+            holding_space: Vec::new(),
             snapshots: snapshots.collect(),
             horizon: state.horizon,
         }))

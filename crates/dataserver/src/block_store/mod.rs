@@ -67,7 +67,7 @@ const STRIPES: usize = 64;
 /// Blocks with fewer bytes than this go into packs. At this size, a pack saves two thirds of the processor time of a file,
 /// and the disk sets the pace. Larger blocks gain less, and cost more when their pack is compacted
 /// (`docs/decisions/0020-packs.md`).
-pub(super) const PACKED_BELOW: u64 = 256 << 10;
+pub const PACKED_BELOW: u64 = 256 << 10;
 
 /// The blocks of one data directory. Clones share the state.
 #[derive(Debug, Clone)]

@@ -23,6 +23,7 @@ use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::domain::access::{Demand, Sight};
 use crate::domain::command::{Refusal, Target};
+use crate::domain::held_space::snapshots_holding_space;
 use crate::domain::past::{Page, children_at, last_that_stood};
 use crate::domain::replicas::replicas_of;
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
@@ -176,9 +177,13 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
     let reader = call.reader();
     let read = move |view: &StateView<'_>| {
         reader.look(view)?;
-        Ok((view.snapshots()?, view.counters()?))
+        Ok((
+            view.snapshots()?,
+            view.counters()?,
+            snapshots_holding_space(view)?,
+        ))
     };
-    let (snapshots, counters) = backend.scanner.scan(call, read).await?;
+    let (snapshots, counters, holding_space) = backend.scanner.scan(call, read).await?;
     let snapshots = snapshots.into_iter().map(|snapshot| v1::Snapshot {
         name: snapshot.name,
         at: snapshot.at.0,
@@ -186,6 +191,7 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
     Ok(v1::ListSnapshotsResponse {
         snapshots: snapshots.collect(),
         horizon: counters.horizon.0,
+        holding_space,
     })
 }
 

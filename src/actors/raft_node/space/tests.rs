@@ -120,6 +120,22 @@ fn a_leader_without_space_rejects_writes_if_nobody_can_take_over() {
 }
 
 #[test]
+fn the_only_voter_takes_deletes_while_its_log_has_room() {
+    for (free, voters, takes_deletes) in [
+        (LAST_BYTES, 1, true),
+        (LAST_BYTES - 1, 1, false),
+        (LAST_BYTES, 2, false),
+    ] {
+        let own = SpaceStatus::with(free, 1 << 30);
+        let SpaceDecision::Reject(rejection) = decision(own, &[10, 10][..voters], &[(2, false)]) else {
+            panic!("writes are accepted");
+        };
+        assert!(rejection.applies_to(&testing::create("/a")));
+        assert_eq!(!rejection.applies_to(&testing::delete("/a")), takes_deletes);
+    }
+}
+
+#[test]
 fn a_leader_with_space_accepts_writes_while_a_majority_has_space() {
     let all = [10, 10, 10];
     assert_eq!(

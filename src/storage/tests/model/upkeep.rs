@@ -48,7 +48,9 @@ impl Model {
                 let writes = found.count() as u32;
                 Ok(Outcome::WritesAbandoned { writes })
             }
-            UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } => panic!("tested by example"),
+            UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. } => {
+                panic!("tested by example")
+            }
             // The tables are checked after every command.
             UpkeepOp::RecordDelivery { .. } => Ok(Outcome::Changed),
             UpkeepOp::MoveReplica { block, from, to } => self.change_replicas(*block, *to, Some(*from)),

@@ -1,0 +1,101 @@
+//! Paths that move with the configuration file.
+//!
+//! Invariant: the settings of a directory of `minfs server` that was moved or copied do not lead back to where it was made.
+
+use std::path::{Path, PathBuf};
+
+use super::Config;
+
+/// A path that begins with this starts at the directory of the configuration file.
+pub(crate) const CONFIG_DIR: &str = "${config_dir}";
+
+/// How a file of `minfs server` begins.
+pub(crate) const STANDALONE_TITLE: &str = "# Written by the first start of `minfs server`.";
+
+impl Config {
+    /// Replaces [`CONFIG_DIR`] in the settings of the file at `path`, which has this `text`.
+    pub(super) fn resolve_paths(&mut self, path: &Path, text: &str) {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let dir = path.parent().unwrap_or(&path);
+        // An operator may have taken the file out of its directory, or the state to another disk.
+        let is_in_place = ["meta", "blocks"].iter().all(|part| dir.join(part).is_dir());
+        let has_state = |origin: PathBuf| self.database.dir == origin.join("meta");
+        if text.starts_with(STANDALONE_TITLE) && is_in_place && self.origin().is_some_and(has_state) {
+            self.follow_directory(dir);
+        }
+        self.rebase(Path::new(CONFIG_DIR), dir);
+    }
+
+    /// The directory of `minfs server` is at `dir`. Moves the absolute paths that release 0.3.0 wrote there.
+    pub(crate) fn follow_directory(&mut self, dir: &Path) {
+        if let Some(origin) = self.origin() {
+            self.rebase(&origin, dir);
+        }
+    }
+
+    /// Where the directory was made. An operator may have changed one of the three paths that tell it.
+    fn origin(&self) -> Option<PathBuf> {
+        let written = [
+            (Some(&self.database.dir), "meta"),
+            (self.logging.file.as_ref(), "minfs.log"),
+            (Some(&self.security.dir), "security"),
+        ];
+        let parents = written.map(|(path, name)| {
+            path.filter(|path| path.is_absolute() && path.ends_with(name))?
+                .parent()
+        });
+        let is_common = |parent: &&Path| parents.iter().filter(|other| **other == Some(*parent)).count() > 1;
+        parents.into_iter().flatten().find(is_common).map(Path::to_owned)
+    }
+
+    fn rebase(&mut self, from: &Path, to: &Path) {
+        let rebase = |path: &mut PathBuf| {
+            if let Ok(rest) = path.strip_prefix(from) {
+                *path = to.join(rest);
+            }
+        };
+        let mut backups = self.backup.to.as_ref().map(PathBuf::from);
+        let optional = [&mut self.logging.file, &mut self.logging.record, &mut backups];
+        let paths = [&mut self.database.dir, &mut self.security.dir];
+        paths
+            .into_iter()
+            .chain(optional.into_iter().flatten())
+            .for_each(rebase);
+        self.backup.to = backups.map(|path| path.to_string_lossy().into_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The data directory, the secret, the log and the backups of a file in `dir` whose paths begin with `prefix`.
+    fn paths(dir: &Path, title: &str, prefix: &str) -> [PathBuf; 4] {
+        let text = format!(
+            "{title}
+database: {{ dir: '{prefix}/meta' }}
+security: {{ dir: '{prefix}/security' }}
+logging: {{ file: '{prefix}/minfs.log' }}
+backup: {{ to: '{prefix}/backups' }}
+raft: {{ peers: [{{ id: a, raft_addr: 'localhost:1', grpc_addr: 'localhost:2' }}] }}"
+        );
+        std::fs::write(dir.join("config.yaml"), text).unwrap();
+        let config = Config::load(&dir.join("config.yaml")).unwrap().config;
+        let (log, backups) = (config.logging.file.unwrap(), config.backup.to.unwrap());
+        [config.database.dir, config.security.dir, log, backups.into()]
+    }
+
+    #[test]
+    fn only_the_paths_of_a_standalone_directory_and_marked_ones_follow_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let below = |dir: &Path| ["meta", "security", "minfs.log", "backups"].map(|name| dir.join(name));
+        assert_eq!(paths(dir, "", CONFIG_DIR), below(dir));
+        assert_eq!(paths(dir, STANDALONE_TITLE, "/made"), below(Path::new("/made")));
+        for part in ["meta", "blocks"] {
+            std::fs::create_dir(dir.join(part)).unwrap();
+        }
+        assert_eq!(paths(dir, STANDALONE_TITLE, "/made"), below(dir));
+        assert_eq!(paths(dir, "", "/made"), below(Path::new("/made")));
+    }
+}

@@ -1,0 +1,312 @@
+//! The data directory: its settings, and whether it has all its parts.
+//!
+//! A part that is missing may be on a disk that is not mounted. Invariant: such a part is never made again, because what is
+//! written to it would be lost when the disk is back. The file `parts` lists what a directory had when it was ready.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use minfs_daemon::{durable, private};
+use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
+use minfs_proto::ids::BlockId;
+use minfs_security::{Mode, Secrets};
+
+use super::credentials::write_private;
+use super::{Result, ports};
+use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE};
+use crate::domain::state::WriteState;
+use crate::domain::tables::ReadTables;
+use crate::raft::identity::Identity;
+use crate::storage::StateReader;
+
+const CONFIG: &str = "config.yaml";
+const CREDENTIALS: &str = "credentials";
+const SECRET: &str = "security/secrets.key";
+const IDENTITY: &str = "meta/raft/identity";
+const DATA_SERVER_ID: &str = "blocks/id";
+const OWNING_CLUSTER: &str = "blocks/cluster";
+const LOG: &str = "minfs.log";
+const LIST: &str = "parts";
+
+/// The files that tell that a part is there.
+pub(super) const PARTS: [&str; 5] = [CONFIG, IDENTITY, DATA_SERVER_ID, SECRET, CREDENTIALS];
+
+/// What the data directory has.
+const ENTRIES: [&str; 8] = [
+    "lock",
+    CONFIG,
+    "meta",
+    "blocks",
+    "security",
+    CREDENTIALS,
+    LOG,
+    LIST,
+];
+
+/// So many runs of blocks are looked at to learn whether a directory of blocks may be empty.
+const SAMPLE: usize = 10_000;
+
+/// A data directory that this process has locked.
+pub(super) struct Directory {
+    /// Absolute.
+    pub path: PathBuf,
+    _lock: File,
+}
+
+impl Directory {
+    /// Creates the directory if it is missing, and locks it.
+    pub fn lock(path: &Path) -> Result<Directory> {
+        let path = std::path::absolute(path)?;
+        if path.exists() && !path.is_dir() {
+            return Err(format!("{} is not a directory (--data)", path.display()).into());
+        }
+        durable::create_dir_all(&path)?;
+        let lock = durable::lock_directory(&path)?;
+        Ok(Directory { path, _lock: lock })
+    }
+
+    /// Closes it to other accounts.
+    pub fn close_to_others(&self) {
+        private::close_data_directory(&self.path, &ENTRIES);
+    }
+
+    /// Whether this file exists and is not empty.
+    fn has(&self, part: &str) -> io::Result<bool> {
+        let path = self.path.join(part);
+        match fs::metadata(&path) {
+            Ok(found) => Ok(found.len() > 0),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(durable::with_path(&path, &error)),
+        }
+    }
+
+    /// The beginning of a file. Empty if it is missing.
+    fn read(&self, name: &str) -> io::Result<String> {
+        let (path, mut bytes) = (self.path.join(name), Vec::new());
+        if self.has(name)? {
+            let read = File::open(&path).and_then(|file| file.take(64 << 10).read_to_end(&mut bytes));
+            read.map_err(|error| durable::with_path(&path, &error))?;
+        }
+        Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+    }
+
+    /// The cluster that the blocks belong to. Empty: none yet.
+    pub fn cluster_of_blocks(&self) -> io::Result<String> {
+        self.read(OWNING_CLUSTER)
+    }
+
+    /// The id of the DataServer. Empty: it has none yet.
+    pub fn data_server_id(&self) -> io::Result<String> {
+        self.read(DATA_SERVER_ID)
+    }
+
+    fn missing(&self, part: &str) -> String {
+        let otherwise = match part {
+            SECRET | CREDENTIALS => ". If it is lost, docs/standalone.md says how to make new keys",
+            _ => ". To start without any files, use another directory",
+        };
+        format!(
+            "{} is missing or empty, but this data directory had it. Mount its disk, or put it back{otherwise}",
+            self.path.join(part).display()
+        )
+    }
+
+    /// Checks that the parts are there and belong together. `needs_credentials`: the environment has no key.
+    pub fn check_parts(&self, needs_credentials: bool) -> Result<()> {
+        let list = self.read(LIST)?;
+        let mut needed: Vec<_> = list.lines().collect();
+        // Release 0.3.0 wrote no list, and neither does a first start that is interrupted.
+        if self.has(DATA_SERVER_ID)? || self.read(LOG)?.contains("This node is LEADER") {
+            needed.push(IDENTITY);
+        }
+        if self.has(IDENTITY)? {
+            needed.push(CONFIG);
+        }
+        for part in PARTS
+            .into_iter()
+            .filter(|part| needs_credentials || *part != CREDENTIALS)
+        {
+            if needed.contains(&part) && !self.has(part)? {
+                return Err(self.missing(part).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the blocks are those of this MetaServer, and that the secret of its keys is there.
+    pub fn check_owner(&self, settings: &NodeSettings) -> Result<()> {
+        if !self.has(IDENTITY)? {
+            return Ok(());
+        }
+        if settings.config.security.dir == self.path.join("security")
+            && self.read(CONFIG)?.starts_with(STANDALONE_TITLE)
+            && !self.has(SECRET)?
+        {
+            return Err(self.missing(SECRET).into());
+        }
+        let names = Identity::open_existing(&settings.data_dir)?.cluster();
+        let names = names.map_or("none".to_owned(), |cluster| cluster.to_string());
+        let blocks = self.cluster_of_blocks()?;
+        match blocks.is_empty() || blocks.split('.').next() == names.split('.').next() {
+            true => Ok(()),
+            false => Err(self.other_cluster(&names, &blocks).into()),
+        }
+    }
+
+    /// Says that `meta/` and `blocks/` belong to these clusters.
+    pub fn other_cluster(&self, names: &str, blocks: &str) -> String {
+        format!(
+            "meta and blocks in {} do not belong together: their clusters are {names} and {blocks}",
+            self.path.display()
+        )
+    }
+
+    /// Checks that `blocks/` has what the `state` expects there. Before the DataServer starts.
+    pub fn check_blocks(&self, state: &StateReader) -> Result<()> {
+        let (servers, runs) =
+            state.read(|view| Ok((view.servers()?, view.runs_from(BlockId(0), SAMPLE)?)))?;
+        let id = self.data_server_id()?;
+        let blocks = self.path.join("blocks");
+        if !servers.is_empty() && id.is_empty() {
+            return Err(self.missing(DATA_SERVER_ID).into());
+        }
+        let Some(own) = servers.iter().find(|server| server.id == id) else {
+            return Ok(());
+        };
+        let stored = runs.iter().filter(|used| {
+            let is_written = matches!(used.write, WriteState::Written { .. }) && !used.is_undelivered();
+            is_written && used.run.servers == [own.server] && servers.len() == 1
+        });
+        let ends = stored.flat_map(|used| {
+            let last = BlockId(used.run.first.0 + used.run.count - 1);
+            [used.run.first, last].map(|block| (block, used.bytes_of(block) < PACKED_BELOW))
+        });
+        for (name, packed) in [("blocks", false), ("packs", true)] {
+            let part = blocks.join(name);
+            let is_empty = fs::read_dir(&part).map_or(true, |mut entries| entries.next().is_none());
+            if is_empty
+                && let Some((block, _)) = ends.clone().find(|(_, is_small)| *is_small == packed)
+                && !BlockStore::open(&blocks, None)?.has(block)
+            {
+                let part = part.display();
+                return Err(format!(
+                    "{part} is missing or empty, but files have their content there. Mount its disk, or put it back. To go \
+                     on without that content, create the file {part}/lost"
+                )
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Records which parts it has.
+    pub fn record_parts(&self) -> io::Result<()> {
+        let listed = self.read(LIST)?;
+        let mut parts = Vec::new();
+        for part in PARTS {
+            if self.has(part)? || listed.lines().any(|line| line == part) {
+                parts.push(part);
+            }
+        }
+        let list = parts.join("\n");
+        match list == listed {
+            true => Ok(()),
+            false => durable::replace_file(&self.path.join(LIST), format!("{list}\n").as_bytes()),
+        }
+    }
+
+    /// Reads `config.yaml`. Writes it first, if it is missing. Also returns warnings about it.
+    pub fn settings(&self) -> Result<(NodeSettings, Vec<String>)> {
+        let path = self.path.join(CONFIG);
+        if !path.try_exists()? {
+            // Keys of users are encrypted with it. A start that was interrupted may have made it already.
+            let secret = self.path.join("security").join(Secrets::FILE);
+            if !secret.try_exists()? {
+                durable::create_dir_all(&self.path.join("security"))?;
+                write_private(&secret, &rand::random::<[u8; 32]>())?;
+            }
+            durable::replace_file(&path, first_config()?.as_bytes())?;
+        }
+        let mut loaded = Config::load(&path)?;
+        loaded.config.follow_directory(&self.path);
+        let node_id = match &*loaded.config.raft.peers {
+            [only] => Some(only.id.clone()),
+            _ => None,
+        };
+        let settings = loaded.config.for_node(Overrides {
+            data_dir: Some(self.path.join("meta")),
+            node_id,
+            ..Overrides::default()
+        })?;
+        if settings.config.security.tls == Mode::Required {
+            let why = "security.tls is required, but `minfs server` has no certificates: start metaserver and dataserver";
+            return Err(format!("{}: {why}", path.display()).into());
+        }
+        self.check_paths(&settings.config)?;
+        Ok((settings, loaded.warnings))
+    }
+
+    /// Refuses a setting or a link that leads into another data directory: this one is a copy of it.
+    fn check_paths(&self, config: &Config) -> Result<()> {
+        let own = self.path.canonicalize()?;
+        let paths = [
+            ("logging.file", config.logging.file.clone()),
+            ("logging.record", config.logging.record.clone()),
+            (
+                "security.dir",
+                Some(config.security.dir.clone()).filter(|dir| dir.is_absolute()),
+            ),
+            (
+                "backup.to",
+                config
+                    .backup
+                    .to
+                    .clone()
+                    .filter(|to| !to.contains("://"))
+                    .map(PathBuf::from),
+            ),
+            ("meta", Some(own.join("meta"))),
+            ("blocks", Some(own.join("blocks"))),
+        ];
+        for (what, path) in paths {
+            let Some(path) = path.and_then(|path| path.ancestors().find_map(|path| path.canonicalize().ok()))
+            else {
+                continue;
+            };
+            let is_data = |dir: &&Path| {
+                [CONFIG, IDENTITY, DATA_SERVER_ID]
+                    .iter()
+                    .all(|part| dir.join(part).exists())
+            };
+            if let Some(other) = path.ancestors().find(is_data).filter(|_| !path.starts_with(&own)) {
+                return Err(format!(
+                    "{what} of {} leads into the data directory {}. In {CONFIG}, begin such a path with {CONFIG_DIR}",
+                    own.display(),
+                    other.display()
+                )
+                .into());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn first_config() -> Result<String> {
+    let (port, raft_port) = ports::first_free().ok_or("no port from 9090 to 9990 is free")?;
+    Ok(format!(
+        "\
+{STANDALONE_TITLE} Change it as you like: the file config.yaml of the release describes all
+# settings.
+server: {{ grpc_port: {port} }}
+database: {{ dir: \"{CONFIG_DIR}/meta\" }}
+cluster: {{ default_replication: 1 }}
+etcd: {{ endpoints: [] }}
+raft:
+  peers:
+    - {{ id: \"meta-{port}\", raft_addr: \"localhost:{raft_port}\", grpc_addr: \"localhost:{port}\" }}
+logging: {{ file: \"{CONFIG_DIR}/minfs.log\" }}
+security: {{ dir: \"{CONFIG_DIR}/security\" }}
+"
+    ))
+}

@@ -1,0 +1,115 @@
+//! The ports of the servers.
+//!
+//! `localhost` stands for two addresses, and the servers listen on one. Invariant: no other program listens on the second one,
+//! so an address that is printed reaches this process.
+
+use std::io::{self, ErrorKind};
+use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use minfs_proto::address::HostPort;
+use tokio::net::{TcpListener, TcpSocket, lookup_host};
+
+use super::Result;
+
+/// The port for clients is the first free one from here on. The other servers have their ports at these distances.
+const FIRST_PORT: u16 = 9090;
+const RAFT_OFFSET: u16 = 1000;
+const BLOCKS_OFFSET: u16 = 1089;
+
+const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+
+fn is_taken(address: SocketAddr) -> bool {
+    net::TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// The first ports for clients and for Raft that are free, with that of the DataServer.
+pub(super) fn first_free() -> Option<(u16, u16)> {
+    let is_free = |port| !LOCALHOST.iter().any(|ip| is_taken((*ip, port).into()));
+    let mut ports = (FIRST_PORT..FIRST_PORT + 900).map(|port| (port, port + RAFT_OFFSET));
+    ports.find(|(port, raft)| [*port, *raft, port - BLOCKS_OFFSET].into_iter().all(is_free))
+}
+
+/// The port of the DataServer beside the MetaServer at this address. 0: any.
+pub(super) fn of_data_server(meta_server: &str) -> u16 {
+    HostPort::split(meta_server).map_or(0, |address| address.port.saturating_sub(BLOCKS_OFFSET))
+}
+
+/// While the returned socket is open, no other account can listen at `address` and get the requests of clients. `None`: this
+/// machine has no such address, or connections that have ended still hold it.
+fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
+    if is_taken(address) {
+        return Err(io::Error::new(
+            ErrorKind::AddrInUse,
+            format!("{address} is already in use"),
+        ));
+    }
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    };
+    Ok(socket.ok().filter(|socket| socket.bind(address).is_ok()))
+}
+
+/// The servers at `localhost` listen on 127.0.0.1, but clients try `::1` first. Checks both, and reserves the second.
+pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
+    let Some(address) =
+        HostPort::split(meta_server).filter(|address| address.is_loopback() && address.ip().is_none())
+    else {
+        return Ok(Vec::new());
+    };
+    let mut reserved = Vec::new();
+    for port in [address.port, of_data_server(meta_server)] {
+        let [_, second] = LOCALHOST.map(|ip| SocketAddr::new(ip, port));
+        let socket = reserve((Ipv4Addr::LOCALHOST, port).into()).and_then(|_| reserve(second));
+        reserved.extend(socket.map_err(|error| {
+            format!("cannot listen on localhost:{port}: {error}. For other ports, change raft.peers in config.yaml")
+        })?);
+    }
+    Ok(reserved)
+}
+
+/// The port of the S3 gateway.
+pub(super) struct S3Port {
+    pub listener: TcpListener,
+    /// The URL that reaches it from this machine.
+    pub endpoint: String,
+    pub reserved: Option<TcpSocket>,
+}
+
+/// Listens on `host:port`, or on a port of this machine alone.
+pub(super) async fn listen_for_s3(address: &str) -> Result<S3Port> {
+    let listener = listen(address).await;
+    let listener = listener.map_err(|error| format!("cannot listen on {address} (--s3): {error}"))?;
+    let mut reached = listener.local_addr()?;
+    if reached.ip().is_unspecified() {
+        reached.set_ip(LOCALHOST[usize::from(reached.is_ipv6())]);
+    }
+    let (mut endpoint, mut reserved) = (format!("http://{reached}"), None);
+    let named = lookup_host(("localhost", reached.port())).await;
+    if named.is_ok_and(|mut named| named.any(|named| named == reached))
+        && let Ok(socket) = reserve((LOCALHOST[usize::from(reached.is_ipv4())], reached.port()).into())
+    {
+        // With a name, programs can put the bucket into the host.
+        (endpoint, reserved) = (format!("http://localhost:{}", reached.port()), socket);
+    }
+    Ok(S3Port {
+        listener,
+        endpoint,
+        reserved,
+    })
+}
+
+async fn listen(address: &str) -> io::Result<TcpListener> {
+    if let Ok(port) = address.parse() {
+        return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    }
+    let addresses: Vec<_> = lookup_host(address).await?.collect();
+    // Otherwise two programs share the name, and each gets some of the clients.
+    match addresses.iter().find(|address| is_taken(**address)) {
+        Some(taken) => Err(io::Error::new(
+            ErrorKind::AddrInUse,
+            format!("{taken} is already in use"),
+        )),
+        None => TcpListener::bind(&*addresses).await,
+    }
+}

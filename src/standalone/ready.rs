@@ -1,0 +1,173 @@
+//! Waits until every command works, and tells when the disk is full.
+//!
+//! Invariant: a wait ends. While nothing changes it says what it waits for, and then fails with that.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use minfs_client::Client;
+use minfs_dataserver::block_store::BlockStore;
+use minfs_proto::admin::GetNodeStatusResponse;
+use tokio::time::sleep;
+
+use super::directory::Directory;
+use super::{Result, say};
+use crate::actors::proposer::Proposer;
+use crate::config::NodeSettings;
+use crate::domain::command::UpkeepOp;
+use crate::domain::tables::ReadTables;
+use crate::encoding::FORMAT;
+use crate::space::mebibytes;
+use crate::storage::StateReader;
+
+/// How long the start waits while nothing changes, and how long it does so in silence.
+const PATIENCE: Duration = Duration::from_secs(20);
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// How long the other members of a cluster may take to answer.
+const ELECTION: Duration = Duration::from_secs(3);
+
+/// The time between two looks during the start, and between two looks at the free space.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+
+/// The servers of this process, as a client sees them.
+pub(super) struct Servers<'s> {
+    pub client: &'s Client,
+    pub settings: &'s NodeSettings,
+    pub state: StateReader,
+    pub proposer: Proposer,
+}
+
+impl Servers<'_> {
+    async fn status(&self) -> Result<GetNodeStatusResponse> {
+        Ok(self
+            .client
+            .node_status(&self.settings.peer.grpc_addr, PATIENCE)
+            .await?)
+    }
+
+    /// Waits until `lacks` names nothing. An entry that is applied counts as progress.
+    async fn wait(&self, lacks: impl AsyncFn(GetNodeStatusResponse) -> Result<Option<String>>) -> Result<()> {
+        let began = Instant::now();
+        let (mut changed, mut applied, mut said) = (began, None, false);
+        loop {
+            let status = self.status().await?;
+            if std::mem::replace(&mut applied, status.applied_index) != applied {
+                changed = Instant::now();
+            }
+            let Some(what) = lacks(status).await? else {
+                return Ok(());
+            };
+            if changed.elapsed() > PATIENCE {
+                return Err(format!("not ready after {PATIENCE:?}: {what}").into());
+            }
+            if began.elapsed() > SILENCE && !std::mem::replace(&mut said, true) {
+                say(&format!("not ready yet: {what}"));
+            }
+            sleep(PAUSE.0).await;
+        }
+    }
+
+    /// Waits until the MetaServer has applied its log, and takes all commands.
+    pub async fn wait_for_meta_server(&self) -> Result<()> {
+        let began = Instant::now();
+        self.wait(async |status| {
+            let alone = status.members.len().max(self.settings.config.raft.peers.len()) <= 1;
+            if status.leader.is_none() && !alone && began.elapsed() > ELECTION {
+                let why = "this directory belongs to a cluster of several MetaServers, and no majority of them answers: \
+                           start it with metaserver and dataserver";
+                return Err(why.into());
+            }
+            // A copy with other ports must not send its clients to the original.
+            let has_moved = status.members.iter().any(|member| member.grpc_addr != self.settings.peer.grpc_addr);
+            let counters = self.state.read(|view| view.counters())?;
+            Ok(if status.leader.is_none() || status.applied_index < status.last_log_index {
+                Some("the MetaServer has not applied its log".to_owned())
+            } else if alone && has_moved {
+                Some("the MetaServer has not recorded its new address".to_owned())
+            } else if alone && (counters.format < FORMAT || counters.adoption.is_pending()) {
+                Some("the state is being converted to the format of this release".to_owned())
+            } else {
+                None
+            })
+        })
+        .await
+    }
+
+    /// Records that the DataServer `id` has another address, if so. The leader would take it for a second one with this id.
+    pub async fn record_address(&self, id: &str, addr: String) -> Result<()> {
+        let servers = self.state.read(|view| view.servers())?;
+        if let Some(moved) = servers
+            .into_iter()
+            .find(|server| server.id == id && server.addr != addr)
+        {
+            let (id, own_from) = (moved.id, moved.own_from);
+            // If this node does not lead, the leader accepts the address when the old one is silent.
+            let _ = self
+                .proposer
+                .propose(UpkeepOp::RegisterDataServer { id, addr, own_from })
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the MetaServer has the report of the DataServer `id`, and places blocks there.
+    pub async fn wait_for_data_server(&self, id: &str, dir: &Directory) -> Result<()> {
+        self.wait(async |status| {
+            let upkeep = self.client.upkeep().await?;
+            let own = upkeep.data_servers.iter().find(|server| server.id == id);
+            let Some(own) = own.filter(|own| own.alive && own.silent_ms.is_some() && own.status == "healthy") else {
+                let silent = || "the MetaServer has no report of the DataServer".to_owned();
+                return Ok(Some(upkeep.conflicts.first().map_or_else(silent, Clone::clone)));
+            };
+            let (needed, known) = (self.settings.config.cluster.min_write_replicas, upkeep.data_servers.len());
+            if known < needed as usize {
+                return Err(format!(
+                    "a write needs {needed} DataServers, and there is only {known}: set cluster.default_replication to 1 in \
+                     config.yaml"
+                )
+                .into());
+            }
+            if own.not_admitted {
+                return Err(format!("{}/blocks has blocks of another cluster", dir.path.display()).into());
+            }
+            let blocks = dir.cluster_of_blocks()?;
+            Ok((blocks != status.cluster_id).then(|| dir.other_cluster(&status.cluster_id, &blocks)))
+        })
+        .await
+    }
+
+    /// Says so if the disk is full. Returns whether it is.
+    pub async fn report_space(&self, store: &BlockStore, was_full: bool) -> bool {
+        let Ok(status) = self.status().await else {
+            return was_full;
+        };
+        let is_full = store
+            .space()
+            .is_ok_and(|space| space.free < self.settings.config.scheduler.block_size);
+        let full = match status.free_space < status.wanted_space {
+            true => Some((
+                &*self.settings.data_dir,
+                format!(" ({} free)", mebibytes(status.free_space)),
+            )),
+            false => is_full.then(|| (store.dir(), String::new())),
+        };
+        match (&full, was_full) {
+            (Some((dir, free)), false) => say(&format!(
+                "the disk of {} is full{free}: reads and deletes work, new files are refused",
+                dir.display()
+            )),
+            (None, true) => say("the disk has space again"),
+            (Some(_), true) | (None, false) => {}
+        }
+        full.is_some()
+    }
+
+    /// Says whenever that changes.
+    pub async fn watch_space(&self, store: &BlockStore, mut is_full: bool) -> Infallible {
+        loop {
+            sleep(PAUSE.1).await;
+            is_full = self.report_space(store, is_full).await;
+        }
+    }
+}
