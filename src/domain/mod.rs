@@ -18,6 +18,7 @@
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
 //! - [`keys`]: the commands that name an object by its key. [`objects`]: lists directories as an object store does.
+//! - [`kept_files`]: the files that only snapshots have, and the noncurrent versions of objects.
 //! - [`epoch`]: the jump of all numbers after a recovery.
 //! - [`requests`]: keeps answers for repeats. [`work`]: counts what a command costs.
 //! - [`apply`]: applies a command. The same commands in the same order give the same state on every node.
@@ -46,6 +47,7 @@ pub mod fsck;
 pub mod gc;
 pub mod held_space;
 pub mod inline;
+pub mod kept_files;
 pub mod keys;
 mod namespace;
 pub mod objects;

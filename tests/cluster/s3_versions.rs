@@ -72,6 +72,10 @@ async fn versions_stay_when_the_past_expires() {
         "{said}"
     );
     until_the_past_has_expired(&cluster).await;
+    let checked: serde_json::Value =
+        serde_json::from_str(&done(&servers, &["--json", "fsck", "--deep", "/kept"])).unwrap();
+    assert_eq!(checked["kept"]["bytes"], 90009, "{checked}");
+    assert_eq!(checked["deep"]["changed"], 0, "{checked}");
     steps(&gateway, &["all_are_there"]);
 }
 

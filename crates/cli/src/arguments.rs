@@ -351,14 +351,21 @@ pub(super) enum Command {
     },
     /// Check files, DataServers and garbage, and say what to do
     ///
-    /// The exit code is 1 when a file is under-replicated, over-replicated, missing or corrupt.
+    /// The files of snapshots and the versions of objects are checked, too. The exit code is 1 when a file is
+    /// under-replicated, missing or corrupt, and 10 when --deep finds content that does not match its checksum.
     Fsck {
         /// Maximum number of unhealthy files to describe; all are counted
         #[arg(long, value_name = "N", default_value_t = 100)]
         max_problems: u32,
         /// Instead of a check, allow the deletes that the cluster holds back now
-        #[arg(long, conflicts_with_all = ["path", "max_problems"])]
+        #[arg(long, conflicts_with_all = ["path", "max_problems", "deep"])]
         allow_mass_delete: bool,
+        /// Also read every replica, and compare the content with the files' checksums
+        #[arg(long)]
+        deep: bool,
+        /// With --deep, the most bytes to read in a second, like 20M; 0: no limit
+        #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = crate::size_change::bytes)]
+        rate: u64,
         /// Absolute path of a file or directory [default: everything]
         path: Option<String>,
     },

@@ -2,19 +2,27 @@
 
 use minfs_client::{Client, Error};
 use minfs_proto::admin::{
-    BlockProblem, CheckFilesRequest, DataServerUpkeep, FileCounts, FileProblem, FileState, GetUpkeepResponse,
+    BlockProblem, CheckFilesRequest, CheckFilesResponse, DataServerUpkeep, FileCounts, FileProblem,
+    FileState, GetUpkeepResponse, KeptFile,
 };
+use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
 use serde_json::json;
 
 use super::notices::notices;
 use super::output::{Output, printable, table};
 use super::{Exit, Failure};
 
+mod deep;
+
 /// All pages of a check together.
 #[derive(Debug, Default)]
 struct CheckResult {
     counts: FileCounts,
+    /// The files that only snapshots have, and the noncurrent versions of objects.
+    kept: FileCounts,
     problems: Vec<FileProblem>,
+    /// With `--deep`.
+    content: Option<deep::Content>,
 }
 
 pub(super) async fn allow_mass_delete(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
@@ -29,58 +37,149 @@ pub(super) async fn allow_mass_delete(client: &Client, out: &mut Output) -> Resu
     Ok(Exit::Ok)
 }
 
+/// `deep`: also read the content, at most so many bytes in a second; 0: without a limit.
 pub(super) async fn fsck(
     client: &Client,
     out: &mut Output,
     path: Option<&str>,
     max_problems: u32,
+    deep: Option<u64>,
 ) -> Result<Exit, Failure> {
-    let result = check_files(client, path.unwrap_or_default(), max_problems).await?;
+    let below = path.unwrap_or_default();
+    let mut result = check_files(client, below, max_problems).await?;
+    if let Some(rate) = deep {
+        result.content = Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?);
+    }
     let upkeep = client.upkeep().await?;
     if out.json() {
         out.document(&document(path, &result, &upkeep));
     } else {
+        out.line(result.verdict());
         print_files(out, &result);
+        result.content.iter().for_each(|content| content.print(out));
         print_data_servers(out, &upkeep.data_servers);
         print_upkeep(out, &upkeep);
     }
-    Ok(match result.counts.is_healthy() {
-        true => Exit::Ok,
-        false => Exit::Differences,
+    Ok(match &result.content {
+        Some(content) if content.damaged > 0 => Exit::Damaged,
+        _ if result.is_healthy() => Exit::Ok,
+        _ => Exit::Differences,
     })
 }
 
-async fn check_files(client: &Client, path: &str, max_problems: u32) -> Result<CheckResult, Error> {
-    let mut result = CheckResult::default();
-    let mut after = String::new();
-    loop {
-        let described = u32::try_from(result.problems.len()).unwrap_or(u32::MAX);
-        let request = CheckFilesRequest {
-            path: path.to_string(),
-            after: after.clone(),
-            max_problems: max_problems.saturating_sub(described),
-        };
-        let page = client.check_files(request).await?;
-        result.counts.add(&page.counts.unwrap_or_default());
-        result.problems.extend(page.problems);
-        if page.next.is_empty() {
-            return Ok(result);
+/// The pages of a check: first those of the present files, then those of snapshots and versions.
+struct Pages {
+    /// For the next page. `None`: there is none.
+    request: Option<CheckFilesRequest>,
+    are_kept: bool,
+}
+
+impl Pages {
+    fn new(request: CheckFilesRequest) -> Self {
+        Pages {
+            request: Some(request),
+            are_kept: false,
         }
-        if page.next == after {
+    }
+
+    /// The next page, and whether it has kept files.
+    async fn next(&mut self, client: &Client) -> Result<Option<(CheckFilesResponse, bool)>, Error> {
+        let Some(request) = self.request.take() else {
+            return Ok(None);
+        };
+        let (page, are_kept) = (client.check_files(request.clone()).await?, self.are_kept);
+        self.are_kept |= page.next.is_empty();
+        let after = if page.next.is_empty() {
+            &page.next_kept
+        } else {
+            &page.next
+        };
+        if !after.is_empty() && *after == request.after {
             return Err(Error::Server {
                 code: tonic::Code::Internal,
                 message: format!("the check makes no progress after {after}"),
             });
         }
-        after = page.next;
+        let described = u32::try_from(page.problems.len()).unwrap_or(u32::MAX);
+        self.request = (!after.is_empty()).then(|| CheckFilesRequest {
+            after: after.clone(),
+            max_problems: match request.describe_all {
+                true => request.max_problems,
+                false => request.max_problems.saturating_sub(described),
+            },
+            ..request
+        });
+        Ok(Some((page, are_kept)))
     }
 }
 
+async fn check_files(client: &Client, path: &str, max_problems: u32) -> Result<CheckResult, Error> {
+    let mut result = CheckResult::default();
+    let mut pages = Pages::new(CheckFilesRequest {
+        path: path.to_string(),
+        max_problems,
+        ..CheckFilesRequest::default()
+    });
+    while let Some((page, are_kept)) = pages.next(client).await? {
+        let counts = if are_kept {
+            &mut result.kept
+        } else {
+            &mut result.counts
+        };
+        counts.add(&page.counts.unwrap_or_default());
+        result.problems.extend(page.problems);
+    }
+    Ok(result)
+}
+
 impl CheckResult {
+    /// The present and the kept files together.
+    fn all(&self) -> FileCounts {
+        let mut all = self.counts;
+        all.add(&self.kept);
+        all
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.all().is_healthy()
+            && self
+                .content
+                .as_ref()
+                .is_none_or(|content| content.unhealthy() == 0)
+    }
+
     /// The number of unhealthy files without a description.
     fn not_described(&self) -> u64 {
-        self.counts.unhealthy().saturating_sub(self.problems.len() as u64)
+        self.all().unhealthy().saturating_sub(self.problems.len() as u64)
     }
+
+    fn verdict(&self) -> String {
+        let (all, content) = (self.all(), self.content.as_ref());
+        let (damaged, unreadable) = content.map_or((0, 0), |content| (content.damaged, content.unreadable));
+        match (damaged, all.missing.max(unreadable), self.is_healthy()) {
+            (1.., _, _) => format!("DATA DAMAGED: {damaged} files do not match their checksums"),
+            (0, missing @ 1.., _) => format!("DATA MISSING: {missing} files cannot be read completely"),
+            (0, 0, false) => {
+                "NOT HEALTHY: every file can be read, but some replicas are missing or damaged".to_string()
+            }
+            (0, 0, true) if all.unreported > 0 => "HEALTHY: no replica is known to be missing".to_string(),
+            (0, 0, true) => "HEALTHY: every file has all its replicas".to_string(),
+        }
+    }
+}
+
+/// The path of a file, and what keeps it if it is not of the present.
+fn label(file: &FileProblem) -> String {
+    match &file.kept {
+        None => file.path.clone(),
+        Some(kept) if kept.snapshot.is_empty() => format!("{} (version {})", file.path, version_of(kept)),
+        Some(kept) => format!("{} (in snapshot {})", file.path, kept.snapshot),
+    }
+}
+
+/// The id of a version, as S3 has it.
+fn version_of(kept: &KeptFile) -> String {
+    version_id(kept.at.saturating_sub(VERSION_MOMENTS.start))
 }
 
 fn state_name(state: FileState) -> &'static str {
@@ -97,14 +196,6 @@ fn state_name(state: FileState) -> &'static str {
 
 fn print_files(out: &mut Output, result: &CheckResult) {
     let counts = &result.counts;
-    out.line(match (counts.missing, counts.is_healthy()) {
-        (_, true) if counts.unreported > 0 => "HEALTHY: no replica is known to be missing".to_string(),
-        (_, true) => "HEALTHY: every file has all its replicas".to_string(),
-        (0, false) => {
-            "NOT HEALTHY: every file can be read, but some replicas are missing or damaged".to_string()
-        }
-        (missing, false) => format!("DATA MISSING: {missing} files cannot be read completely"),
-    });
     out.line("");
     let (files, blocks, bytes) = (counts.files, counts.blocks, counts.bytes);
     out.line(format!("{files} files, {blocks} blocks, {bytes} bytes"));
@@ -134,6 +225,13 @@ fn print_files(out: &mut Output, result: &CheckResult) {
     ] {
         out.line(format!("  {count:>8} {what}"));
     }
+    let kept = &result.kept;
+    if kept.files > 0 {
+        out.line(format!(
+            "{} more files in snapshots and versions, {} bytes: {} under-replicated, {} missing",
+            kept.files, kept.bytes, kept.under_replicated, kept.missing
+        ));
+    }
     if !result.problems.is_empty() {
         out.line("");
     }
@@ -150,7 +248,7 @@ fn print_files(out: &mut Output, result: &CheckResult) {
 fn print_problem(out: &mut Output, problem: &FileProblem) {
     out.line(printable(&format!(
         "{}: {} ({} bytes, {} replicas wanted, {} blocks affected)",
-        problem.path,
+        label(problem),
         state_name(problem.state()),
         problem.size,
         problem.expected_replicas,
@@ -277,8 +375,22 @@ fn print_upkeep(out: &mut Output, upkeep: &GetUpkeepResponse) {
 
 // --- JSON ---
 
+fn counts_document(counts: &FileCounts) -> serde_json::Value {
+    json!({
+        "files": counts.files,
+        "healthy": counts.healthy,
+        "under_replicated": counts.under_replicated,
+        "missing": counts.missing,
+        "over_replicated": counts.over_replicated,
+        "being_written": counts.being_written,
+        "corrupt": counts.corrupt,
+        "blocks": counts.blocks,
+        "bytes": counts.bytes,
+        "unreported": counts.unreported,
+    })
+}
+
 fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse) -> serde_json::Value {
-    let counts = &result.counts;
     let block = |block: &BlockProblem| {
         json!({
             "block": block.block_id,
@@ -290,7 +402,7 @@ fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse
         })
     };
     let problem = |problem: &FileProblem| {
-        json!({
+        let mut described = json!({
             "path": problem.path,
             "inode": problem.inode,
             "size": problem.size,
@@ -298,7 +410,13 @@ fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse
             "state": state_name(problem.state()),
             "bad_blocks": problem.bad_blocks,
             "blocks": problem.blocks.iter().map(block).collect::<Vec<_>>(),
-        })
+        });
+        match &problem.kept {
+            Some(kept) if kept.snapshot.is_empty() => described["version"] = version_of(kept).into(),
+            Some(kept) => described["snapshot"] = kept.snapshot.as_str().into(),
+            None => (),
+        }
+        described
     };
     let server = |server: &DataServerUpkeep| {
         json!({
@@ -317,21 +435,10 @@ fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse
             "total_capacity": server.total_capacity,
         })
     };
-    json!({
+    let mut document = json!({
         "path": path.unwrap_or("/"),
-        "healthy": counts.is_healthy(),
-        "counts": {
-            "files": counts.files,
-            "healthy": counts.healthy,
-            "under_replicated": counts.under_replicated,
-            "missing": counts.missing,
-            "over_replicated": counts.over_replicated,
-            "being_written": counts.being_written,
-            "corrupt": counts.corrupt,
-            "blocks": counts.blocks,
-            "bytes": counts.bytes,
-            "unreported": counts.unreported,
-        },
+        "healthy": result.is_healthy(),
+        "counts": counts_document(&result.counts),
         "problems": result.problems.iter().map(problem).collect::<Vec<_>>(),
         "problems_left_out": result.not_described(),
         "data_servers": upkeep.data_servers.iter().map(server).collect::<Vec<_>>(),
@@ -350,5 +457,12 @@ fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse
             "conflicts": upkeep.conflicts,
             "held_back": upkeep.data_servers.iter().map(|server| server.held_back).sum::<u64>(),
         },
-    })
+    });
+    if result.kept.files > 0 {
+        document["kept"] = counts_document(&result.kept);
+    }
+    if let Some(content) = &result.content {
+        document["deep"] = json!(content);
+    }
+    document
 }

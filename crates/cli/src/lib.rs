@@ -431,8 +431,12 @@ impl Session {
                 ..
             } => fsck::allow_mass_delete(client, out).await,
             Command::Fsck {
-                max_problems, path, ..
-            } => fsck::fsck(client, out, path.as_deref(), max_problems).await,
+                max_problems,
+                path,
+                deep,
+                rate,
+                ..
+            } => fsck::fsck(client, out, path.as_deref(), max_problems, deep.then_some(rate)).await,
             Command::Security { command } => security::run(out, command),
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),

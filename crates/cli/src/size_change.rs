@@ -52,7 +52,7 @@ impl SizeChange {
 const FORM: &str = "must be a size such as 4096, 4K, 4KiB or 4KB, with at most one of + - < > / % before it";
 
 /// `4096`, `4K` and `4KiB` (powers of 1,024), `4KB` (powers of 1,000). A unit alone counts once.
-fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let mut letters = unit.chars();
     let power = match letters.next() {

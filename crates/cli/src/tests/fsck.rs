@@ -23,6 +23,7 @@ fn damaged_cluster() -> (Cluster, Server) {
         state: state as i32,
         blocks: vec![block],
         bad_blocks: 2,
+        kept: None,
     };
     let gone = BlockProblem {
         block_id: 11,
@@ -49,6 +50,7 @@ fn damaged_cluster() -> (Cluster, Server) {
         }),
         problems: vec![problem("/gone\n", FileState::FileMissing, gone)],
         next: "/gone".into(),
+        next_kept: String::new(),
     };
     let last = CheckFilesResponse {
         counts: Some(FileCounts {
@@ -62,6 +64,7 @@ fn damaged_cluster() -> (Cluster, Server) {
         }),
         problems: vec![problem("/damaged", FileState::FileUnderReplicated, damaged)],
         next: String::new(),
+        next_kept: String::new(),
     };
     let data_server = |id: &str, alive, held_back| DataServerUpkeep {
         id: id.into(),
@@ -181,6 +184,7 @@ async fn a_healthy_tree_exits_with_0_and_a_missing_one_with_3() {
         counts: Some(counts),
         problems: Vec::new(),
         next: next.into(),
+        next_kept: String::new(),
     };
     cluster.state().pages.insert(String::new(), page(""));
     let (exit, printed) = minfs(&server, &["fsck"]).await;

@@ -270,7 +270,7 @@ impl Files {
 }
 
 /// What to compute of a file's content: the MD5 only if the cluster has no CRC-32C to compare, or no MD5 to return.
-fn hash_for(node: &Node) -> ContentHash {
+pub(super) fn hash_for(node: &Node) -> ContentHash {
     match node.crc32c.is_some() && !node.md5.is_empty() {
         true => ContentHash::crc32c_only(),
         false => ContentHash::with_md5(),
@@ -278,7 +278,12 @@ fn hash_for(node: &Node) -> ContentHash {
 }
 
 /// Compares the length and the checksums of the content that was read with those of the file.
-fn verified(path: &str, node: &Node, length: u64, hash: ContentHash) -> Result<Fetched, TransferError> {
+pub(super) fn verified(
+    path: &str,
+    node: &Node,
+    length: u64,
+    hash: ContentHash,
+) -> Result<Fetched, TransferError> {
     let (size, expected) = (node.size, Some(&node.md5).filter(|md5| !md5.is_empty()));
     if length != size {
         return Err(TransferError::Damaged(format!(

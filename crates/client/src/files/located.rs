@@ -161,7 +161,7 @@ impl Files {
     }
 }
 
-fn located(path: &str, answer: LocateResponse) -> Result<Located, TransferError> {
+pub(super) fn located(path: &str, answer: LocateResponse) -> Result<Located, TransferError> {
     check_sizes(path, &answer.blocks)?;
     Ok(Located {
         node: answer.node.ok_or_else(|| missing_content("Locate"))?,

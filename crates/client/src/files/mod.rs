@@ -13,6 +13,7 @@
 //! - `destination`: where a new file goes. `local_path`: local paths that stay inside a directory
 //! - `located`: the blocks of a file, page by page
 //! - `put`, `get`: whole files, with retries on other replicas
+//! - `verify`: reads all replicas of a file
 //! - `hash`: the checksums of content
 //! - `write`: new blocks. `reader`: cuts content into them
 //! - `edit`: changes of a part of a file
@@ -45,6 +46,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod unchanged;
+mod verify;
 mod write;
 
 use std::io;
@@ -65,6 +67,7 @@ pub use self::range::Opened;
 use self::requests::Requests;
 pub use self::stream::Begun;
 pub use self::temporary::Preserve;
+pub use self::verify::{Verified, Verifier};
 pub use self::write::Written;
 use super::Client;
 

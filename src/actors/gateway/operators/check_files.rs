@@ -3,14 +3,16 @@
 //! Each page is one read transaction on a thread of its own, with the reports of that moment. It ends early enough that
 //! its response comes in time and has a moderate size. The scan orders paths by the bytes of their parts (`/a`, `/a/b`,
 //! `/a-b`). So the next page needs only the last path of this one: a file that exists all the time is in exactly one page.
+//!
+//! The files of snapshots and the versions of objects follow in pages of their own ([`kept_files`]).
 
 use std::collections::HashMap;
 use std::time::Instant;
 
 use minfs_proto::admin::{
-    BlockProblem, CheckFilesRequest, CheckFilesResponse, FileCounts, FileProblem, FileState,
+    BlockProblem, CheckFilesRequest, CheckFilesResponse, FileCounts, FileProblem, FileState, KeptFile,
 };
-use minfs_proto::ids::ServerId;
+use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::{CleanPath, InvalidPath, MAX_PATH_BYTES};
 use prost::Message;
 
@@ -20,16 +22,20 @@ use crate::actors::gateway::call::Call;
 use crate::actors::gateway::locator::runs_of;
 use crate::actors::gateway::scanner::{ScanError, entry_at};
 use crate::actors::gateway::status::Failure;
-use crate::domain::access::Demand;
+use crate::domain::access::{Demand, real_path};
 use crate::domain::command::Refusal;
-use crate::domain::replica_map::{BlockView, Health, ReplicaMap};
-use crate::domain::state::{Entry, EntryKind, UsedRun, WriteState};
+use crate::domain::kept_files::{self, Position, Walk};
+use crate::domain::replica_map::{Absence, BlockView, Health, ReplicaMap};
+use crate::domain::state::{Entry, EntryKind, UNDELIVERED, UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
 /// Files in a page.
 const PAGE_FILES: u64 = 5_000;
+
+/// Records that a page of kept files looks at.
+const PAGE_RECORDS: usize = 50_000;
 
 /// Blocks in a page. Its last file may exceed it.
 const PAGE_BLOCKS: u64 = 200_000;
@@ -50,8 +56,10 @@ pub(super) async fn check_files(
         "" => CleanPath::root(),
         given => CleanPath::parse(given)?,
     };
+    let kept = request.after.parse::<Position>().ok();
     let after = match request.after.as_str() {
         "" => None,
+        _ if kept.is_some() => None,
         given => Some(below(&path, position(given)?)?),
     };
     backend.confirm_leadership(call).await?;
@@ -62,10 +70,14 @@ pub(super) async fn check_files(
             "the leader is new and waits for the reports of the DataServers",
         ));
     }
-    let page = Page::new(&reports, request.max_problems, call.deadline.halfway());
-    let scan = backend
-        .scanner
-        .scan_large(call, move |view| page.fill(view, &path, after.as_ref()));
+    let page = Page {
+        describes_all: request.describe_all,
+        ..Page::new(&reports, request.max_problems, call.deadline.halfway())
+    };
+    let scan = backend.scanner.scan_large(call, move |view| match kept {
+        Some(after) => page.fill_with_kept(view, &path, after),
+        None => page.fill(view, &path, after.as_ref()),
+    });
     scan.await
 }
 
@@ -96,7 +108,10 @@ fn below(path: &CleanPath, after: CleanPath) -> Result<CleanPath, Refusal> {
 struct Page {
     replica_map: ReplicaMap,
     addresses: HashMap<ServerId, String>,
+    /// The DataServers that have stopped, although their last heartbeat is not overdue yet.
+    left: Vec<ServerId>,
     max_problems: usize,
+    describes_all: bool,
     /// When the page must end, full or not.
     until: Instant,
     problem_bytes: usize,
@@ -112,7 +127,14 @@ impl Page {
             addresses: servers
                 .map(|report| (report.server, report.addr.clone()))
                 .collect(),
+            left: reports
+                .servers
+                .iter()
+                .filter(|report| report.has_left)
+                .map(|report| report.server)
+                .collect(),
             max_problems: max_problems as usize,
+            describes_all: false,
             until,
             problem_bytes: 0,
             answer: CheckFilesResponse::default(),
@@ -134,7 +156,7 @@ impl Page {
             });
             let mut last = CleanPath::root();
             let all = view.for_each_file_after(entry.inode, path, &after, &mut |path, file| {
-                self.add(view, path, file)?;
+                self.add(view, path, file, None)?;
                 last = path.clone();
                 Ok(!self.is_full())
             })?;
@@ -142,8 +164,47 @@ impl Page {
                 self.answer.next = last.to_string();
             }
         } else if after.is_none() {
-            self.add(view, path, &entry)?;
+            self.add(view, path, &entry, None)?;
         }
+        if self.answer.next.is_empty() && kept_files::may_exist(view)? {
+            self.answer.next_kept = Position::before(InodeId::ROOT).to_string();
+        }
+        self.answer.counts = Some(self.counts);
+        Ok(self.answer)
+    }
+
+    /// Adds the kept files at or below `path` that come after `after`.
+    fn fill_with_kept(
+        mut self,
+        view: &StateView<'_>,
+        path: &CleanPath,
+        after: Position,
+    ) -> Result<CheckFilesResponse, ScanError> {
+        // The path may lead through links.
+        let entry = entry_at(view, Demand::UNCHECKED, path)?;
+        let real = real_path(view, entry.inode, "")?
+            .map(|real| position(&real))
+            .and_then(Result::ok);
+        let scope = real.as_ref().unwrap_or(path);
+        let mut walk = Walk::new(view, after)?;
+        for _ in 0..PAGE_RECORDS {
+            if let Some(file) = walk.step()?
+                && let Some(Ok(path)) =
+                    real_path(view, file.directory, &file.name)?.map(|real| position(&real))
+                && let Ok(path) = below(scope, path)
+            {
+                let kept = KeptFile {
+                    snapshot: file.snapshot.unwrap_or_default(),
+                    directory: file.directory.0,
+                    at: file.at.0,
+                };
+                self.add(view, &path, &file.entry, Some(kept))?;
+            }
+            if walk.position().is_none() || self.is_full() {
+                break;
+            }
+        }
+        self.answer.next = walk.position().map(Position::to_string).unwrap_or_default();
         self.answer.counts = Some(self.counts);
         Ok(self.answer)
     }
@@ -155,7 +216,13 @@ impl Page {
             || Instant::now() >= self.until
     }
 
-    fn add(&mut self, view: &StateView<'_>, path: &CleanPath, file: &Entry) -> Result<(), StorageError> {
+    fn add(
+        &mut self,
+        view: &StateView<'_>,
+        path: &CleanPath,
+        file: &Entry,
+        kept: Option<KeptFile>,
+    ) -> Result<(), StorageError> {
         self.counts.files += 1;
         if let EntryKind::File { pieces, open, .. } = &file.kind
             && pieces.is_empty()
@@ -186,7 +253,7 @@ impl Page {
         };
         *count += 1;
         self.counts.corrupt += u64::from(seen.corrupt);
-        if seen.bad_blocks > 0 && self.answer.problems.len() < self.max_problems {
+        if (seen.bad_blocks > 0 || self.describes_all) && self.answer.problems.len() < self.max_problems {
             let problem = FileProblem {
                 path: path.to_string(),
                 inode: file.inode.0,
@@ -195,6 +262,7 @@ impl Page {
                 state: state.into(),
                 blocks: seen.described,
                 bad_blocks: seen.bad_blocks,
+                kept,
             };
             self.problem_bytes += problem.encoded_len();
             self.answer.problems.push(problem);
@@ -214,7 +282,10 @@ impl Page {
         let mut blocks = self.replica_map.views(run, &moved);
         while let Some((block, alike)) = blocks.next_alike() {
             view.spend(1)?;
-            let health = self.replica_map.health(&block, at_ms);
+            let health = match self.can_be_read(&block, at_ms) {
+                true => self.replica_map.health(&block, at_ms),
+                false => Health::Missing,
+            };
             seen.worst = seen.worst.max(health);
             // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
             let no_problem = matches!(
@@ -232,6 +303,16 @@ impl Page {
             }
         }
         Ok(())
+    }
+
+    /// Whether a reader finds the block now, as far as the leader knows. Readers ask only the DataServers of the record.
+    fn can_be_read(&self, block: &BlockView<'_>, written_ms: i64) -> bool {
+        let may_have = |server: &ServerId| {
+            block.good.contains(server)
+                || self.replica_map.absence(*server, block, written_ms) == Absence::Unreported
+        };
+        let mut running = block.expected.iter().filter(|server| !self.left.contains(server));
+        written_ms == UNDELIVERED || running.any(may_have)
     }
 
     fn describe(&self, block: &BlockView<'_>, index: u64) -> BlockProblem {

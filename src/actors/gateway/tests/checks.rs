@@ -17,6 +17,7 @@ impl Rig {
             path: path.into(),
             after: after.into(),
             max_problems,
+            describe_all: false,
         };
         Ok(self.admin().check_files(request).await?.into_inner())
     }
@@ -111,6 +112,7 @@ async fn every_state_of_a_file_is_reported() {
         state: state.into(),
         blocks: vec![block],
         bad_blocks: 1,
+        kept: None,
     };
     let block = |block_id, live: &[u32], missing: &[u32], corrupt: &[u32], surplus: &[u32]| BlockProblem {
         block_id,
