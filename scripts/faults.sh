@@ -6,6 +6,7 @@
 # Faults happen for N seconds (default 120); the start and the checks take additional time. The seed decides which faults
 # happen in which order. The default is a random seed, which is printed. --only selects the faults whose names contain one
 # of the words; commas separate the words ("kill -9,disk full"). Partitions and a full disk need root.
+# The fault "repeated restore" has a cluster of its own. It runs for a tenth of the time, or all of it if --only names it.
 # The script always removes its processes, network namespaces, mounts and directories, also when it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -73,11 +74,16 @@ trap clean EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
+tests=(histories_are_linearizable repeated_restores)
+if [[ "$only" == *restore && "$only" != *,* ]]; then
+    tests=(repeated_restores)
+fi
+
 echo "faults.sh: --seconds $seconds --seed $seed"
 # The test gets its own process group.
 set -m
 MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed MINFS_FAULT_ONLY=$only TMPDIR=$work \
-    cargo test --locked "${profile[@]}" --test faults -- --nocapture histories_are_linearizable &
+    cargo test --locked "${profile[@]}" --test faults -- --nocapture "${tests[@]}" &
 run=$!
 set +m
 wait "$run" && status=0 || status=$?

@@ -14,6 +14,7 @@ use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
 use minfs_proto::refusals;
 
 use super::command::{AllocationPlan, Applied, AttributeChange, Outcome, Refusal, Target};
+use super::epoch::is_earlier;
 use super::namespace::new_entry;
 use super::past::Cause;
 use super::placement::blocks_in;
@@ -76,7 +77,14 @@ pub(super) fn allocate<T: Tables>(
     let place = allowed!(place_to_write(tables, cause, target)?);
     if let Some(file) = place.entry.as_ref().filter(|_| !staged) {
         let open = open_runs(tables, file)?;
-        if let Some(same) = open.iter().find(|run| requested_size(run) == size) {
+        // A lost epoch may have finalized an earlier allocation, and a newer backup may have that file.
+        let counters = tables.counters()?;
+        let is_spent =
+            |used: &UsedRun| counters.format >= WITH_LIMITS && is_earlier(&counters, used.run.first);
+        if let Some(same) = open
+            .iter()
+            .find(|run| requested_size(run) == size && !is_spent(run))
+        {
             return Ok(Ok(Outcome::Allocated {
                 inode: file.inode,
                 blocks: same.run.clone(),

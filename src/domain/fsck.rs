@@ -16,6 +16,8 @@
 //! If a DataServer that the record does not name has a good replica, it fills a gap: the record is corrected and
 //! nothing is copied. A copy to a new DataServer ends in the same way: it is ordered, the new DataServer reports the
 //! block, and the next pass corrects the record. The replicas that [`super::balance`] moves end in the same way.
+//! A record from before the epoch is also corrected for a DataServer that is silent or has not reported, because a restored state
+//! lacks the moves since its backup.
 //!
 //! Invariants: a replica is removed only while every expected DataServer reports a good one. So a plan never reduces
 //! the good replicas below the replication. This also holds for a damaged replica on a DataServer that the record
@@ -49,6 +51,8 @@ pub struct FsckSettings {
     pub max_moves: usize,
     /// The most removals in one plan.
     pub max_surplus: usize,
+    /// The first block of the present [`epoch`](super::epoch).
+    pub epoch_from: BlockId,
 }
 
 /// A replica to create.
@@ -295,6 +299,7 @@ impl RunCheck<'_> {
             Health::OverReplicated => self.plan.counts.over_replicated += 1,
             Health::Unreported => {
                 self.plan.counts.unreported += 1;
+                self.follow_replicas(&view);
                 return;
             }
             Health::UnderReplicated => self.plan.counts.under_replicated += 1,
@@ -303,6 +308,9 @@ impl RunCheck<'_> {
                 self.count(view.expected, |server| server.missing += 1);
                 return;
             }
+        }
+        if self.follow_replicas(&view) {
+            return;
         }
         let mut silent = false;
         // The DataServers that lack a replica. First those that cannot come back, and replicas that were never placed.
@@ -327,6 +335,37 @@ impl RunCheck<'_> {
         } else if !silent && !self.relocate(&view) {
             self.remove_surplus(view);
         }
+    }
+
+    /// Corrects a record from before the epoch without a wait for DataServers that may be gone. Returns whether it does.
+    fn follow_replicas(&mut self, view: &BlockView<'_>) -> bool {
+        let (block, replica_map) = (view.block, self.replica_map);
+        if block >= self.settings.epoch_from {
+            return false;
+        }
+        // Readers ask only the DataServers of the record.
+        let is_stranded = !view.good.iter().any(|server| view.expected.contains(server));
+        let is_unheard = |server: &ServerId| {
+            let absence = replica_map.absence(*server, view, self.written_ms);
+            matches!(absence, Absence::Silent | Absence::Unreported)
+        };
+        let is_spare = |server: &&ServerId| {
+            !view.expected.contains(server) && (is_stranded || !replica_map.is_draining(**server))
+        };
+        let pairs = view
+            .missing()
+            .filter(is_unheard)
+            .zip(view.good.iter().filter(is_spare));
+        let moves = pairs.map(|(from, &to)| Move {
+            block,
+            from: Some(from),
+            to,
+        });
+        let planned = self.plan.moves.len();
+        self.plan
+            .moves
+            .extend(moves.take(self.settings.max_moves - planned));
+        self.plan.moves.len() > planned
     }
 
     /// Counts what the replicas of a block use.

@@ -11,7 +11,8 @@
 //! - A *foreign* block has a number that this cluster never allocated. It may belong to another cluster. It is never
 //!   deleted.
 //! - If more than a share of a DataServer's blocks are orphans, or an orphan is older than the present epoch, the state
-//!   may have lost records. Then they are *held back* until an operator allows their deletion.
+//!   may have lost records. Then they are *held back* until an operator allows their deletion. So are the blocks of a write that
+//!   began before the epoch and was abandoned: the state may have lost its end.
 //!
 //! Invariant: no block is deleted without a replicated record that says so.
 
@@ -59,6 +60,11 @@ pub struct GcSettings {
     pub max_releases: usize,
     /// The most orphans to turn into garbage in one plan.
     pub max_orphans: usize,
+}
+
+/// Whether garbage is of a write from before the epoch, which may have been finalized in the part that the state lacks.
+fn may_be_a_lost_file(garbage: &Garbage, epoch_from: BlockId) -> bool {
+    garbage.reason == GarbageReason::Abandoned && garbage.run.first < epoch_from
 }
 
 /// The present time on two clocks.
@@ -245,6 +251,8 @@ impl<'c> Gc<'c> {
             let expired = self
                 .orphans
                 .observe(block, self.settings.orphan_grace, self.now.instant);
+            // The grace time is for writes under way. A block of an earlier epoch waits for an operator instead.
+            let expired = expired || block < self.settings.epoch_from && self.orphans.contains(block);
             for &server in good.iter().chain(corrupt) {
                 let Some(at) = self.replica_map.position(server) else {
                     continue;
@@ -278,6 +286,17 @@ impl<'c> Gc<'c> {
         while let Some(Held { block, good, corrupt }) = self.sweep.next_below(BlockId(end)) {
             in_use = true;
             let holders = good.iter().chain(corrupt);
+            if may_be_a_lost_file(&part.garbage, self.settings.epoch_from) {
+                // An operator's permission lasts while the block is tracked.
+                self.orphans.observe(block, Duration::ZERO, self.now.instant);
+                if !self.allowed.contains(&block) {
+                    self.plan.held_back.insert(block);
+                    for at in holders.filter_map(|&server| self.replica_map.position(server)) {
+                        self.servers[at].unrecorded.held_back += 1;
+                    }
+                    continue;
+                }
+            }
             self.plan.counts.garbage_replicas += (good.len() + corrupt.len()) as u64;
             let room = self.settings.max_removals - self.plan.removals.len();
             let removals = holders.take(room);
@@ -384,6 +403,7 @@ impl<'c> Gc<'c> {
 pub struct DueGarbage<'c> {
     sweep: Sweep<'c>,
     planned_ms: i64,
+    epoch_from: BlockId,
     most: usize,
     /// The replicas of blocks that were never part of a file, and those of the other due blocks.
     abandoned: Vec<Replica>,
@@ -392,10 +412,11 @@ pub struct DueGarbage<'c> {
 
 impl<'c> DueGarbage<'c> {
     /// `planned_ms`: when the last pass began, in Unix milliseconds. Finds at most `most` replicas of each kind.
-    pub fn new(replica_map: &'c ReplicaMap, planned_ms: i64, most: usize) -> Self {
+    pub fn new(replica_map: &'c ReplicaMap, planned_ms: i64, epoch_from: BlockId, most: usize) -> Self {
         DueGarbage {
             sweep: replica_map.sweep(1..u64::MAX),
             planned_ms,
+            epoch_from,
             most,
             abandoned: Vec::new(),
             planned: Vec::new(),
@@ -405,6 +426,7 @@ impl<'c> DueGarbage<'c> {
     /// Checks the next record, in the order of their blocks.
     pub fn check(&mut self, garbage: &Garbage) {
         let found = match garbage.reason {
+            _ if may_be_a_lost_file(garbage, self.epoch_from) => return,
             GarbageReason::Abandoned | GarbageReason::Truncated => &mut self.abandoned,
             GarbageReason::Expired | GarbageReason::Orphaned if garbage.since_ms <= self.planned_ms => {
                 &mut self.planned

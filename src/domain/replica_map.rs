@@ -27,6 +27,9 @@ pub use self::sweep::{Held, Sweep, Views};
 /// A new block is in the next report if it was written at least this long before the report, in milliseconds.
 const REPORT_DELAY_MS: i64 = 5_000;
 
+/// If a block was written this long after the last report of a live DataServer, a clock was wrong. In milliseconds.
+const WRONG_CLOCK_MS: i64 = 3_600_000;
+
 /// What the leader knows of one registered DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportedServer {
@@ -155,6 +158,10 @@ impl ReplicaMap {
             Some(reported) if reported.reported_after(written_ms.saturating_add(REPORT_DELAY_MS)) => {
                 Absence::Lost
             }
+            Some(ReportedServer {
+                reported_ms: Some(ms),
+                ..
+            }) if written_ms.saturating_sub(*ms) > WRONG_CLOCK_MS => Absence::Lost,
             Some(_) => Absence::Unreported,
         }
     }

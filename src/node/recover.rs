@@ -17,6 +17,8 @@ use crate::actors::raft_node::peers::find_at;
 use crate::actors::store::{CloseStore, StoreActor};
 use crate::actors::unix_ms;
 use crate::config::Database;
+use crate::domain::state::Counters;
+use crate::domain::tables::ReadTables;
 use crate::encoding::decode_batch;
 use crate::raft::epoch::begin_epoch;
 use crate::raft::identity::{ClusterId, Identity};
@@ -40,6 +42,7 @@ pub struct Remains {
     log: LogStore,
     store: Addr<StoreActor>,
     applied: Option<LogId>,
+    counters: Counters,
     last: LogId,
     committed: Option<LogId>,
     members: BTreeMap<NodeId, Node>,
@@ -71,6 +74,7 @@ impl Remains {
             map_size,
             verify,
         })?;
+        let counters = storage.reader().read(|view| view.counters())?;
         let store = StoreActor::new(storage)?.0.start();
         let mut log = LogStore::open(&log_dir(dir), LogLimits::default())?;
         snapshot_if_ahead_of_log(&mut log, &state_port(&store)).await?;
@@ -89,6 +93,7 @@ impl Remains {
             log,
             store,
             applied,
+            counters,
             last,
             members: BTreeMap::new(),
             voters: BTreeSet::new(),
@@ -169,7 +174,15 @@ impl Remains {
     /// The disk. The call can be repeated after another [`Remains::open`].
     pub async fn recover(mut self) -> io::Result<ClusterId> {
         let members = std::mem::take(&mut self.members);
-        let cluster = begin_epoch(&self.identity, &mut self.log, self.applied, members, unix_ms()).await?;
+        let cluster = begin_epoch(
+            &self.identity,
+            &mut self.log,
+            self.applied,
+            &self.counters,
+            members,
+            unix_ms(),
+        )
+        .await?;
         self.store.send(CloseStore).await.map_err(io::Error::other)??;
         Ok(cluster)
     }

@@ -22,6 +22,8 @@ use minfs_security::{Role, Tls};
 use crate::actors::raft_node::peers::{PeerError, find_at};
 use crate::actors::unix_ms;
 use crate::config::{NodeSettings, Peer};
+use crate::domain::state::Counters;
+use crate::domain::tables::ReadTables;
 use crate::encoding::OtherFormat;
 use crate::raft::convert::FromProto;
 use crate::raft::epoch::begin_epoch;
@@ -139,15 +141,15 @@ impl Restoration {
         }
         durable::create_dir_all(work)?;
         let identity = Identity::open(work, &self.settings.name)?;
-        let applied = self.make_state(work).await?;
+        let (applied, counters) = self.make_state(work).await?;
         let mut log = LogStore::open(&log_dir(work), LogLimits::default())?;
         identity.claim(self.cluster)?;
         let members = self.members(identity.incarnation());
-        begin_epoch(&identity, &mut log, applied, members, unix_ms()).await
+        begin_epoch(&identity, &mut log, applied, &counters, members, unix_ms()).await
     }
 
-    /// Makes the state, and a Raft snapshot of it. Returns the last log entry in it.
-    async fn make_state(&self, work: &Path) -> io::Result<Option<LogId>> {
+    /// Makes the state, and a Raft snapshot of it. Returns the last log entry in it, and its counters.
+    async fn make_state(&self, work: &Path) -> io::Result<(Option<LogId>, Counters)> {
         let mut storage = Storage::open(&StorageOptions {
             dir: work.to_owned(),
             map_size: self.settings.config.database.map_size,
@@ -157,9 +159,10 @@ impl Restoration {
         self.place.read(&self.manifest, put).await?;
         // This reads the whole state again and compares it with its hash.
         let snapshot = storage.build_snapshot().run()?;
+        let counters = storage.reader().read(|view| view.counters())?;
         storage.close()?;
         let applied = snapshot.meta.last_log_id.map(LogId::from_proto);
-        applied.transpose().map_err(io::Error::other)
+        Ok((applied.transpose().map_err(io::Error::other)?, counters))
     }
 
     /// This node, and the others of `raft.peers`. Nobody knows the incarnations that these will have; the leader finds out

@@ -7,6 +7,16 @@ pub fn is_later_epoch(later: &str, earlier: &str) -> bool {
     cluster == other && epoch > before
 }
 
+/// Epochs from this number on have a random part, and DataServers remember those that they have left. Lower numbers are the Unix
+/// seconds of earlier releases.
+pub const FIRST_UNIQUE_EPOCH: u64 = 1 << 40;
+
+/// Whether `other` is an epoch of the cluster `own` that may have begun after it. A wrong clock gives such an epoch a lower number.
+pub fn may_be_later_epoch(other: &str, own: &str) -> bool {
+    let ((cluster, epoch), (own_cluster, own_epoch)) = (split(other), split(own));
+    cluster == own_cluster && (epoch > own_epoch || epoch != own_epoch && epoch >= FIRST_UNIQUE_EPOCH)
+}
+
 /// The cluster and its epoch, 0 for the first.
 fn split(text: &str) -> (&str, u64) {
     let split = text.split_once('.');

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use minfs_proto::cluster_id::FIRST_UNIQUE_EPOCH;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 
@@ -21,22 +22,34 @@ use super::types::{
     Batch, Entry, EntryPayload, LeaderId, Leaving, LogId, Membership, Node, NodeId, TypeConfig, Vote,
 };
 use crate::domain::command::{Command, UpkeepOp};
-use crate::domain::epoch::SKIPPED;
+use crate::domain::epoch;
+use crate::domain::state::Counters;
 use crate::encoding::encode_batch;
 
+/// The number of an epoch has a random part below this. So two epochs have different numbers also if the clock stands still.
+const EPOCH_SPREAD: u64 = 1_000_000;
+
 /// Makes the node of `identity` the only voter of its cluster, in a new epoch. `applied` is the last log entry in its state,
-/// and a flushed snapshot covers it if the log lacks it. `members` are the members so far. `now_ms`: Unix milliseconds.
+/// and a flushed snapshot covers it if the log lacks it. `counters` are those of that state. `members` are the members so far.
+/// `now_ms`: Unix milliseconds.
 ///
 /// # Errors
-/// The disk. Nothing is lost; the call can be repeated.
+/// No numbers are left. The disk: nothing is lost, and the call can be repeated.
 pub async fn begin_epoch(
     identity: &Identity,
     log: &mut LogStore,
     applied: Option<LogId>,
+    counters: &Counters,
     mut members: BTreeMap<NodeId, Node>,
     now_ms: i64,
 ) -> io::Result<ClusterId> {
-    let cluster = identity.begin_epoch(u64::try_from(now_ms / 1000).unwrap_or(0))?;
+    let skip = epoch::skip(counters, rand::random())
+        .ok_or_else(|| io::Error::other("there are no block and inode numbers left for another epoch"))?;
+    let now_us = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1000);
+    let cluster = identity.begin_epoch(
+        now_us.max(FIRST_UNIQUE_EPOCH),
+        rand::random_range(0..EPOCH_SPREAD),
+    )?;
     let LogState { last_log_id, .. } = log.get_log_state().await?;
     if let Some(applied) = applied.filter(|applied| Some(*applied) > last_log_id) {
         log.purge(applied).await?;
@@ -54,7 +67,7 @@ pub async fn begin_epoch(
 
     members.retain(|id, node| *id == me || node.leaving == Leaving::No);
     let membership = Membership::new(vec![[me].into()], members).map_err(io::Error::other)?;
-    let skip = Command::upkeep(now_ms, UpkeepOp::BeginEpoch { skip: SKIPPED });
+    let skip = Command::upkeep(now_ms, UpkeepOp::BeginEpoch { skip });
     let payloads = [
         EntryPayload::Membership(membership),
         EntryPayload::Normal(Batch(encode_batch([&skip]))),

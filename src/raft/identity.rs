@@ -33,7 +33,8 @@ pub fn random_incarnation() -> NodeId {
 }
 
 /// The id of a cluster: a random number from when it was formed, written as 32 hex digits. After a recovery, a point and the
-/// number of the epoch follow: the time of the recovery in Unix seconds. So two recoveries have different ones.
+/// number of the epoch follow: the time of the recovery in Unix microseconds, with a random part. So two recoveries have
+/// different ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId {
     number: u128,
@@ -287,16 +288,16 @@ impl Identity {
         self.inner.member_of.get_or_init(|| cluster);
     }
 
-    /// Begins an epoch of the cluster, with the number `epoch` or a higher one. Only before the node runs. The change is on
-    /// disk when this returns.
+    /// Begins an epoch of the cluster, with a number that is `random` above `least` and above the present one. Only before the
+    /// node runs. The change is on disk when this returns.
     ///
     /// # Errors
     /// The file cannot be written, or the node is in no cluster. The directory stays as it was.
-    pub fn begin_epoch(&self, epoch: u64) -> io::Result<ClusterId> {
+    pub fn begin_epoch(&self, least: u64, random: u64) -> io::Result<ClusterId> {
         let mut current = self.inner.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         let before = current.ok_or_else(|| io::Error::other("the node is in no cluster"))?;
         let cluster = ClusterId {
-            epoch: epoch.max(before.epoch + 1),
+            epoch: least.max(before.epoch.saturating_add(1)).saturating_add(random),
             ..before
         };
         self.write_cluster(cluster)?;

@@ -4,7 +4,8 @@
 //! `scripts/faults.sh --seconds N --seed S` runs it for any length of time. `cargo test` runs only the tests of the
 //! checker and of the tools. Read the modules in this order: `history` (the records), `model` (the correct
 //! behaviour), `checker` (compares the two; `planted` tests it with known histories), `clients`, `nemesis` with
-//! `machine`, `disk`, `bytes` and `preload.c`, `aftermath` (checks the final state), and `report`.
+//! `machine`, `disk`, `bytes` and `preload.c`, `aftermath` (checks the final state), and `report`. `restores` has the fault
+//! "repeated restore", with a cluster of its own.
 #![allow(clippy::unwrap_used)]
 
 mod aftermath;
@@ -18,6 +19,7 @@ mod model;
 mod nemesis;
 mod planted;
 mod report;
+mod restores;
 
 #[path = "../support/mod.rs"]
 mod support;

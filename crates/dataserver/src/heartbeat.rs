@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use minfs_client::{self as client, Client, Options, Source};
-use minfs_proto::cluster_id::is_later_epoch;
+use minfs_proto::admin::Role;
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
@@ -125,6 +125,7 @@ impl HeartbeatSender {
                     outage.record_success();
                     self.handle_answer(client, answer).await;
                 }
+                Err(client::Error::FailedPrecondition(_)) if self.follow_new_epoch(client).await => continue,
                 Err(error) => outage.record_failure(&error),
             }
             self.pause(began, blocks, &mut changes).await;
@@ -212,7 +213,7 @@ impl HeartbeatSender {
                 );
                 let why = format!("the MetaServers belong to cluster {}", answer.cluster_id);
                 self.problem.send_replace(Some(why));
-                while !self.is_own_cluster(client, &own).await {
+                while !self.is_own_cluster(client).await {
                     tokio::time::sleep(OTHER_CLUSTER_INTERVAL).await;
                 }
                 log::info!("the MetaServers belong to cluster {own} again");
@@ -221,13 +222,32 @@ impl HeartbeatSender {
         }
     }
 
-    /// Whether the MetaServers belong to the cluster `own` now. Sends no report.
-    async fn is_own_cluster(&self, client: &Client, own: &str) -> bool {
+    /// Follows a leader whose epoch began under a wrong clock. It refuses this DataServer, whose epoch has a higher number.
+    /// Returns whether the epoch has changed. It does not while a MetaServer of the present epoch answers.
+    async fn follow_new_epoch(&mut self, client: &Client) -> bool {
+        let mut led = None;
+        for addr in client.addresses() {
+            match client.node_status(&addr, ATTEMPT_TIMEOUT).await {
+                Ok(status) if Some(&*status.cluster_id) == self.owning_cluster.cluster() => return false,
+                Ok(status) if status.role() == Role::Leader => led = Some(status.cluster_id),
+                Ok(_) | Err(_) => (),
+            }
+        }
+        let Some(led) = led.filter(|led| !led.is_empty() && self.owning_cluster.cluster().is_some()) else {
+            return false;
+        };
+        let checked = self.owning_cluster.check(&led);
+        let checked = checked.inspect_err(|e| log::error!("cannot follow cluster {led}: {e}"));
+        checked.is_ok_and(|checked| checked == ClusterCheck::Same)
+    }
+
+    /// Whether the MetaServers belong to the cluster of the blocks now. Sends no report.
+    async fn is_own_cluster(&self, client: &Client) -> bool {
         for addr in client.addresses() {
             if let Ok(status) = client.node_status(&addr, ATTEMPT_TIMEOUT).await
                 && !status.cluster_id.is_empty()
             {
-                return status.cluster_id == own || is_later_epoch(&status.cluster_id, own);
+                return self.owning_cluster.accepts(&status.cluster_id);
             }
         }
         false

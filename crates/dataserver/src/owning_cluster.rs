@@ -2,15 +2,21 @@
 //!
 //! The first MetaServer that names its cluster sets it. The heartbeat task checks every answer with it: it
 //! never carries out orders of another cluster, because that cluster would delete all blocks here as orphans.
+//!
+//! Invariant: a DataServer never returns to an epoch that it has left. `<data dir>/former-epochs` lists them. The numbers of the
+//! epochs cannot tell their order, because they come from clocks.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable;
-use minfs_proto::cluster_id::is_later_epoch;
+use minfs_proto::cluster_id::may_be_later_epoch;
 
 /// The maximum length of a cluster name, in characters. Longer names are truncated.
 const MAX_NAME_CHARS: usize = 256;
+
+/// The file with the epochs that were left.
+const FORMER_EPOCHS: &str = "former-epochs";
 
 /// Whether a MetaServer belongs to the cluster of the blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub(super) enum ClusterCheck {
 pub(super) struct OwningCluster {
     path: PathBuf,
     cluster: Option<String>,
+    /// The epochs that were left, one cluster id in each line.
+    former: String,
 }
 
 impl OwningCluster {
@@ -35,12 +43,20 @@ impl OwningCluster {
     /// Those of the operating system, with the file name.
     pub fn open(dir: &Path) -> io::Result<OwningCluster> {
         let path = dir.join("cluster");
-        let cluster = match std::fs::read_to_string(&path) {
-            Ok(text) => Some(text.trim().to_owned()).filter(|name| !name.is_empty()),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => None,
-            Err(e) => return Err(durable::with_path(&path, &e)),
-        };
-        Ok(OwningCluster { path, cluster })
+        let cluster = Some(read_or_empty(&path)?.trim().to_owned()).filter(|name| !name.is_empty());
+        let former = read_or_empty(&dir.join(FORMER_EPOCHS))?;
+        Ok(OwningCluster {
+            path,
+            cluster,
+            former,
+        })
+    }
+
+    /// Whether MetaServers of the cluster `named` may give orders.
+    pub fn accepts(&self, named: &str) -> bool {
+        let is_former = self.former.lines().any(|former| former == named);
+        self.cluster()
+            .is_none_or(|own| own == named || !is_former && may_be_later_epoch(named, own))
     }
 
     /// The cluster; `None` until a MetaServer has named it.
@@ -58,9 +74,14 @@ impl OwningCluster {
         match &self.cluster {
             _ if named.is_empty() => Ok(ClusterCheck::Same),
             Some(own) if *own == named => Ok(ClusterCheck::Same),
-            Some(own) if !is_later_epoch(&named, own) => Ok(ClusterCheck::Other { own: own.clone() }),
-            // After a recovery, the MetaServers of the earlier epoch must not give orders.
-            Some(_) | None => {
+            Some(own) if !self.accepts(&named) => Ok(ClusterCheck::Other { own: own.clone() }),
+            own => {
+                // After a recovery, the MetaServers of the earlier epoch must not give orders.
+                if let Some(own) = own {
+                    let former = format!("{}{own}\n", self.former);
+                    durable::replace_file(&self.path.with_file_name(FORMER_EPOCHS), former.as_bytes())?;
+                    self.former = former;
+                }
                 durable::replace_file(&self.path, format!("{named}\n").as_bytes())?;
                 log::info!("these blocks belong to cluster {named} from now on");
                 self.cluster = Some(named);
@@ -70,8 +91,17 @@ impl OwningCluster {
     }
 }
 
+fn read_or_empty(path: &Path) -> io::Result<String> {
+    match std::fs::read_to_string(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|e| durable::with_path(path, &e)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use minfs_proto::cluster_id::FIRST_UNIQUE_EPOCH;
+
     use super::*;
 
     #[test]
@@ -99,6 +129,21 @@ mod tests {
         }
         let other = ClusterCheck::Other { own: "c1.8".into() };
         assert_eq!(owning_cluster.check("c1.7").unwrap(), other);
+    }
+
+    #[test]
+    fn an_epoch_with_a_lower_number_is_followed_unless_it_was_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let [behind, right, ahead] = [1, 2, 3].map(|n| format!("c1.{}", n * FIRST_UNIQUE_EPOCH));
+        let mut owning_cluster = OwningCluster::open(dir.path()).unwrap();
+        for epoch in ["c1", &right, &ahead, &behind] {
+            assert_eq!(owning_cluster.check(epoch).unwrap(), ClusterCheck::Same);
+        }
+        let owning_cluster = OwningCluster::open(dir.path()).unwrap();
+        assert!(owning_cluster.accepts(&behind));
+        for refused in ["c1", "c1.7", &right, &ahead, &ahead.replace("c1", "c2")] {
+            assert!(!owning_cluster.accepts(refused), "{refused}");
+        }
     }
 
     #[test]

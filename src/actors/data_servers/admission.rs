@@ -99,12 +99,13 @@ pub fn check_unique(
     Err(Refusal::about_servers(conflict))
 }
 
-/// The [`DataServer::own_from`] of a new DataServer, by its first block report.
+/// The [`DataServer::own_from`] of a new DataServer, by its first block report. This cluster has allocated no block from
+/// `numbers_end` on.
 pub fn own_from(
     received: &HeartbeatReceived,
     heartbeat: &Heartbeat,
     servers: &[DataServer],
-    next_block: u64,
+    numbers_end: u64,
 ) -> Option<BlockId> {
     let mut held = heartbeat.blocks.numbers();
     held.extend(&heartbeat.corrupt);
@@ -113,7 +114,7 @@ pub fn own_from(
     }
     // A DataServer may have a new id after every start. Then the record of its address is about the same disk.
     let before = servers.iter().rev().find(|known| known.addr == received.addr);
-    let allocated = held.iter().all(|block| (1..next_block).contains(block));
+    let allocated = held.iter().all(|block| (1..numbers_end).contains(block));
     match before {
         Some(before) if allocated || before.own_from != ALL_OWN => before.own_from,
         Some(_) | None if received.of_this_cluster => ALL_OWN,

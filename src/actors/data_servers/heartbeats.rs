@@ -13,6 +13,7 @@ use super::leader_view::Heartbeat;
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
 use crate::domain::command::Refusal;
+use crate::domain::epoch::own_numbers_end;
 use crate::domain::state::{ALL_OWN, ServerStatus};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
@@ -89,12 +90,12 @@ impl DataServersActor {
         heartbeat: &Heartbeat,
     ) -> Result<Result<Option<BlockId>, Refusal>, StorageError> {
         let (servers, timeouts) = (self.servers()?, self.settings.timeouts());
-        let next_block = self.state.read(|view| view.counters())?.next_block;
+        let numbers_end = own_numbers_end(&self.state.read(|view| view.counters())?);
         let Some(view) = &mut self.view else {
             return Ok(Ok(ALL_OWN));
         };
         let unique = admission::check_unique(received, &servers, view, timeouts, heartbeat.at);
-        Ok(unique.map(|()| admission::own_from(received, heartbeat, &servers, next_block)))
+        Ok(unique.map(|()| admission::own_from(received, heartbeat, &servers, numbers_end)))
     }
 }
 

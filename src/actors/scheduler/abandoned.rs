@@ -39,7 +39,8 @@ async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<
     }
     let replica_map = ReplicaMap::from(&reports);
     let checked = tokio::task::spawn_blocking(move || {
-        let mut due = DueGarbage::new(&replica_map, planned_ms, MAX_REMOVALS);
+        let epoch_from = BlockId(sources.state.read(|view| view.counters())?.epoch_from);
+        let mut due = DueGarbage::new(&replica_map, planned_ms, epoch_from, MAX_REMOVALS);
         for_each_slice(&cancel, |from| {
             let records = sources
                 .state

@@ -14,18 +14,19 @@ use super::SchedulerActor;
 use super::messages::{FsckDue, FsckSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each_slice};
 use super::proposals::{abandon_writes, move_replicas};
-use crate::actors::data_servers::messages::{Removal, Repair, RepairReplicas};
+use crate::actors::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
 use crate::domain::balance::{Balance, Relocations, ServerUse};
 use crate::domain::fsck::{Fsck, FsckCounts, FsckPlan, FsckSettings};
 use crate::domain::open_writes::OpenWrites;
 use crate::domain::replica_map::ReplicaMap;
 use crate::domain::slices::{RunPart, read_runs};
 use crate::domain::state::WriteState;
+use crate::domain::tables::ReadTables;
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.
 const MAX_COPIES: usize = 10_000;
-const MAX_MOVES: usize = 4_096;
+const MAX_MOVES: usize = 65_536;
 const MAX_SURPLUS: usize = 100_000;
 const MAX_RELOCATIONS: usize = 2_048;
 
@@ -45,14 +46,16 @@ pub(super) struct FsckState {
     pub relocations: Relocations,
     /// When the last search for such replicas ended, and how long it took.
     balanced: Option<(Instant, Duration)>,
-    /// The [`generation`](crate::actors::data_servers::messages::DataServerReports::generation) of the reports in the
-    /// last complete pass.
-    checked: Option<u64>,
+    /// The reports of the last complete pass.
+    checked: Option<Checked>,
     /// When the last complete pass ended, and how long it took.
     ended: Option<(Instant, Duration)>,
     /// The counts that were logged last, and when.
     logged: Option<(FsckCounts, Instant)>,
 }
+
+/// Which reports a pass had: their [`generation`](DataServerReports::generation), and whether they were complete.
+type Checked = (u64, bool);
 
 impl FsckState {
     /// The leadership has changed: drops all results, and cancels the pass under way.
@@ -75,9 +78,9 @@ impl FsckState {
         self.running.is_some()
     }
 
-    /// Whether the last complete pass had the reports of this generation.
-    pub fn has_checked(&self, generation: u64) -> bool {
-        self.checked == Some(generation)
+    /// Whether the last complete pass had these reports.
+    pub fn has_checked(&self, reports: &DataServerReports) -> bool {
+        self.checked == Some((reports.generation, reports.complete))
     }
 }
 
@@ -104,28 +107,28 @@ struct FsckResult {
     abandoned: Vec<BlockId>,
 }
 
-/// Runs a pass up to its plan. Returns `open_writes`, and the generation of the reports with the result.
+/// Runs a pass up to its plan. Returns `open_writes`, and which reports it had with the result.
 async fn run_pass(
     sources: PassSources,
     mut open_writes: OpenWrites,
     input: PassInput,
     cancel: Cancel,
-) -> (OpenWrites, Result<(u64, FsckResult), PassError>) {
+) -> (OpenWrites, Result<(Checked, FsckResult), PassError>) {
     let reports = match sources.read().await {
         Ok(reports) => reports,
         Err(error) => return (open_writes, Err(error)),
     };
-    let generation = reports.generation;
+    let (generation, complete) = (reports.generation, reports.complete);
     let replica_map = ReplicaMap::from(&reports);
     let state = sources.state;
     let pass = tokio::task::spawn_blocking(move || {
         let found = compare_all(&state, &replica_map, &mut open_writes, &input, &cancel);
         let found = found.and_then(|mut found| {
             // Repairs must not wait for this.
-            if input.balances && found.plan.copies.is_empty() {
+            if complete && input.balances && found.plan.copies.is_empty() {
                 balance(&state, &replica_map, &mut found, &cancel)?;
             }
-            Ok((generation, found))
+            Ok(((generation, complete), found))
         });
         (open_writes, found)
     });
@@ -142,7 +145,11 @@ fn compare_all(
     cancel: &Cancel,
 ) -> Result<FsckResult, PassError> {
     let begun = Instant::now();
-    let mut fsck = Fsck::new(replica_map, &input.relocations, input.settings);
+    let settings = FsckSettings {
+        epoch_from: BlockId(state.read(|view| view.counters())?.epoch_from),
+        ..input.settings
+    };
+    let mut fsck = Fsck::new(replica_map, &input.relocations, settings);
     let mut bytes = 0;
     open_writes.begin_pass();
     for_each_slice(cancel, |from| {
@@ -214,6 +221,7 @@ impl SchedulerActor {
             max_copies: MAX_COPIES,
             max_moves: MAX_MOVES,
             max_surplus: MAX_SURPLUS,
+            epoch_from: BlockId(0),
         };
         let open_writes = std::mem::take(&mut self.fsck.open_writes);
         let input = PassInput {
@@ -234,7 +242,7 @@ impl SchedulerActor {
     fn carry_out_fsck(
         &mut self,
         open_writes: OpenWrites,
-        found: Result<(u64, FsckResult), PassError>,
+        found: Result<(Checked, FsckResult), PassError>,
         cancel: Cancel,
         ctx: &mut Context<Self>,
     ) {
@@ -246,7 +254,7 @@ impl SchedulerActor {
             return;
         }
         self.fsck.open_writes = open_writes;
-        let (generation, found) = match found {
+        let ((generation, complete), found) = match found {
             Ok(found) => found,
             Err(error) => {
                 error.log("fsck");
@@ -254,12 +262,29 @@ impl SchedulerActor {
                 return;
             }
         };
-        self.fsck.checked = Some(generation);
-        self.fsck.summary = Some(found.summary);
+        // The corrections that did not fit into the plan must not wait for `scheduler.fsck_interval`.
+        self.fsck.checked = (found.plan.moves.len() < MAX_MOVES).then_some((generation, complete));
         self.fsck.ended = Some((found.summary.finished, found.summary.took));
+        if !complete {
+            let proposer = self.proposer.clone();
+            let moved = async move { move_replicas(&proposer, &cancel, found.plan.moves).await };
+            ctx.spawn(
+                moved
+                    .into_actor(self)
+                    .map(|_, actor, _| actor.fsck.running = None),
+            );
+            return;
+        }
+        self.fsck.summary = Some(found.summary);
         self.fsck.balanced = found.balanced.or(self.fsck.balanced);
         self.log_fsck(&found);
         self.log_balance(&found);
+        self.give_orders(generation, found, cancel, ctx);
+    }
+
+    /// Sends the orders and the commands of a plan from complete reports.
+    fn give_orders(&mut self, generation: u64, found: FsckResult, cancel: Cancel, ctx: &mut Context<Self>) {
+        let term = self.leadership.term;
         self.fsck.servers = found.servers;
         self.fsck.relocations.clone_from(&found.plan.relocations);
         let (repair, proposer) = (self.neighbours.repair.clone(), self.proposer.clone());

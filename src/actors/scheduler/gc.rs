@@ -2,7 +2,8 @@
 //! plan.
 //!
 //! A pass is due every `scheduler.gc_interval`. It begins early when this node becomes leader, when the last pass has made
-//! orphans garbage, and when an operator has allowed deletes that were held back.
+//! orphans garbage, and when an operator has allowed deletes that were held back. After a restore or a recovery it also
+//! begins when another DataServer has reported, because that may hold blocks of lost files.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,9 +15,10 @@ use minfs_proto::ids::{BlockId, ServerId};
 use super::SchedulerActor;
 use super::messages::{AllowMassDelete, GcDue, GcSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each_slice};
-use super::proposals::{discard_orphans, release_garbage};
+use super::proposals::{discard_orphans, release_garbage, skip_numbers};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
 use crate::actors::unix_ms;
+use crate::domain::epoch;
 use crate::domain::fsck::Replica;
 use crate::domain::gc::{Gc, GcPlan, GcSettings, KnownOrphans, Now, UnrecordedBlocks};
 use crate::domain::replica_map::ReplicaMap;
@@ -46,6 +48,8 @@ pub(super) struct GcState {
     begin_early: bool,
     /// When the last complete pass ended, and how long it took.
     ended: Option<(Instant, Duration)>,
+    /// See [`coverage`]: that of the last complete pass.
+    covered: (usize, bool),
     /// The DataServers for which a warning says that deletes are held back.
     warned: BTreeSet<ServerId>,
 }
@@ -73,6 +77,15 @@ impl GcState {
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
+}
+
+/// How many DataServers have reported, and whether the reports are complete.
+fn coverage(reports: &DataServerReports) -> (usize, bool) {
+    let reported = reports
+        .servers
+        .iter()
+        .filter(|report| report.alive && report.reported_ms.is_some());
+    (reported.count(), reports.complete)
 }
 
 /// The result of a pass.
@@ -186,6 +199,25 @@ impl SchedulerActor {
         }));
     }
 
+    /// Begins a pass early if the last one had the reports of other DataServers.
+    pub(super) fn begin_gc_for_new_reports(&mut self, reports: &DataServerReports, ctx: &mut Context<Self>) {
+        self.gc.begin_early |= !self.gc.is_running() && coverage(reports) != self.gc.covered;
+        if self.gc.must_begin_early(Duration::ZERO) {
+            self.begin_gc(ctx);
+        }
+    }
+
+    /// How many numbers to skip, if DataServers hold blocks of a lost epoch above the next block. These are orphans then.
+    fn numbers_to_skip(&self, reports: &DataServerReports) -> Option<u64> {
+        // The state was up to date when the reports were taken, so it has allocated none of these blocks.
+        let counters = self.state.read(|view| view.counters()).ok()?;
+        let lists = reports
+            .servers
+            .iter()
+            .flat_map(|report| [&*report.blocks, &*report.corrupt]);
+        epoch::skip_past(&counters, lists, rand::random())
+    }
+
     /// Keeps the result of a pass. Returns it if its plan must be carried out.
     fn end_gc_pass(
         &mut self,
@@ -216,7 +248,10 @@ impl SchedulerActor {
                 gc.ended = Some((found.summary.finished, found.summary.took));
                 gc.planned_ms = unix_ms() - i64::try_from(found.summary.took.as_millis()).unwrap_or(0);
                 gc.summary = Some(found.summary.clone());
-                self.check_free_space(&found.reports);
+                gc.covered = coverage(&found.reports);
+                if found.reports.complete {
+                    self.check_free_space(&found.reports);
+                }
                 self.log_gc(&found);
                 Some(found)
             }
@@ -226,7 +261,15 @@ impl SchedulerActor {
     fn carry_out_gc(&mut self, found: GcResult, cancel: Cancel, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
         let (remove, proposer) = (self.neighbours.remove.clone(), self.proposer.clone());
+        let skip = self.numbers_to_skip(&found.reports);
         let carried_out = async move {
+            let skipped = match skip {
+                Some(skip) => skip_numbers(&proposer, &cancel, skip).await,
+                None => false,
+            };
+            if !found.reports.complete {
+                return (skipped, 0);
+            }
             let GcPlan {
                 removals,
                 releases,
@@ -235,15 +278,23 @@ impl SchedulerActor {
             } = found.plan;
             super::send_orders(remove, orders_to_remove(term, removals)).await;
             release_garbage(&proposer, &cancel, &releases).await;
-            discard_orphans(&proposer, &cancel, &orphans).await
+            (skipped, discard_orphans(&proposer, &cancel, &orphans).await)
         };
-        ctx.spawn(carried_out.into_actor(self).map(|discarded, actor, _| {
-            if discarded > 0 {
-                log::info!("{discarded} orphans are garbage now");
-                actor.gc.begin_early = true;
-            }
-            actor.gc.running = None;
-        }));
+        ctx.spawn(
+            carried_out
+                .into_actor(self)
+                .map(|(skipped, discarded), actor, ctx| {
+                    if discarded > 0 {
+                        log::info!("{discarded} orphans are garbage now");
+                        actor.gc.begin_early = true;
+                    }
+                    actor.gc.running = None;
+                    if skipped {
+                        log::info!("DataServers hold blocks of a lost epoch: new blocks get higher numbers");
+                        actor.begin_gc(ctx);
+                    }
+                }),
+        );
     }
 
     /// Logs the counts at `debug` level. Warns once about each DataServer whose deletes are held back.

@@ -153,6 +153,7 @@ impl SchedulerActor {
     }
 
     /// Begins a pass of FSCK early if the reports have changed since the last one in a way that may call for repairs.
+    /// After a restore or a recovery, also one of garbage collection.
     fn begin_fsck_if_reports_changed(&mut self, ctx: &mut Context<Self>) {
         if self.checking_reports || !self.fsck.may_begin_early(self.settings.poll_interval) {
             return;
@@ -162,10 +163,15 @@ impl SchedulerActor {
         ctx.spawn(reports.into_actor(self).map(|reports, actor, ctx| {
             actor.checking_reports = false;
             match reports {
-                Ok(reports) if reports.complete && !actor.fsck.has_checked(reports.generation) => {
-                    actor.begin_fsck(ctx);
+                Ok(reports) => {
+                    let has_epochs = passes::has_epochs(&actor.state);
+                    if (reports.complete || has_epochs) && !actor.fsck.has_checked(&reports) {
+                        actor.begin_fsck(ctx);
+                    }
+                    if has_epochs {
+                        actor.begin_gc_for_new_reports(&reports, ctx);
+                    }
                 }
-                Ok(_) => {}
                 Err(error) => error.log("the check for changed reports"),
             }
         }));

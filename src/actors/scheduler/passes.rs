@@ -1,7 +1,8 @@
 //! Runs a pass over all blocks: when it may begin, and how much processor time it takes.
 //!
 //! A pass begins only with complete data ([`PassSources::read`]): all DataServers have reported, and this node has applied
-//! everything that was committed when the reports were taken. A majority has confirmed that.
+//! everything that was committed when the reports were taken. A majority has confirmed that. Exception: a cluster that was
+//! restored or recovered may name DataServers that are gone. It does not wait for them to correct records and to count blocks.
 //!
 //! It then reads the state on a thread of its own, in slices. Each slice has its own read transaction. After each
 //! slice the thread pauses for as long as the slice took, so a pass uses at most half of a core.
@@ -18,6 +19,7 @@ use minfs_proto::ids::BlockId;
 use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
 use crate::actors::raft_node::messages::{GetReadIndex, ReadError};
 use crate::domain::slices::SliceBounds;
+use crate::domain::tables::ReadTables;
 use crate::storage::{StateReader, StorageError};
 
 /// The size of a slice: some milliseconds of work.
@@ -131,11 +133,11 @@ impl PassSources {
     /// they were taken. So if a reported block has no record in the state, it has none in the cluster.
     ///
     /// # Errors
-    /// The reports are not complete, or this node lacks a command, or another actor does not answer.
+    /// The reports are not complete in the first epoch, or this node lacks a command, or another actor does not answer.
     pub async fn read(&self) -> Result<DataServerReports, PassError> {
         // The recipients are cloned: actix does not wake a sender that finds the mailbox full a second time.
         let reports = reports(self.reports.clone()).await?;
-        if !reports.complete {
+        if !reports.complete && !has_epochs(&self.state) {
             return Err(PassError::MissingReports);
         }
         let deadline = Instant::now() + ANSWER_TIMEOUT;
@@ -151,6 +153,12 @@ impl PassSources {
         }
         Ok(reports)
     }
+}
+
+/// Whether the cluster was restored or recovered. Then passes begin with incomplete reports, and copy and delete nothing.
+pub(super) fn has_epochs(state: &StateReader) -> bool {
+    let counters = state.read(|view| view.counters());
+    counters.is_ok_and(|counters| counters.epoch_from > 0)
 }
 
 /// The last reports of the DataServers, complete or not.

@@ -107,6 +107,14 @@ pub(super) async fn discard_orphans(proposer: &Proposer, cancel: &Cancel, orphan
     discarded
 }
 
+/// Skips numbers of inodes and blocks. Returns whether that was done.
+pub(super) async fn skip_numbers(proposer: &Proposer, cancel: &Cancel, skip: u64) -> bool {
+    let mut done = false;
+    let command = std::iter::once(UpkeepOp::BeginEpoch { skip });
+    propose_all(proposer, cancel, command, |_| done = true).await;
+    done
+}
+
 /// Proposes one command after the other, until one fails.
 async fn propose_all(
     proposer: &Proposer,

@@ -20,6 +20,7 @@ const SETTINGS: FsckSettings = FsckSettings {
     max_copies: 1_000,
     max_moves: 1_000,
     max_surplus: 1_000,
+    epoch_from: BlockId(0),
 };
 
 /// A cluster whose blocks have all their replicas.

@@ -1,5 +1,6 @@
 //! Lost MetaServers: a majority of them (`lost_majority`), and all of them (`restored`).
 
+mod checked;
 mod lost_majority;
 mod restored;
 mod schedule;

@@ -31,7 +31,7 @@ fn without_a_past() -> Setup {
 }
 
 /// Runs `metaserver restore` for the node `name`, and confirms.
-fn restore(cluster: &Cluster, name: &str, data_dir: &Path, backup: &Path) -> Output {
+pub(super) fn restore(cluster: &Cluster, name: &str, data_dir: &Path, backup: &Path) -> Output {
     let config = cluster.dir().join("config.yaml");
     let [config, data_dir, backup] = [&config, data_dir, backup].map(|path| path.to_str().unwrap());
     let node = ["--config", config, "--node-id", name, "--data-dir", data_dir];

@@ -17,6 +17,7 @@ const SETTINGS: FsckSettings = FsckSettings {
     max_copies: 10_000,
     max_moves: 10_000,
     max_surplus: 10_000,
+    epoch_from: BlockId(0),
 };
 
 /// Before every report of the tests, by more than the report delay.
@@ -351,7 +352,10 @@ fn a_missing_replica_counts_only_if_the_report_is_newer_than_the_write() {
         (reported - 5_000, false),
         (reported, false),
         (reported + 1_000, false),
-        (i64::MAX - 1, false),
+        (reported + 3_600_000, false),
+        // The clock was wrong.
+        (reported + 3_600_001, true),
+        (i64::MAX - 1, true),
     ] {
         let used = written(run(5, 1, 3, &[1, 2, 3]), at_ms);
         let servers = vec![has(1), has(2), lacks(3)];
@@ -653,4 +657,25 @@ fn a_copy_goes_to_another_failure_domain() {
     assert_eq!(found.copies, [copy(6, &[1, 2])], "another zone");
     let found = plan(servers(at(lacks(6), 1, 1)));
     assert_eq!(found.copies, [copy(5, &[1, 2])], "another host");
+}
+
+#[test]
+fn a_restored_record_follows_moved_replicas_at_once() {
+    let moves = |epoch_from, servers| {
+        let settings = FsckSettings {
+            epoch_from: BlockId(epoch_from),
+            ..SETTINGS
+        };
+        let runs = vec![written(run(5, 1, 3, &[1, 2, 3]), LONG_AGO)];
+        plan_with(settings, servers, runs, &[]).moves
+    };
+    let unheard = |server| ReportedServer {
+        reported_ms: None,
+        ..lacks(server)
+    };
+    let stranded = vec![silent(1, &[]), unheard(2), unheard(3), has(4), has(5)];
+    assert_eq!(moves(6, stranded), [moving(1, 4), moving(2, 5)]);
+    let readable = vec![has(1), has(2), unheard(3), has(4)];
+    assert_eq!(moves(5, readable.clone()), []);
+    assert_eq!(moves(6, readable), [moving(3, 4)]);
 }

@@ -430,7 +430,7 @@ fn plans_have_limits() {
 fn between_passes_abandoned_blocks_are_due_with_those_of_the_last_pass() {
     let replica_map = ReplicaMap::new(vec![holds(1, &[1, 2, 3, 4, 5], &[6]), silent(2, &[4])]);
     let due = |records: &[(u64, GarbageReason, i64)]| {
-        let mut due = DueGarbage::new(&replica_map, 100, 10);
+        let mut due = DueGarbage::new(&replica_map, 100, BlockId(4), 10);
         for &(first, reason, since_ms) in records {
             let run = run(first, 1, 1, &[1]);
             due.check(&Garbage {
@@ -450,6 +450,31 @@ fn between_passes_abandoned_blocks_are_due_with_those_of_the_last_pass() {
         due(&[expired, abandoned].concat()),
         [replica(1, 4), replica(1, 6), replica(1, 1)]
     );
+    assert_eq!(
+        due(&[(3, GarbageReason::Abandoned, 0)]),
+        [],
+        "of an earlier epoch"
+    );
     let unreported = (9, GarbageReason::Abandoned, 0);
     assert_eq!(due(&[expired[0], unreported]), []);
+}
+
+#[test]
+fn blocks_that_lost_files_may_have_are_held_back_at_once() {
+    let mut leader = Leader::new();
+    leader.settings.epoch_from = BlockId(500);
+    let servers = [holds(1, &[7, 8, 600], &[])];
+    let mut abandoned = garbage(run(8, 1, 1, &[1]), LONG_AGO, &[]);
+    abandoned.garbage.as_mut().unwrap().garbage.reason = GarbageReason::Abandoned;
+    let plan = leader.pass(now(), &servers, vec![abandoned.clone()]);
+    assert_eq!(plan.held_back, [BlockId(7), BlockId(8)].into());
+    assert_eq!(plan.unrecorded[&ServerId(1)].held_back, 2);
+    assert!(plan.orphans.is_empty() && plan.removals.is_empty() && plan.releases.is_empty());
+
+    leader.allowed = plan.held_back;
+    let plan = leader.pass(now(), &servers, vec![abandoned]);
+    assert_eq!(
+        (plan.orphans, plan.removals),
+        (vec![orphan(7, &[1])], vec![replica(1, 8)])
+    );
 }

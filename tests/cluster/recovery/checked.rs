@@ -1,0 +1,173 @@
+//! `minfs fsck` says only what is true: about replicas that moved since a backup, snapshots, and content.
+
+use std::fs;
+
+use minfs_client::proto::dfs::data_server_service_client::DataServerServiceClient;
+use minfs_client::proto::dfs::write_block_request::Content;
+use minfs_client::proto::dfs::{DeleteBlockRequest, WriteBlockMetadata, WriteBlockRequest};
+use serde_json::Value;
+
+use super::restored::restore;
+use crate::support::blocks::{DataServers, content};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, shared_turn};
+use crate::support::minfs::{done, ended, got, minfs, put};
+use crate::support::wait::until;
+
+/// More than the MetaServers take inline.
+const SIZE: usize = 100_000;
+
+/// One MetaServer that gives no DataServer up while a test runs.
+fn patient_cluster() -> Cluster {
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        cluster: "{ heartbeat_timeout: 5m, permanent_down_threshold: 10m, default_replication: 2 }",
+        scheduler: "{ fsck_interval: 5m, gc_interval: 5m }",
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    cluster
+}
+
+/// Puts a file of one block. Returns the block.
+async fn put_file(cluster: &Cluster, path: &str, seed: u64) -> u64 {
+    let local = cluster.dir().join("local");
+    fs::write(&local, content(seed, SIZE)).unwrap();
+    put(&cluster.servers(), &local, path);
+    cluster.any_client().await.locate(path).await.unwrap().blocks[0].id
+}
+
+/// The exit code and the output.
+fn fsck(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
+    let mut fsck = minfs(&cluster.servers(), &[&["fsck"], arguments].concat());
+    let output = ended(fsck.spawn().unwrap(), "fsck");
+    (
+        output.status.code().unwrap(),
+        String::from_utf8(output.stdout).unwrap(),
+    )
+}
+
+/// Stores a replica that is sound for its DataServer.
+async fn write_replica(addr: &str, block_id: u64, bytes: Vec<u8>) {
+    let metadata = WriteBlockMetadata {
+        block_id,
+        ..Default::default()
+    };
+    let messages = [Content::Metadata(metadata), Content::ChunkData(bytes.into())];
+    let messages = messages.map(|content| WriteBlockRequest {
+        content: Some(content),
+    });
+    let mut server = DataServerServiceClient::new(connect(addr));
+    assert!(
+        server
+            .write_block(futures::stream::iter(messages))
+            .await
+            .unwrap()
+            .into_inner()
+            .success
+    );
+}
+
+#[tokio::test]
+async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
+    let _turn = shared_turn();
+    let cluster = patient_cluster();
+    let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    done(&servers, &["mkdir", "-p", "/dir/sub"]);
+    let in_deleted_directory = put_file(&cluster, "/dir/sub/a", 1).await;
+    let replaced = put_file(&cluster, "/b", 2).await;
+    done(&servers, &["snapshot", "create", "monday"]);
+    put_file(&cluster, "/dir/newer", 3).await;
+    done(&servers, &["rm", "-r", "/dir"]);
+    let present = put_file(&cluster, "/b", 4).await;
+    let (exit, said) = fsck(&cluster, &["--deep", "--json"]);
+    let said: Value = serde_json::from_str(&said).unwrap();
+    let counts = [
+        &said["kept"]["files"],
+        &said["deep"]["files"],
+        &said["deep"]["changed"],
+    ];
+    assert_eq!(
+        (exit, counts.map(|count| count.as_u64().unwrap())),
+        (0, [2, 3, 0]),
+        "{said}"
+    );
+
+    write_replica(&data.addr(0), present, content(9, SIZE)).await;
+    for n in 0..2 {
+        write_replica(&data.addr(n), replaced, content(9, SIZE)).await;
+        let request = DeleteBlockRequest {
+            block_id: in_deleted_directory,
+            ..Default::default()
+        };
+        DataServerServiceClient::new(connect(&data.addr(n)))
+            .delete_block(request)
+            .await
+            .unwrap();
+    }
+    let (exit, said) = fsck(&cluster, &["--deep"]);
+    assert_eq!(exit, 10, "{said}");
+    for line in [
+        "DATA DAMAGED: 2 files",
+        "/b: damaged: the replicas of block",
+        "/b (in snapshot monday): damaged: CRC-32C",
+        "/dir/sub/a (in snapshot monday): block",
+    ] {
+        assert!(said.contains(line), "{line}: {said}");
+    }
+    assert!(!fsck(&cluster, &["--deep", "/b"]).1.contains("/dir"));
+
+    (0..2).for_each(|n| data.kill(n));
+    let said = until("no file can be read", EVENTUALLY, async || {
+        let (exit, said) = fsck(&cluster, &[]);
+        (exit == 1).then_some(said)
+    });
+    let said = said.await;
+    assert!(
+        said.starts_with("DATA MISSING") && said.contains("/dir/sub/a (in snapshot monday): missing"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn after_a_restore_moved_blocks_are_read_and_newer_ones_held_back_without_a_wait_for_lost_data_servers()
+{
+    let _turn = shared_turn();
+    let mut cluster = patient_cluster();
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let mut data = DataServers::new(servers.clone(), 3);
+    (0..2).for_each(|n| data.start(n));
+    data.alive(&client, 2).await;
+    let moved = put_file(&cluster, "/moved", 1).await;
+    let place = cluster.dir().join("backups");
+    fs::create_dir(&place).unwrap();
+    done(&servers, &["backup", "create", place.to_str().unwrap()]);
+    let newer = put_file(&cluster, "/newer", 2).await;
+    data.start(2);
+    data.alive(&client, 3).await;
+    cluster.kill(0);
+    write_replica(&data.addr(2), moved, content(1, SIZE)).await;
+    write_replica(&data.addr(2), newer, content(2, SIZE)).await;
+    (0..2).for_each(|n| data.kill(n));
+
+    cluster.wipe(0);
+    assert!(
+        restore(&cluster, &cluster.node(0).name, cluster.data_dir(0), &place)
+            .status
+            .success()
+    );
+    cluster.start(0);
+    until("the record and the count are right", EVENTUALLY, async || {
+        let located = client.locate("/moved").await.ok()?;
+        let held_back = client
+            .upkeep()
+            .await
+            .ok()?
+            .data_servers
+            .iter()
+            .map(|server| server.held_back)
+            .sum::<u64>();
+        (located.blocks[0].locations.contains(&data.addr(2)) && held_back == 1).then_some(())
+    })
+    .await;
+    assert!(got(&servers, "/moved") == content(1, SIZE));
+}
