@@ -68,6 +68,11 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations: { summary: "The cluster does not accept the heartbeats of {{ $labels.instance }}" }
+      - alert: MinfsDiskFailed
+        # A disk that fails again and again works in between.
+        expr: max_over_time(minfs_disk_failed[10m]) == 1
+        labels: { severity: ticket }
+        annotations: { summary: "The disk of {{ $labels.instance }} has failed" }
       - alert: MinfsCorruptBlocks
         expr: minfs_corrupt_blocks > 0
         for: 15m

@@ -18,6 +18,7 @@ tests:
       - { series: minfs_blocks_under_replicated, values: "1x60" }
       - { series: minfs_replicas_unplaceable, values: "1x60" }
       - { series: minfs_heartbeat_accepted, values: "0x60" }
+      - { series: minfs_disk_failed, values: "1x60" }
       - { series: minfs_corrupt_blocks, values: "1x60" }
       - { series: minfs_blocks_held_back, values: "1x60" }
       - { series: 'minfs_backup_failed{instance="m1"}', values: "0x60" }
@@ -45,6 +46,7 @@ tests:
           - { labels: '{alertname="MinfsCorruptBlocks"}', value: 1 }
           - { labels: '{alertname="MinfsDataServersNearlyFull"}', value: 1 }
           - { labels: '{alertname="MinfsDeletesHeldBack"}', value: 1 }
+          - { labels: '{alertname="MinfsDiskFailed"}', value: 1 }
           - { labels: '{alertname="MinfsHeartbeatsRefused"}', value: 1 }
           - { labels: '{alertname="MinfsHistoryShort"}', value: 1 }
           - { labels: '{alertname="MinfsNoBackup"}', value: 3 }
@@ -79,6 +81,7 @@ tests:
       - { series: 'minfs_data_servers_away{instance="m3",mode="maintenance"}', values: "1x60" }
       - { series: minfs_replicas_unplaceable, values: "0x60" }
       - { series: minfs_heartbeat_accepted, values: "1x60" }
+      - { series: minfs_disk_failed, values: "0x60" }
       - { series: minfs_corrupt_blocks, values: "0x60" }
       - { series: minfs_blocks_held_back, values: "0x60" }
       # One try fails, and the next one does not.

@@ -375,6 +375,8 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             leaving: true,
             connection: 300,
             zone: text("z"),
+            disk_failure: text("e"),
+            blank: true,
         },
         &[
             b"\x0a\x02ds",                           // 1 dataServer_id
@@ -389,6 +391,8 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x48\x01",                             // 9 leaving
             b"\x50\xac\x02",                         // 10 connection
             b"\x5a\x01z",                            // 11 zone
+            b"\x62\x01e",                            // 12 disk_failure
+            b"\x68\x01",                             // 13 blank
         ],
     );
     let unpacked = HeartbeatRequest::decode(&b"\x28\x01\x28\xac\x02"[..]).unwrap();
@@ -437,6 +441,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             rewrite_path: text("p"),
             ticket_keys: vec![key],
             old_locations: vec![text("a:1")],
+            unregistered: false,
         },
         &[
             b"\x0a\x02\x10\x05", // 1 commands; DELETE_BLOCK is 0 and so is not sent
@@ -904,7 +909,8 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
             "HeartbeatRequest",
             "1: string dataServer_id, 2: string dataServer_addr, 3: uint64 block_count, \
              4: uint64 free_space, 5: repeated uint64 block_ids_report, 6: uint64 total_capacity, \
-             7: repeated uint64 corrupt_block_ids, 8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone",
+             7: repeated uint64 corrupt_block_ids, 8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone, \
+             12: string disk_failure, 13: bool blank",
         ),
         (
             "Command",
@@ -914,7 +920,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         (
             "HeartbeatResponse",
             "1: repeated Command commands, 2: string cluster_id, 3: string rewrite_path, \
-             4: repeated TicketKey ticket_keys, 5: repeated string old_locations",
+             4: repeated TicketKey ticket_keys, 5: repeated string old_locations, 6: bool unregistered",
         ),
         ("GetReplicationInfoRequest", "1: string path"),
         (

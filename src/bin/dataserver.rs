@@ -88,21 +88,31 @@ async fn serve(settings: Settings) -> ExitCode {
         log::error!("cannot listen for signals");
         return ExitCode::FAILURE;
     };
-    let mut server = match DataServer::start(settings).await {
-        Ok(server) => server,
-        Err(error) => {
-            log::error!("the DataServer cannot start: {error}");
-            return ExitCode::FAILURE;
+    loop {
+        let mut server = match DataServer::start(settings.clone()).await {
+            Ok(server) => server,
+            Err(error) => {
+                log::error!("the DataServer cannot start: {error}");
+                return ExitCode::FAILURE;
+            }
+        };
+        let disk_mounted = server.disk_mounted();
+        let starts_again = tokio::select! {
+            _ = terminate.recv() => false,
+            _ = interrupt.recv() => false,
+            () = disk_mounted => true,
+            error = server.failed() => {
+                log::error!("{error}");
+                return ExitCode::FAILURE;
+            }
+        };
+        server.stop().await;
+        if !starts_again {
+            return ExitCode::SUCCESS;
         }
-    };
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-        error = server.failed() => {
-            log::error!("{error}");
-            return ExitCode::FAILURE;
-        }
+        log::warn!(
+            "a disk was mounted on {}: starting again",
+            settings.data_dir.display()
+        );
     }
-    server.stop().await;
-    ExitCode::SUCCESS
 }

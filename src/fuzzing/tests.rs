@@ -322,6 +322,8 @@ fn requests() -> Vec<Vec<u8>> {
         leaving: true,
         connection: 300,
         zone: "z".to_owned(),
+        disk_failure: "EIO".to_owned(),
+        blank: true,
     };
     let finalize = dfs::FinalizeWriteRequest {
         path: path(),

@@ -43,10 +43,15 @@ pub struct HeartbeatRequest {
     pub connection: u64,
     /// The failure domain of the DataServer, for example a rack. Empty: it names none.
     pub zone: String,
+    /// Why the disk takes no blocks. Empty: it works. The report has the blocks that can still be read.
+    pub disk_failure: String,
+    /// The data directory has no blocks, and no cluster has accepted it. Such a heartbeat registers nothing. An answer
+    /// accepts the directory.
+    pub blank: bool,
 }
 
 /// The field names by tag, from 1 on, for decoding errors.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 13] = [
     "data_server_id",
     "data_server_addr",
     "block_count",
@@ -58,6 +63,8 @@ const FIELDS: [&str; 11] = [
     "leaving",
     "connection",
     "zone",
+    "disk_failure",
+    "blank",
 ];
 
 impl Message for HeartbeatRequest {
@@ -90,6 +97,12 @@ impl Message for HeartbeatRequest {
         if !self.zone.is_empty() {
             string::encode(11, &self.zone, buf);
         }
+        if !self.disk_failure.is_empty() {
+            string::encode(12, &self.disk_failure, buf);
+        }
+        if self.blank {
+            bool::encode(13, &self.blank, buf);
+        }
     }
 
     fn merge_field(
@@ -111,6 +124,8 @@ impl Message for HeartbeatRequest {
             9 => bool::merge(wire_type, &mut self.leaving, buf, ctx),
             10 => uint64::merge(wire_type, &mut self.connection, buf, ctx),
             11 => string::merge(wire_type, &mut self.zone, buf, ctx),
+            12 => string::merge(wire_type, &mut self.disk_failure, buf, ctx),
+            13 => bool::merge(wire_type, &mut self.blank, buf, ctx),
             _ => return prost::encoding::skip_field(wire_type, tag, buf, ctx),
         };
         merged.map_err(|mut error| {
@@ -139,6 +154,8 @@ impl Message for HeartbeatRequest {
             + number(9, u64::from(self.leaving))
             + number(10, self.connection)
             + text(11, &self.zone)
+            + text(12, &self.disk_failure)
+            + number(13, u64::from(self.blank))
     }
 
     fn clear(&mut self) {
@@ -306,6 +323,10 @@ mod tests {
         connection: u64,
         #[prost(string, tag = "11")]
         zone: String,
+        #[prost(string, tag = "12")]
+        disk_failure: String,
+        #[prost(bool, tag = "13")]
+        blank: bool,
     }
 
     impl From<HeartbeatRequest> for Generated {
@@ -322,6 +343,8 @@ mod tests {
                 leaving: heartbeat.leaving,
                 connection: heartbeat.connection,
                 zone: heartbeat.zone,
+                disk_failure: heartbeat.disk_failure,
+                blank: heartbeat.blank,
             }
         }
     }
@@ -414,6 +437,7 @@ mod tests {
             shift in prop::collection::vec((any::<u64>(), 0..64u32), 0..20),
             corrupt in prop::collection::vec(any::<u64>(), 0..3),
             cluster_id in ".{0,3}", leaving in any::<bool>(), connection in 0..300u64, zone in ".{0,3}",
+            disk_failure in ".{0,3}", blank in any::<bool>(),
         ) {
             let generated = Generated {
                 data_server_id: id,
@@ -427,6 +451,8 @@ mod tests {
                 leaving,
                 connection,
                 zone,
+                disk_failure,
+                blank,
             };
             let bytes = generated.encode_to_vec();
             let ours = HeartbeatRequest::decode(&bytes[..]).unwrap();

@@ -116,6 +116,12 @@ impl Servers<'_> {
         self.wait(async |status| {
             let upkeep = self.client.upkeep().await?;
             let own = upkeep.data_servers.iter().find(|server| server.id == id);
+            match own {
+                // The checks of the directory have shown that it is the right one.
+                Some(own) if own.blank => self.client.admit_data_server(id).await?,
+                Some(own) if !own.disk_failure.is_empty() => return Err(own.disk_failure.clone().into()),
+                Some(_) | None => (),
+            }
             let Some(own) = own.filter(|own| own.alive && own.silent_ms.is_some() && own.status == "healthy") else {
                 let silent = || "the MetaServer has no report of the DataServer".to_owned();
                 return Ok(Some(upkeep.conflicts.first().map_or_else(silent, Clone::clone)));

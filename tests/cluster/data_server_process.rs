@@ -270,10 +270,13 @@ async fn it_starts_without_etcd_and_metaservers() {
         peer: peer(&addr),
         addr,
     };
-    until("it takes blocks", async || {
-        let answer = write(&a.peer, metadata(1, &[&a.addr]), b"x").await;
-        answer.ok()?.success.then_some(())
-    })
+    until(
+        "it answers, and takes no block into a directory that may be a mount point",
+        async || {
+            let refused = write(&a.peer, metadata(1, &[&a.addr]), b"x").await.unwrap_err();
+            refused.message().contains("is its disk mounted?").then_some(())
+        },
+    )
     .await;
     etcd.run().await;
     until("it is registered", async || registered(&etcd).await).await;
@@ -284,5 +287,10 @@ async fn it_starts_without_etcd_and_metaservers() {
         .put("/minfs/metaServer/nodes/m", node, None)
         .await
         .unwrap();
+    until("it takes blocks", async || {
+        let answer = write(&a.peer, metadata(1, &[&a.addr]), b"x").await;
+        answer.ok()?.success.then_some(())
+    })
+    .await;
     meta.reported("ds-7", &[1], &[]).await;
 }

@@ -84,8 +84,9 @@ async fn a_killed_data_server_soon_gets_no_more_blocks() {
     let follower = cluster.others(leader)[0];
     let client = cluster.any_client().await;
     // The DataServers send their heartbeats to the leader, or to a follower that forwards them.
+    let mut data = DataServers::new(String::new(), 4);
     for beats_at in [leader, follower] {
-        let mut data = DataServers::new(cluster.node(beats_at).grpc_addr.clone(), 4);
+        data.report_to(cluster.node(beats_at).grpc_addr.clone());
         for n in 0..4 {
             data.start(n);
         }
@@ -112,7 +113,6 @@ async fn a_killed_data_server_soon_gets_no_more_blocks() {
         for n in 0..4 {
             data.terminate(n).await;
         }
-        // The other DataServers of this test start with the same ids at other addresses.
     }
 }
 

@@ -15,6 +15,7 @@ mod copies;
 mod costly_requests;
 mod crowd;
 mod damaged_files;
+mod data_server_directory;
 mod data_server_lost;
 mod data_server_process;
 mod data_servers_come_and_go;

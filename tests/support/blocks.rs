@@ -37,6 +37,7 @@ struct Server {
     data: PathBuf,
     log: PathBuf,
     process: Option<Child>,
+    environment: Vec<(&'static str, PathBuf)>,
 }
 
 /// The DataServer processes and their data.
@@ -121,6 +122,7 @@ impl DataServers {
             .arg("--data-dir")
             .arg(&server.data)
             .env_remove("RUST_LOG")
+            .envs(server.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -137,6 +139,11 @@ impl DataServers {
     /// DataServers that are started from now on use this program and not the one of this build.
     pub fn binary(&mut self, binary: &Path) {
         self.binary = binary.to_owned();
+    }
+
+    /// DataServer `n` gets these environment variables from its next start on.
+    pub fn environment(&mut self, n: usize, variables: &[(&'static str, PathBuf)]) {
+        self.servers[n].environment = variables.to_vec();
     }
 
     /// DataServers that are started from now on report to these MetaServers.
@@ -299,6 +306,7 @@ impl Server {
             port: Port::free(),
             id,
             process: None,
+            environment: Vec::new(),
         }
     }
 

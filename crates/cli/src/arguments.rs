@@ -387,7 +387,7 @@ pub(super) enum Command {
         #[arg(long)]
         verify: bool,
         /// Instead, allow these DataServers (ids or addresses, separated by commas) to take new blocks
-        /// although they hold blocks of another cluster
+        /// although they have a new, empty disk, or hold blocks of another cluster
         #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "verify")]
         admit: Vec<String>,
     },

@@ -85,6 +85,8 @@ pub(super) async fn forget(
 fn state(server: &DataServerUpkeep) -> String {
     let left = Duration::from_secs(server.maintenance_ms.div_ceil(60_000) * 60);
     match server {
+        server if server.blank => "empty directory".to_owned(),
+        server if server.alive && !server.disk_failure.is_empty() => "disk failed".to_owned(),
         server if server.drained => "drained".to_owned(),
         server if server.draining => "draining".to_owned(),
         server if server.maintenance_ms > 0 => {
@@ -109,6 +111,14 @@ fn used_percent(server: &DataServerUpkeep) -> f64 {
     server.block_bytes as f64 * 100.0 / space as f64
 }
 
+/// Why its disk takes no blocks. `None`: it works.
+pub(super) fn disk_failure(server: &DataServerUpkeep) -> Option<&str> {
+    match server.blank {
+        true => Some("the data directory is empty"),
+        false => Some(server.disk_failure.as_str()).filter(|why| !why.is_empty()),
+    }
+}
+
 pub(super) fn documents(upkeep: &GetUpkeepResponse) -> Vec<Value> {
     let document = |server: &DataServerUpkeep| {
         json!({
@@ -117,6 +127,7 @@ pub(super) fn documents(upkeep: &GetUpkeepResponse) -> Vec<Value> {
             "zone": server.zone,
             "state": state(server),
             "alive": server.alive,
+            "disk_failure": disk_failure(server),
             "blocks": server.blocks,
             "block_bytes": server.block_bytes,
             "free_bytes": server.free_space,

@@ -308,7 +308,7 @@ fn print_data_servers(out: &mut Output, servers: &[DataServerUpkeep]) {
         rows.push([
             printable(&server.id),
             printable(&server.addr),
-            printable(&server.status),
+            printable(super::data_servers::disk_failure(server).map_or(&server.status, |_| "NO DISK")),
             beat,
             server.blocks.to_string(),
             server.corrupt_blocks.to_string(),
@@ -431,6 +431,7 @@ fn document(path: Option<&str>, result: &CheckResult, upkeep: &GetUpkeepResponse
             "foreign_blocks": server.foreign_blocks,
             "held_back": server.held_back,
             "not_admitted": server.not_admitted,
+            "disk_failure": super::data_servers::disk_failure(server),
             "free_space": server.free_space,
             "total_capacity": server.total_capacity,
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use minfs_client::Client;
-use minfs_proto::admin::{GetNodeStatusResponse, GetUpkeepResponse};
+use minfs_proto::admin::{DataServerUpkeep, GetNodeStatusResponse, GetUpkeepResponse};
 
 use super::output::{Output, printable};
 use super::{Exit, Failure};
@@ -39,8 +39,25 @@ pub(super) fn notices(upkeep: &GetUpkeepResponse) -> Vec<String> {
             server.id, server.addr, server.foreign_blocks, server.id
         )
     });
+    let blank = upkeep.data_servers.iter().filter(|server| server.blank);
+    let blank = blank.map(|DataServerUpkeep { id, addr, .. }| {
+        format!(
+            "EMPTY DIRECTORY: DataServer {id} at {addr} has started with an empty data directory and takes no blocks. If \
+             its disk is not mounted, mount it. If the disk is new, run `minfs cluster --admit {id}`."
+        )
+    });
+    let failed = upkeep.data_servers.iter();
+    let failed = failed.filter(|server| !server.disk_failure.is_empty() && !server.blank);
+    let failed = failed.map(|server| {
+        format!(
+            "DISK FAILED: DataServer {} at {} takes no blocks, and its replicas are made again on others: {}",
+            server.id, server.addr, server.disk_failure
+        )
+    });
     conflicts
         .chain(waiting)
+        .chain(blank)
+        .chain(failed)
         .map(|notice| printable(&notice))
         .collect()
 }

@@ -67,6 +67,7 @@
 //! - `servers`: one connection per MetaServer
 //! - `retry`: which server is tried next, and when to stop
 //! - `gather`: several questions in one call
+//! - `hangs`: tells a DataServer that hangs from a slow one
 //! - `legacy_server`: reads from the first MinFS server (Go)
 
 mod changes;
@@ -81,6 +82,8 @@ pub mod first_release;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gather;
+#[doc(hidden)]
+pub mod hangs;
 mod legacy_server;
 mod moment;
 pub mod names;

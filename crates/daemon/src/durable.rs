@@ -105,7 +105,21 @@ pub fn damaged(e: &io::Error) -> io::Error {
 
 /// The same error, with the path in front of the message.
 pub fn with_path(path: &Path, e: &io::Error) -> io::Error {
-    io::Error::new(e.kind(), format!("{}: {e}", path.display()))
+    let (message, number) = (format!("{}: {e}", path.display()), os_error(e));
+    io::Error::new(e.kind(), AtPath { message, number })
+}
+
+/// The error number of the operating system, also after [`with_path`].
+pub fn os_error(e: &io::Error) -> Option<i32> {
+    e.raw_os_error()
+        .or_else(|| e.get_ref()?.downcast_ref::<AtPath>()?.number)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct AtPath {
+    message: String,
+    number: Option<i32>,
 }
 
 fn parent(path: &Path) -> &Path {

@@ -17,8 +17,10 @@ use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::block_store::BlockStore;
+use super::blank::Blank;
+use super::block_store::{BlockStore, DiskFailure, Inventory, Space};
 use super::members::Members;
+use super::meta_servers;
 use super::orders::Orders;
 use super::owning_cluster::{ClusterCheck, OwningCluster};
 use super::rewrite::Rewriter;
@@ -31,6 +33,11 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which MetaServers of another cluster are checked again.
 const OTHER_CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The longest time between two heartbeats of a blank directory: an operator waits for it after its admission.
+const BLANK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two looks at a disk that has not said yet how much space it has.
+const SPACE_TICK: Duration = Duration::from_millis(500);
 
 /// Decides when the next heartbeat is sent.
 #[derive(Debug, Clone, Copy)]
@@ -65,6 +72,13 @@ impl HeartbeatSchedule {
     }
 }
 
+/// The part of a heartbeat that is about the disk.
+struct Report {
+    inventory: Inventory,
+    space: Space,
+    failure: Option<DiskFailure>,
+}
+
 /// The heartbeat task.
 pub(super) struct HeartbeatSender {
     pub id: String,
@@ -73,6 +87,9 @@ pub(super) struct HeartbeatSender {
     /// The failure domain. Empty: none.
     pub zone: String,
     pub source: Source,
+    /// The addresses in `--metaserver`.
+    pub metaservers: Vec<String>,
+    pub blank: Blank,
     pub tls: Tls,
     /// The answers to heartbeats have the keys.
     pub tickets: TicketKeys,
@@ -95,7 +112,9 @@ impl HeartbeatSender {
             client = self.connect(&mut outage) => client,
             _ = leave.wait_for(|leave| *leave) => return,
         };
+        let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
         tokio::select! {
+            never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},
             never = self.members.clone().follow(&client) => match never {},
             never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
             never = self.send_regularly(&client, outage) => match never {},
@@ -121,12 +140,24 @@ impl HeartbeatSender {
             changes.borrow_and_update();
             let mut blocks = 0;
             match self.send(client, &mut blocks).await {
+                Ok(answer) if answer.unregistered => {
+                    self.handle_answer(client, answer).await;
+                    // The next heartbeat registers this DataServer.
+                    if !self.blank.is_blank() {
+                        continue;
+                    }
+                }
                 Ok(answer) => {
                     outage.record_success();
                     self.handle_answer(client, answer).await;
                 }
                 Err(client::Error::FailedPrecondition(_)) if self.follow_new_epoch(client).await => continue,
                 Err(error) => outage.record_failure(&error),
+            }
+            if self.blank.is_blank() {
+                self.blank.refuse();
+                tokio::time::sleep_until(began + BLANK_INTERVAL.min(self.schedule.interval)).await;
+                continue;
             }
             self.pause(began, blocks, &mut changes).await;
         }
@@ -166,10 +197,11 @@ impl HeartbeatSender {
     }
 
     async fn send(&self, client: &Client, blocks: &mut usize) -> client::Result<HeartbeatResponse> {
-        let store = self.store.clone();
-        let state = tokio::task::spawn_blocking(move || (store.inventory(), store.space())).await;
-        let (inventory, space) = state.map_err(|e| client::Error::Unavailable(e.to_string()))?;
-        let space = space.map_err(|e| client::Error::Unavailable(e.to_string()))?;
+        let Report {
+            inventory,
+            space,
+            failure,
+        } = self.report().await;
         *blocks = inventory.good.len();
         let heartbeat = HeartbeatRequest {
             data_server_id: self.id.clone(),
@@ -183,6 +215,8 @@ impl HeartbeatSender {
             leaving: false,
             connection: 0,
             zone: self.zone.clone(),
+            disk_failure: failure.map(|failure| failure.why).unwrap_or_default(),
+            blank: self.blank.is_blank(),
         };
         // The client has its own timeout. This one is a safeguard.
         match timeout(HEARTBEAT_TIMEOUT * 2, client.heartbeat(heartbeat)).await {
@@ -191,9 +225,46 @@ impl HeartbeatSender {
         }
     }
 
+    /// What the disk has. A disk that fails or hangs must not prevent the heartbeat that says so.
+    async fn report(&self) -> Report {
+        let disk = self.store.disk();
+        if disk.failure().is_none() {
+            let store = self.store.clone();
+            let mut asked = tokio::task::spawn_blocking(move || (store.space(), store.disk().report()));
+            while disk.failure().is_none() {
+                match timeout(SPACE_TICK, &mut asked).await {
+                    Ok(Ok((Ok(space), (inventory, failure)))) => {
+                        return Report {
+                            inventory,
+                            space,
+                            failure,
+                        };
+                    }
+                    Ok(_) => break,
+                    Err(_) => (),
+                }
+            }
+        }
+        let (space, (inventory, failure)) = (self.store.no_space(), disk.report());
+        Report {
+            inventory,
+            space,
+            failure,
+        }
+    }
+
     /// Passes on the leader's orders. If the MetaServers belong to another cluster, waits until they belong
     /// to the right one.
     async fn handle_answer(&mut self, client: &Client, answer: HeartbeatResponse) {
+        // The name of the cluster must not get into a mount point.
+        if self
+            .store
+            .disk()
+            .failure()
+            .is_some_and(|failure| !failure.readable)
+        {
+            return;
+        }
         match self.owning_cluster.check(&answer.cluster_id) {
             Ok(ClusterCheck::Same) => {
                 let keys = answer.ticket_keys.into_iter();
@@ -202,6 +273,7 @@ impl HeartbeatSender {
                 self.members.set_old_data_servers(&answer.old_locations);
                 self.rewriter.write_anew(client, answer.rewrite_path);
                 self.orders.enqueue(answer.commands);
+                self.blank.accept();
             }
             Ok(ClusterCheck::Other { own }) => {
                 log::error!(

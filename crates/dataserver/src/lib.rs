@@ -4,10 +4,10 @@
 //!
 //! 1. [`settings`]: the command line
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
-//! 3. `members`, `peers`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
+//! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
 //! 4. `incoming`, `shares`, `admission`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
 //!    check of tickets, and the gRPC services
-//! 5. `identity`, `owning_cluster`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
+//! 5. `identity`, `owning_cluster`, `blank`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
 //! 8. `monitoring`: metrics, and whether this DataServer can serve
@@ -16,6 +16,7 @@
 //! process.
 
 mod admission;
+mod blank;
 pub mod block_store;
 mod direct_reads;
 mod fetch;
@@ -25,7 +26,9 @@ mod guard;
 mod heartbeat;
 mod identity;
 mod incoming;
+mod liveness;
 mod members;
+mod meta_servers;
 mod monitoring;
 mod orders;
 mod owning_cluster;
@@ -72,14 +75,17 @@ use tokio::time::{Instant, timeout};
 use tonic::server::NamedService;
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
+use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder as Reflection;
 
 use self::admission::Admission;
+use self::blank::Blank;
 use self::block_store::BlockStore;
 use self::direct_reads::DirectReads;
 use self::guard::Guard;
 use self::heartbeat::{HeartbeatSchedule, HeartbeatSender};
 use self::incoming::Connection;
+use self::liveness::HealthChecks;
 use self::members::Members;
 use self::monitoring::Monitor;
 use self::orders::Orders;
@@ -102,6 +108,9 @@ const MAX_CALLS: u32 = 1024;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 /// See [`COMPACTION_INTERVAL`].
 const COMPACTION_RATE: u64 = 32 << 20;
+
+/// The longest time between two probes of the disk. There is one for each heartbeat if these come more often.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A rescan takes at most one part in [`RESCAN_SHARE`] of the time.
 const RESCAN_SHARE: u32 = 20;
@@ -145,6 +154,7 @@ pub struct DataServer {
     addr: String,
     local_addr: SocketAddr,
     store: BlockStore,
+    blank: Blank,
     record: Recorder,
     stop_timeout: Duration,
     stop_serving: Option<oneshot::Sender<()>>,
@@ -171,7 +181,7 @@ impl DataServer {
     /// See [`StartError`].
     pub async fn start_for(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
-            (false, _) => Source::Servers(settings.metaservers.clone()),
+            (false, _) => Source::Servers(meta_servers::recall(&settings.data_dir, &settings.metaservers)),
             (true, false) => Source::Etcd(settings.etcd.clone()),
             (true, true) => return Err(StartError::NobodyToReportTo),
         };
@@ -231,7 +241,8 @@ impl DataServer {
             Some(_) if !tickets.are_needed() => TicketKeys::needed(),
             Some(_) | None => tickets,
         };
-        let service = Service::new(
+        let blank = Blank::new(owning_cluster.cluster().is_none() && store.counts() == (0, 0));
+        let mut service = Service::new(
             store.clone(),
             peers,
             settings.max_writes,
@@ -243,6 +254,7 @@ impl DataServer {
                 ..Guard::default()
             },
         );
+        service.blank = blank.clone();
         let surplus = service.guard.surplus.clone();
         let (stop_serving, stopped) = oneshot::channel();
         let services = [
@@ -285,6 +297,8 @@ impl DataServer {
             addr: addr.clone(),
             zone: settings.zone.clone(),
             source,
+            metaservers: settings.metaservers.clone(),
+            blank: blank.clone(),
             tls: tls.clone(),
             tickets,
             members,
@@ -298,6 +312,12 @@ impl DataServer {
         };
         let (stop_reporting, stop_requested) = watch::channel(false);
         let mut reporting = vec![tokio::spawn(sender.run(stop_requested.clone()))];
+        tasks.spawn(
+            store
+                .disk()
+                .clone()
+                .watch(settings.heartbeat_interval.min(PROBE_INTERVAL)),
+        );
         tasks.spawn(rescan(store.clone(), settings.rescan_interval));
         tasks.spawn(compact(store.clone()));
         if settings.scrub_rate > 0 {
@@ -322,6 +342,7 @@ impl DataServer {
             addr,
             local_addr,
             store,
+            blank,
             record,
             stop_timeout: settings.stop_timeout,
             stop_serving: Some(stop_serving),
@@ -355,6 +376,20 @@ impl DataServer {
     /// The block store.
     pub fn store(&self) -> &BlockStore {
         &self.store
+    }
+
+    /// Waits until a disk is mounted on the data directory while that is still blank. A new start then uses the disk.
+    pub fn disk_mounted(&self) -> impl Future<Output = ()> + use<> {
+        let (disk, blank) = (self.store.disk().clone(), self.blank.clone());
+        async move {
+            while blank.is_blank() {
+                if disk.is_replaced() {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+            std::future::pending().await
+        }
     }
 
     /// Waits until the server ends on its own, and returns the reason.
@@ -434,7 +469,7 @@ fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static, StartError> {
     let grpc_error = |e: tonic_reflection::server::Error| StartError::Grpc(e.to_string());
-    let (_, health) = tonic_health::server::health_reporter();
+    let health = HealthServer::new(HealthChecks::new(service.store.disk().clone()));
     let admission = Admission::new(
         service.memory.clone(),
         service.stall_timeout * CLIENT_TIMEOUT_FACTOR,

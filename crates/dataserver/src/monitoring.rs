@@ -1,4 +1,4 @@
-//! What a DataServer shows for monitoring: its metrics, and whether the cluster accepts its heartbeats.
+//! What a DataServer shows for monitoring: its metrics, and whether its disk works and the cluster accepts its heartbeats.
 
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
@@ -23,6 +23,7 @@ pub(super) struct Monitor {
 
 impl Monitored for Monitor {
     async fn check_ready(&self) -> Result<(), String> {
+        self.store.disk().check().map_err(|e| e.to_string())?;
         match &*self.problem.borrow() {
             None => Ok(()),
             Some(why) => Err(why.clone()),
@@ -43,6 +44,9 @@ impl Monitored for Monitor {
         let accepted = u64::from(self.problem.borrow().is_none());
         let help = "1 if the cluster accepted the last heartbeat";
         registry.register("heartbeat_accepted", help, ConstGauge::new(accepted));
+        let failed = u64::from(self.store.disk().failure().is_some());
+        let help = "1 if the disk takes no blocks: it has errors, is read-only, is not mounted, or hangs";
+        registry.register("disk_failed", help, ConstGauge::new(failed));
         let (good, corrupt) = self.store.counts();
         let help = "Blocks on this DataServer that can be read";
         registry.register("stored_blocks", help, ConstGauge::new(good as u64));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tonic::transport::Channel;
 
+use minfs_client::hangs::{self, HangDetector};
 use minfs_proto::address::{HostPort, InvalidAddress};
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
@@ -66,6 +67,7 @@ pub(super) struct Peers {
     pub old: OldServers,
     /// An address that a client names must be one of these.
     pub members: Members,
+    pub hangs: HangDetector,
 }
 
 impl Peers {
@@ -74,6 +76,7 @@ impl Peers {
             own_address: Arc::new(own_address),
             old: OldServers::default(),
             members,
+            hangs: HangDetector::new(tls.clone(), hangs::DISK),
             channels: Channels::new(tls, Role::DataServer, |endpoint| {
                 endpoint
                     .connect_timeout(CONNECT_TIMEOUT)

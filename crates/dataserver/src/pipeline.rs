@@ -2,7 +2,8 @@
 //!
 //! The service feeds a [`Pipeline`] with the data as they arrive. Each destination (a [`Sink`]) has its own
 //! task and a short queue; the queues share the bytes. The slowest destination sets the pace. A destination
-//! without progress for `stall_timeout` is dropped, so that it cannot block the others.
+//! without progress for `stall_timeout` is dropped, so that it cannot block the others. One that hangs is
+//! dropped after about a second, if enough others go on (`liveness`).
 //!
 //! Memory: a sink holds up to [`QUEUE`] pieces in its queue (the same ones for all sinks), plus [`BATCH`]
 //! bytes on the way to the disk, or a whole block that is small enough for a pack, or up to 1 MiB in hyper's buffers on the
@@ -19,14 +20,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
-use futures::future::join_all;
+use minfs_proto::blocks::QUORUM;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::block_store::BlockWriter;
+use super::liveness::Liveness;
 use super::peers::Peer;
 
 /// The queue length of a sink, in pieces.
@@ -51,14 +54,17 @@ pub(super) enum Failure {
     NoMember,
     #[error("no progress for {0:?}")]
     Stalled(Duration),
+    #[error("it hangs")]
+    Hangs,
     #[error("cancelled")]
     Cancelled,
 }
 
-/// Converts an error of the local disk, and logs it unless the disk is full.
+/// Converts an error of the local disk, and logs it unless the disk is full or known to take nothing.
 pub(super) fn disk_failure(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Failure::DiskFull(error.to_string()),
+        io::ErrorKind::ReadOnlyFilesystem => Failure::Disk(error.to_string()),
         _ => {
             log::warn!("disk error: {error}");
             Failure::Disk(error.to_string())
@@ -66,6 +72,7 @@ pub(super) fn disk_failure(error: &io::Error) -> Failure {
     }
 }
 
+#[derive(Clone)]
 enum Part {
     Data(Bytes),
     /// The block is complete and valid.
@@ -78,7 +85,8 @@ struct Sink {
     /// `None` when the sink accepts no more data.
     feed: Option<mpsc::Sender<Part>>,
     task: AbortOnDrop,
-    stalled: bool,
+    /// Why the pipeline has dropped it.
+    dropped: Option<Failure>,
 }
 
 /// A task that is aborted when its handle is dropped.
@@ -94,6 +102,7 @@ impl Drop for AbortOnDrop {
 pub(super) struct Pipeline {
     sinks: Vec<Sink>,
     stall_timeout: Duration,
+    liveness: Liveness,
 }
 
 /// The result at one destination.
@@ -104,10 +113,11 @@ pub(super) struct Outcome {
 }
 
 impl Pipeline {
-    pub fn new(stall_timeout: Duration) -> Pipeline {
+    pub fn new(stall_timeout: Duration, liveness: Liveness) -> Pipeline {
         Pipeline {
             sinks: Vec::new(),
             stall_timeout,
+            liveness,
         }
     }
 
@@ -140,7 +150,10 @@ impl Pipeline {
 
     /// Adds a destination that has failed already.
     pub fn add_failed(&mut self, addr: &str, failure: Failure) {
-        self.add(addr, |_| async { Err(failure) });
+        self.add(addr, |_| async { Err(Failure::Cancelled) });
+        if let Some(sink) = self.sinks.last_mut() {
+            sink.give_up(failure);
+        }
     }
 
     fn add<T>(&mut self, addr: &str, task: impl FnOnce(mpsc::Receiver<Part>) -> T)
@@ -152,31 +165,52 @@ impl Pipeline {
             addr: addr.to_owned(),
             feed: Some(feed),
             task: AbortOnDrop(tokio::spawn(task(receiver))),
-            stalled: false,
+            dropped: None,
         });
     }
 
     /// Sends data to every destination that still accepts some. Returns whether there is one.
     pub async fn feed(&mut self, data: &Bytes) -> bool {
-        let stall_timeout = self.stall_timeout;
-        join_all(
-            self.sinks
-                .iter_mut()
-                .map(|sink| sink.feed(Part::Data(data.clone()), stall_timeout)),
-        )
-        .await;
+        self.send(Part::Data(data.clone())).await;
         self.sinks.iter().any(|sink| sink.feed.is_some())
+    }
+
+    async fn send(&mut self, part: Part) {
+        let (mut took, mut full) = (0, Vec::new());
+        for (at, sink) in self.sinks.iter_mut().enumerate() {
+            match sink.feed.as_ref().map(|feed| feed.try_send(part.clone())) {
+                Some(Ok(())) => took += 1,
+                Some(Err(TrySendError::Full(_))) => full.push(at),
+                // The task has ended and returns the reason.
+                Some(Err(TrySendError::Closed(_))) | None => sink.feed = None,
+            }
+        }
+        let mut sends = Vec::new();
+        for sink in full.iter().map(|at| &self.sinks[*at]) {
+            let sent = sink.feed.as_ref().map(|feed| feed.send(part.clone()));
+            sends.extend(sent.map(|sent| (sink.addr.as_str(), timeout(self.stall_timeout, sent))));
+        }
+        let sent = self.liveness.join(sends, |sent| {
+            took + sent
+                .iter()
+                .filter(|sent| matches!(sent, Some(Ok(Ok(())))))
+                .count()
+                >= QUORUM
+        });
+        let sent = sent.await;
+        for (at, sent) in full.into_iter().zip(sent) {
+            match sent {
+                Some(Ok(Ok(()))) => (),
+                Some(Ok(Err(_))) => self.sinks[at].feed = None,
+                Some(Err(_)) => self.sinks[at].give_up(Failure::Stalled(self.stall_timeout)),
+                None => self.sinks[at].give_up(Failure::Hangs),
+            }
+        }
     }
 
     /// Marks the block as complete and waits for all destinations.
     pub async fn finish(mut self) -> Vec<Outcome> {
-        let stall_timeout = self.stall_timeout;
-        join_all(
-            self.sinks
-                .iter_mut()
-                .map(|sink| sink.feed(Part::End, stall_timeout)),
-        )
-        .await;
+        self.send(Part::End).await;
         self.outcomes().await
     }
 
@@ -190,39 +224,42 @@ impl Pipeline {
 
     async fn outcomes(self) -> Vec<Outcome> {
         let limit = self.stall_timeout * FINISH_TIMEOUT_FACTOR;
-        let outcomes = self
-            .sinks
-            .into_iter()
-            .map(|sink| sink.outcome(limit, self.stall_timeout));
-        join_all(outcomes).await
+        let addresses: Vec<String> = self.sinks.iter().map(|sink| sink.addr.clone()).collect();
+        let mut results = Vec::new();
+        for (addr, sink) in addresses.iter().zip(self.sinks) {
+            results.push((addr.as_str(), sink.result(limit)));
+        }
+        let results = self.liveness.join(results, |results| {
+            results
+                .iter()
+                .filter(|result| matches!(result, Some(Ok(()))))
+                .count()
+                >= QUORUM
+        });
+        let results = results.await;
+        let outcomes = addresses.into_iter().zip(results).map(|(addr, result)| Outcome {
+            addr,
+            result: result.unwrap_or(Err(Failure::Hangs)),
+        });
+        outcomes.collect()
     }
 }
 
 impl Sink {
-    async fn feed(&mut self, part: Part, stall_timeout: Duration) {
-        let Some(feed) = &self.feed else { return };
-        match timeout(stall_timeout, feed.send(part)).await {
-            Ok(Ok(())) => (),
-            // The task has ended and returns the reason.
-            Ok(Err(_)) => self.feed = None,
-            Err(_) => {
-                self.stalled = true;
-                self.feed = None;
-                self.task.0.abort();
-            }
-        }
+    fn give_up(&mut self, failure: Failure) {
+        self.dropped = Some(failure);
+        self.feed = None;
+        self.task.0.abort();
     }
 
-    async fn outcome(mut self, limit: Duration, stall_timeout: Duration) -> Outcome {
-        let result = match timeout(limit, &mut self.task.0).await {
-            _ if self.stalled => Err(Failure::Stalled(stall_timeout)),
+    async fn result(mut self, limit: Duration) -> Result<(), Failure> {
+        if let Some(failure) = self.dropped.take() {
+            return Err(failure);
+        }
+        match timeout(limit, &mut self.task.0).await {
             Ok(Ok(result)) => result,
             Ok(Err(ended)) => Err(Failure::Disk(ended.to_string())),
             Err(_) => Err(Failure::Stalled(limit)),
-        };
-        Outcome {
-            addr: self.addr.clone(),
-            result,
         }
     }
 }

@@ -10,6 +10,9 @@ use tokio::time::Instant;
 use super::block_store::{BlockStore, ReadError};
 use super::pipeline::BATCH;
 
+/// The time between two looks at a disk that cannot be read.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Limits the read rate.
 #[derive(Debug)]
 pub(super) struct Pace {
@@ -37,6 +40,9 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration) {
         let mut last = BlockId(0);
         let (mut read, mut damaged) = (0_u64, 0_u64);
         while let Some(block) = store.next_after(last) {
+            while store.disk().failure().is_some_and(|failure| !failure.readable) {
+                tokio::time::sleep(UNREADABLE_PAUSE).await;
+            }
             read += 1;
             damaged += u64::from(!scrub(&store, block, &pace).await);
             last = block;

@@ -24,9 +24,11 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
+use super::blank::Blank;
 use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
 use super::guard::{Guard, WriteOnce};
+use super::liveness::Liveness;
 use super::peers::Peers;
 use super::pipeline::{BATCH, Failure, Outcome, Pipeline, disk_failure};
 use super::shares::{Party, Share, Shares};
@@ -64,6 +66,8 @@ pub(super) struct Service {
     copies: Arc<Semaphore>,
     pub(super) stall_timeout: Duration,
     pub(super) guard: Guard,
+    pub(super) liveness: Liveness,
+    pub(super) blank: Blank,
 }
 
 impl Service {
@@ -77,6 +81,8 @@ impl Service {
     ) -> Service {
         let shares = |total, refusal| Shares::new(total, guard.tickets.are_needed(), refusal);
         Service {
+            liveness: Liveness::new(store.disk().clone(), &peers),
+            blank: Blank::default(),
             store,
             peers,
             memory: shares(
@@ -95,6 +101,7 @@ impl Service {
     /// The same for the port of old clients: `peers` are the others' ports for these.
     pub fn for_old_clients(&self, peers: Peers) -> Service {
         Service {
+            liveness: Liveness::new(self.store.disk().clone(), &peers),
             peers,
             guard: Guard {
                 tickets: TicketKeys::for_old_clients(),
@@ -133,9 +140,13 @@ impl Service {
         let allowed = once.limit.map(|limit| limit.bytes.into());
         let expected = metadata.length.or(allowed).unwrap_or(DEFAULT_BLOCK_SIZE);
         let own_address = &self.peers.own_address().advertised;
-        let mut pipeline = Pipeline::new(self.stall_timeout);
-        match (!once.is_stored()).then(|| self.store.write(block, expected)) {
+        let mut pipeline = Pipeline::new(self.stall_timeout, self.liveness.clone());
+        let accepted = self.blank.check().await;
+        match (!once.is_stored()).then(|| accepted.and_then(|()| self.store.write(block, expected))) {
             None => pipeline.add_stored(own_address),
+            Some(Ok(_)) if self.liveness.skips(own_address, &others) => {
+                pipeline.add_failed(own_address, Failure::Hangs)
+            }
             Some(Ok(writer)) => pipeline.add_local(own_address, writer),
             Some(Err(e)) => match disk_failure(&e) {
                 // Refuse before the client sends data, so that it can choose another DataServer.
@@ -148,6 +159,10 @@ impl Service {
         for addr in &others {
             if !self.peers.members.contains(addr) {
                 pipeline.add_failed(addr, Failure::NoMember);
+                continue;
+            }
+            if self.liveness.skips(addr, &others) {
+                pipeline.add_failed(addr, Failure::Hangs);
                 continue;
             }
             let peer = self
@@ -272,6 +287,8 @@ impl DataServerService for Service {
             let why = format!("source_address {source_address:?}: {}", Failure::NoMember);
             return Err(Status::permission_denied(why));
         }
+        let accepted = self.blank.check().await;
+        accepted.map_err(|e| Status::unavailable(e.to_string()))?;
         let _permit = permit(&self.copies, "blocks are being copied")?;
         let most = once.limit.map_or(MAX_BLOCK, |limit| limit.bytes.into());
         once.will_store(most);

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use minfs_proto::blocks::blocks_server::Blocks;
 use minfs_proto::blocks::{
-    MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, ReadResponse, ReadResult, WriteRequest,
-    WriteResponse, WriteResult,
+    MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, QUORUM, ReadRequest, ReadResponse, ReadResult,
+    WriteRequest, WriteResponse, WriteResult,
 };
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
@@ -190,40 +190,79 @@ impl SmallBlocks {
         self.0.peers.members.look_up(&addresses).await;
         let (stored, new): (Vec<usize>, Vec<usize>) =
             (0..blocks.len()).partition(|index| blocks[*index].once.is_stored());
-        let limit = self.0.stall_timeout * FINISH_TIMEOUT_FACTOR;
-        let own_address = &self.0.peers.own_address().advertised;
-        let data = new
-            .iter()
-            .map(|index| (blocks[*index].id, vec![blocks[*index].data.clone()]));
-        let own = timeout(limit, self.0.store.put_all(data.collect()));
-        let forwarded = for_others.iter().map(async |(addr, indices)| {
-            let copies = indices.iter().map(|index| copy_of(blocks[*index])).collect();
-            (
-                addr.to_string(),
-                indices.clone(),
-                self.forward(addr, copies, limit).await,
-            )
-        });
-        let (own, forwarded) = join(own, join_all(forwarded)).await;
-        let own = match own {
-            Ok(stored) => stored
+        let own_address = self.0.peers.own_address().advertised.as_str();
+        let mut places = vec![(own_address.to_owned(), new)];
+        places.extend(
+            for_others
                 .into_iter()
-                .map(|stored| stored.map_err(|e| disk_failure(&e)))
-                .collect(),
-            Err(_) => vec![Err(Failure::Stalled(limit)); new.len()],
-        };
-        let kept = vec![Ok(()); stored.len()];
-        let here = [
-            (own_address.clone(), new, own),
-            (own_address.clone(), stored, kept),
-        ];
-        for (addr, indices, results) in here.into_iter().chain(forwarded) {
+                .map(|(addr, indices)| (addr.to_owned(), indices)),
+        );
+        let mut work = Vec::new();
+        for (addr, indices) in &places {
+            let its = indices.iter().map(|index| &*blocks[*index]);
+            let is_skipped = its
+                .clone()
+                .all(|block| self.0.liveness.skips(addr, &block.others));
+            work.push((
+                addr.as_str(),
+                self.store_at(addr, its.map(copy_of).collect(), is_skipped),
+            ));
+        }
+        let count = blocks.len();
+        let results = self.0.liveness.join(work, |results| {
+            // For each block: how many have it, and whether somebody still works on it.
+            let mut copies = vec![(0, false); count];
+            stored.iter().for_each(|index| copies[*index].0 += 1);
+            for ((_, indices), results) in places.iter().zip(results) {
+                for (at, index) in indices.iter().enumerate() {
+                    match results {
+                        Some(results) => copies[*index].0 += usize::from(results[at].is_ok()),
+                        None => copies[*index].1 = true,
+                    }
+                }
+            }
+            copies.iter().all(|(copies, waits)| *copies >= QUORUM || !waits)
+        });
+        let results = results.await;
+        let kept = Some(vec![Ok(()); stored.len()]);
+        let kept = ((own_address.to_owned(), stored), kept);
+        for ((addr, indices), results) in std::iter::once(kept).chain(places.into_iter().zip(results)) {
+            let results = results.unwrap_or_else(|| vec![Err(Failure::Hangs); indices.len()]);
             for (index, result) in indices.into_iter().zip(results) {
                 let addr = addr.clone();
                 blocks[index].outcomes.push(Outcome { addr, result });
             }
         }
         Ok(())
+    }
+
+    /// Stores blocks on this DataServer or on another one. Returns a result for each.
+    async fn store_at(
+        &self,
+        addr: &str,
+        blocks: Vec<NewBlock>,
+        is_skipped: bool,
+    ) -> Vec<Result<(), Failure>> {
+        let (count, limit) = (blocks.len(), self.0.stall_timeout * FINISH_TIMEOUT_FACTOR);
+        if is_skipped {
+            return vec![Err(Failure::Hangs); count];
+        }
+        if addr != self.0.peers.own_address().advertised {
+            return self.forward(addr, blocks, limit).await;
+        }
+        if let Err(e) = self.0.blank.check().await {
+            return vec![Err(disk_failure(&e)); count];
+        }
+        let data = blocks
+            .into_iter()
+            .map(|block| (BlockId(block.id), vec![block.data]));
+        match timeout(limit, self.0.store.put_all(data.collect())).await {
+            Ok(stored) => stored
+                .into_iter()
+                .map(|stored| stored.map_err(|e| disk_failure(&e)))
+                .collect(),
+            Err(_) => vec![Err(Failure::Stalled(limit)); count],
+        }
     }
 
     /// Sends blocks to another DataServer. Returns a result for each.
@@ -260,7 +299,7 @@ impl SmallBlocks {
             ticket: block.ticket,
             ..WriteBlockMetadata::default()
         };
-        let mut pipeline = Pipeline::new(self.0.stall_timeout);
+        let mut pipeline = Pipeline::new(self.0.stall_timeout, self.0.liveness.clone());
         pipeline.add_replica(addr, peer, &metadata);
         let mut data = block.data;
         while !data.is_empty() && pipeline.feed(&data.split_to(data.len().min(CHUNK))).await {}
@@ -278,7 +317,7 @@ fn check_count(blocks: usize) -> Result<(), Status> {
     }
 }
 
-/// The block for another DataServer, which does not forward it.
+/// The block for one DataServer, which does not forward it.
 fn copy_of(block: &Accepted<'_>) -> NewBlock {
     NewBlock {
         id: block.id.0,

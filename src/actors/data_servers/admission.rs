@@ -170,12 +170,15 @@ impl Handler<AdmitDataServer> for DataServersActor {
     type Result = ResponseActFuture<Self, Result<(), HeartbeatError>>;
 
     fn handle(&mut self, request: AdmitDataServer, _: &mut Context<Self>) -> Self::Result {
-        let Some(view) = &self.view else {
-            return Box::pin(fut::err(HeartbeatError::NotLeader));
-        };
         let servers = match self.servers() {
             Ok(servers) => servers,
             Err(error) => return Box::pin(fut::err(HeartbeatError::Unavailable(error.to_string()))),
+        };
+        if self.admit_blank(&request.name, &servers) {
+            return Box::pin(fut::ok(()));
+        }
+        let Some(view) = &self.view else {
+            return Box::pin(fut::err(HeartbeatError::NotLeader));
         };
         let named = |known: &&DataServer| known.id == request.name || known.addr == request.name;
         // The newest record first: an older one may have the same address.

@@ -62,6 +62,8 @@ pub(super) struct Contact {
     pub left: bool,
     /// The space that it reported.
     pub space: Space,
+    /// Its disk has failed, or is not mounted.
+    pub without_disk: bool,
 }
 
 impl Contact {
@@ -73,6 +75,7 @@ impl Contact {
             connection: 0,
             left: false,
             space: Space::default(),
+            without_disk: false,
         }
     }
 }
@@ -107,6 +110,9 @@ impl Contacts {
         let may_take = |known: &DataServer| known.own_from.is_some() && known.mode != ServerMode::Draining;
         for (known, place) in servers.iter().zip(places).filter(|(known, _)| may_take(known)) {
             let contact = current.and_then(|_| self.heard.get(&known.server));
+            if contact.is_some_and(|contact| contact.without_disk) {
+                continue;
+            }
             let last = match contact {
                 Some(contact) => LastHeartbeat::At(contact.at),
                 None => LastHeartbeat::NoneSince(current.map_or(now, |leadership| leadership.since)),

@@ -106,6 +106,9 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         if self.view.is_none() {
             return Box::pin(fut::err(HeartbeatError::NotLeader));
         }
+        if received.blank {
+            return Box::pin(fut::ready(self.check_blank(&received).map(|()| Vec::new())));
+        }
         let heartbeat = Heartbeat::take(&mut received, Instant::now());
         let record = self.record_of(&received.id, &received.addr);
         if let Ok(Record::Current(server)) = record {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
@@ -33,6 +33,27 @@ pub struct LeaderView {
     pub rewrites: Rewrites,
     /// DataServers that are refused because another one has the same id or address.
     pub conflicts: Conflicts,
+    /// Empty data directories, by the DataServer whose id or address they have.
+    pub blank: BTreeMap<ServerId, BlankDirectory>,
+}
+
+/// An empty data directory in the place of a registered DataServer.
+pub struct BlankDirectory {
+    /// The id in it, which may be a new one.
+    pub id: String,
+    /// `host:port`.
+    pub addr: String,
+    /// When its last heartbeat arrived.
+    pub seen: Instant,
+    /// An operator has said that the disk is new.
+    pub admitted: bool,
+}
+
+impl BlankDirectory {
+    /// Whether its last heartbeat is younger than `lasts`.
+    pub fn is_current(&self, now: Instant, lasts: Duration) -> bool {
+        now.saturating_duration_since(self.seen) < lasts
+    }
 }
 
 /// The last block report of one DataServer.
@@ -40,6 +61,7 @@ pub struct LeaderView {
 pub struct LastReport {
     report: BlockReport,
     at_ms: i64,
+    disk_failure: Option<String>,
 }
 
 /// The part of a heartbeat that the leader keeps.
@@ -56,6 +78,8 @@ pub struct Heartbeat {
     pub space: Space,
     /// See [`HeartbeatReceived::connection`].
     pub connection: u64,
+    /// See [`HeartbeatReceived::disk_failure`].
+    pub disk_failure: Option<String>,
 }
 
 impl Heartbeat {
@@ -71,6 +95,7 @@ impl Heartbeat {
                 total: received.total_capacity,
             },
             connection: received.connection,
+            disk_failure: received.disk_failure.take(),
         }
     }
 }
@@ -90,6 +115,11 @@ impl LastReport {
     pub fn at_ms(&self) -> i64 {
         self.at_ms
     }
+
+    /// See [`HeartbeatReceived::disk_failure`].
+    pub fn disk_failure(&self) -> Option<String> {
+        self.disk_failure.clone()
+    }
 }
 
 impl LeaderView {
@@ -105,6 +135,7 @@ impl LeaderView {
             orders,
             rewrites: Rewrites::default(),
             conflicts: Conflicts::default(),
+            blank: BTreeMap::new(),
         }
     }
 
@@ -141,6 +172,14 @@ impl LeaderView {
         })
     }
 
+    /// A DataServer runs without its disk. It has left, and gets no new blocks even if too few others are there.
+    pub fn lost_disk(&mut self, server: ServerId) {
+        self.contacts.send_modify(|contacts| {
+            let contact = contacts.heard.entry(server).or_insert(Contact::new(self.since));
+            (contact.left, contact.without_disk) = (true, true);
+        });
+    }
+
     /// Whether a DataServer has left since its last heartbeat.
     pub fn has_left(&self, server: ServerId) -> bool {
         self.contact(server).is_some_and(|contact| contact.left)
@@ -149,6 +188,7 @@ impl LeaderView {
     /// Keeps a heartbeat. Returns whether its report may call for upkeep:
     /// - a replica is gone, and no order removed it;
     /// - a replica is damaged;
+    /// - the disk has failed, or works again;
     /// - a copy that was ordered has arrived;
     /// - it is the first report of a DataServer with blocks.
     ///
@@ -162,15 +202,27 @@ impl LeaderView {
                 connection: heartbeat.connection,
                 left: false,
                 space: heartbeat.space,
+                without_disk: heartbeat.disk_failure.is_some(),
             };
             contacts.heard.insert(server, contact);
             contacts.withdrawn.remove(&server);
         });
+        self.blank.remove(&server);
         let first = !self.reports.contains_key(&server);
         let last = self.reports.entry(server).or_default();
         last.at_ms = heartbeat.at_ms;
         let change = last.report.replace(&heartbeat.blocks, heartbeat.corrupt);
-        if !first && change.is_none() {
+        let disk_changed = last.disk_failure.is_some() != heartbeat.disk_failure.is_some();
+        last.disk_failure = heartbeat.disk_failure;
+        match &last.disk_failure {
+            _ if !disk_changed => (),
+            Some(why) => {
+                log::error!("the disk of DataServer number {server} has failed: {why:?}");
+                self.orders.disk_failed(server);
+            }
+            None => log::warn!("the disk of DataServer number {server} works again"),
+        }
+        if !first && !disk_changed && change.is_none() {
             return false;
         }
         log::debug!(
@@ -181,7 +233,7 @@ impl LeaderView {
         );
         let mut removed = change.removed.iter();
         let lost = removed.any(|&block| !self.orders.has_ordered_removal(server, BlockId(block)));
-        let worse = lost || change.corrupted > 0;
+        let worse = lost || disk_changed || change.corrupted > 0;
         if worse {
             self.orders.drop_surplus();
         }

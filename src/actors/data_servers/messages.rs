@@ -58,6 +58,10 @@ pub struct HeartbeatReceived {
     pub of_this_cluster: bool,
     /// The number of the connection that the heartbeat came over. 0: none.
     pub connection: u64,
+    /// Why its disk takes no blocks, as it says; `None`: it works.
+    pub disk_failure: Option<String>,
+    /// Whether its data directory is empty, and no cluster has accepted it.
+    pub blank: bool,
 }
 
 /// A DataServer stops, or its connection has ended: it gets no new blocks until its next heartbeat. Gateways forward
@@ -72,7 +76,7 @@ pub struct DataServerLeft {
     pub connection: Option<u64>,
 }
 
-/// An operator allows a DataServer to take blocks although it has blocks of another cluster.
+/// An operator allows a DataServer to take blocks although it has blocks of another cluster, or an empty data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), HeartbeatError>")]
 pub struct AdmitDataServer {
@@ -173,7 +177,8 @@ impl From<&DataServerReports> for ReplicaMap {
             takes_blocks: report.takes_blocks,
             free_space: (report.total_capacity > 0).then_some(report.free_space),
             place,
-            draining: report.mode == ServerMode::Draining,
+            // A disk that only reads may stop that, too.
+            draining: report.mode == ServerMode::Draining || report.disk_failure.is_some(),
             blocks: report.blocks.clone(),
             corrupt: report.corrupt.clone(),
             own_from: report.own_from,
@@ -219,6 +224,10 @@ pub struct DataServerReport {
     pub mode: ServerMode,
     /// How many blocks of another cluster it has.
     pub foreign_blocks: u64,
+    /// See [`HeartbeatReceived::disk_failure`].
+    pub disk_failure: Option<String>,
+    /// Whether it has started with an empty data directory, and is refused.
+    pub blank: bool,
 }
 
 /// Check the health of all DataServers. Sent by the scheduler.

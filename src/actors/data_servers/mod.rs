@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `heartbeats` | takes a heartbeat, and answers it with orders |
 //! | `registration`, `admission` | registers a DataServer, or refuses it |
+//! | `blank` | refuses an empty data directory in the place of a registered DataServer |
 //! | `decisions` | records zones, and what operators decide |
 //! | [`health`], `health_check` | says which DataServers are alive, and records who is not |
 //! | [`allocation`], `leaving` | publishes which DataServers take new blocks |
@@ -24,6 +25,7 @@
 
 mod admission;
 pub mod allocation;
+mod blank;
 pub mod block_report;
 mod decisions;
 pub mod health;

@@ -58,6 +58,8 @@ impl DataServersActor {
         });
         let held: usize = all.iter().map(|list| list.len()).sum();
         let [blocks, corrupt] = all.map(|list| own_part(list, known.own_from));
+        let disk_failure = reported.and_then(LastReport::disk_failure);
+        let blank = view.blank.get(&known.server);
         DataServerReport {
             server: known.server,
             reported_ms: reported.map(LastReport::at_ms),
@@ -66,6 +68,8 @@ impl DataServersActor {
             blocks,
             corrupt,
             takes_blocks: known.own_from.is_some()
+                && disk_failure.is_none()
+                && blank.is_none()
                 && known.mode == ServerMode::Normal
                 && timeouts.takes_blocks(known.status, last, space, self.settings.block_size, now),
             free_space: space.free,
@@ -77,6 +81,9 @@ impl DataServersActor {
             zone: known.zone,
             id: known.id,
             addr: known.addr,
+            disk_failure,
+            blank: blank
+                .is_some_and(|blank| !blank.admitted && blank.is_current(now, timeouts.heartbeat_timeout)),
         }
     }
 

@@ -23,6 +23,9 @@ use crate::domain::tables::ReadTables;
 /// The longest id of a DataServer, and the longest name of a zone, in bytes. The state keeps them for ever.
 const MAX_SERVER_ID_BYTES: usize = 255;
 
+/// How much is kept of what a DataServer says about its disk, in characters.
+const MAX_DISK_FAILURE_CHARS: usize = 500;
+
 /// Takes a heartbeat and returns the orders for its DataServer.
 pub(super) async fn receive(
     backend: &Arc<Backend>,
@@ -81,10 +84,19 @@ pub(super) async fn receive(
         addr_is_derived: addr != request.data_server_addr,
         of_this_cluster,
         connection: request.connection,
+        disk_failure: (!request.disk_failure.is_empty()).then(|| {
+            request
+                .disk_failure
+                .chars()
+                .take(MAX_DISK_FAILURE_CHARS)
+                .collect()
+        }),
+        blank: request.blank,
         addr,
     };
     let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
     let mut response = response(cluster_id, orders);
+    response.unregistered = request.blank;
     add_tickets(backend, &id, &mut response)?;
     Ok(response)
 }

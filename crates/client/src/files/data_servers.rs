@@ -28,6 +28,7 @@ use super::hash::BlockData;
 use super::reader::Payload;
 use super::small_blocks::SmallBlocks;
 use crate::Client;
+use crate::hangs::{self, HangDetector};
 use crate::retry::describe;
 
 /// Limit for opening a connection.
@@ -69,6 +70,8 @@ pub(super) struct DataServers {
     single_calls: Semaphore,
     /// These know no direct reads.
     without_direct_reads: OldServers,
+    /// Asks only whether the process answers. A DataServer whose disk hangs forwards the block all the same.
+    pub(super) hangs: HangDetector,
     /// Secures the connections, and renews tickets.
     client: Client,
     stall: Duration,
@@ -81,6 +84,7 @@ impl DataServers {
             connections: Mutex::default(),
             old: OldServers::default(),
             without_direct_reads: OldServers::default(),
+            hangs: HangDetector::new(client.options().tls.clone(), hangs::PROCESS),
             client,
             stall,
         }

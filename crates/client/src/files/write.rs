@@ -4,12 +4,16 @@
 //! A block counts as written when two DataServers have it (one, if the replication is 1). With fewer copies,
 //! the loss of one machine could lose an acknowledged file. The servers' upkeep creates the missing replicas
 //! later.
+//!
+//! The first round leaves out a DataServer that hangs, if enough others answer. Later rounds wait for all, so a DataServer that
+//! only seems to hang fails no write.
 
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read};
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use futures::{TryStreamExt, stream};
 use minfs_proto::blocks::{MAX_INLINE_BYTES, QUORUM};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART};
@@ -22,6 +26,7 @@ use super::open_writes::OpenWrite;
 use super::reader::{ContentReader, Payload};
 use super::{Files, Progress, TransferError, joined};
 use crate::Error;
+use crate::hangs::{HangDetector, INTERVAL};
 
 /// Content whose size is not known is written in parts. The first has this many bytes, and each later one as many as all
 /// before it, so there are few. Content of less than a 64th of it is read before it is written, so that its allocation has
@@ -327,7 +332,7 @@ impl Files {
             if round > 0 {
                 tokio::time::sleep(self.options.pause * round).await;
             }
-            write.round(quorum).await;
+            write.round(quorum, round == 0).await;
             if write.stored_on.len() >= quorum {
                 return Ok(replication - write.stored_on.len());
             }
@@ -363,10 +368,14 @@ struct BlockWrite<'a> {
 
 impl BlockWrite<'_> {
     /// Sends the block to one DataServer after the other until enough have stored it.
-    async fn round(&mut self, quorum: usize) {
+    async fn round(&mut self, quorum: usize, is_first: bool) {
         self.errors.clear();
         let mut waiting = self.block.locations.clone();
         waiting.retain(|addr| !self.stored_on.contains(addr));
+        let hangs = &self.files.data_servers.hangs;
+        if is_first && waiting.iter().filter(|addr| !hangs.is_hanging(addr)).count() >= quorum {
+            waiting.retain(|addr| !hangs.is_hanging(addr));
+        }
         // An old DataServer cannot forward to those that need encryption.
         waiting.sort_by_key(|addr| self.block.old_locations.contains(addr));
         self.files.data_servers.failed_last(&mut waiting);
@@ -374,7 +383,12 @@ impl BlockWrite<'_> {
         // first one once.
         let mut ask_each = false;
         while self.stored_on.len() < quorum && !ask_each && !waiting.is_empty() {
-            let answer = self.send(&waiting[0], &waiting).await;
+            let may_leave_out = is_first && waiting.len() > quorum;
+            let answer = tokio::select! {
+                biased;
+                answer = self.send(&waiting[0], &waiting) => answer,
+                () = first_hangs(hangs, &waiting, quorum), if may_leave_out => None,
+            };
             match answer {
                 Some((true, _)) => self.stored_on.extend(waiting.drain(..)),
                 // The answer names no replica, or an unknown one.
@@ -428,6 +442,20 @@ impl BlockWrite<'_> {
         log::debug!("block {} to {addr}: {message}", self.block.id);
         self.files.data_servers.mark_failed(addr);
         self.errors.push(format!("{addr}: {message}"));
+    }
+}
+
+/// Returns when the first of these DataServers hangs while `quorum` others answer. If all are silent, the fault is probably
+/// here: a busy machine, or a full network.
+async fn first_hangs(hangs: &HangDetector, addresses: &[String], quorum: usize) {
+    loop {
+        hangs.until_hanging(&addresses[0]).await;
+        let others = join_all(addresses[1..].iter().map(|addr| hangs.check(addr))).await;
+        if others.into_iter().filter(|answers| *answers).count() >= quorum && hangs.is_hanging(&addresses[0])
+        {
+            return;
+        }
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

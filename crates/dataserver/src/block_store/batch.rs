@@ -105,12 +105,16 @@ impl BlockStore {
     /// Deletes blocks, damaged or not. Returns for each one whether it existed, in the same order. Needs a tokio runtime.
     ///
     /// Small blocks share a flush. The deletion of a block with its own file is not flushed: after a power failure the
-    /// block may exist again, and the leader repeats the order.
+    /// block may exist again, and the leader repeats the order. A failed disk deletes nothing, and stops reporting the blocks.
     ///
     /// # Errors
     /// Those of the operating system, with the file name.
     pub async fn delete_all(&self, blocks: Vec<BlockId>) -> Vec<io::Result<bool>> {
         let store = self.inner.clone();
+        if let failed @ Err(_) = store.disk.check() {
+            store.disk.give_up(&blocks);
+            return blocks.iter().map(|_| copy(&failed).map(|()| false)).collect();
+        }
         let packed: Vec<bool> = {
             let index = store.index();
             let packed = |block: &BlockId| matches!(index.get(*block), Some(State::Packed(_)));

@@ -45,10 +45,12 @@ impl Inner {
         )?;
         drop(index);
         // A good block has replaced a damaged one, and a crash prevented the removal of the damaged file.
-        for block in twice {
-            remove(&self.layout.file(block, Kind::Corrupt))?;
+        if self.disk.failure().is_none() {
+            for block in twice {
+                remove(&self.layout.file(block, Kind::Corrupt))?;
+            }
+            self.remove_replaced()?;
         }
-        self.remove_replaced()?;
         // The file was truncated. The reader detects and reports it.
         for block in short {
             let _ = self.check_footer(block);
@@ -72,11 +74,23 @@ impl Inner {
             self.replace_packed(block, state, &folder)
                 .inspect_err(|_| _ = remove(&target))?
         };
-        durable::sync_dir(&folder)?;
+        let flushed = durable::sync_dir(&folder);
         if changed {
+            if flushed.is_err() {
+                self.retract(block);
+            }
             self.blocks.changed();
         }
-        Ok(())
+        flushed
+    }
+
+    /// Removes a new block whose name may not be durable. It must not be reported, nor pass for stored at the next attempt.
+    fn retract(&self, block: BlockId) {
+        let _lock = self.lock(block);
+        self.set_file(block, None);
+        if remove(&self.layout.file(block, Kind::Good)).is_err() {
+            self.index().replaced.push(block);
+        }
     }
 
     /// Sets the state of a block whose file is in place. If the block is in a pack, it is removed from there. Returns
@@ -109,30 +123,38 @@ impl Inner {
             if self.is_closed() || matches!(state, Some(State::File(_) | State::Corrupt)) {
                 continue;
             }
-            let good = remove(&self.layout.file(block, Kind::Good))?;
-            if good | remove(&self.layout.file(block, Kind::Corrupt))? {
-                durable::sync_dir(&self.layout.folder(block))?;
-            }
+            let removed = self.disk.write(|| {
+                let good = remove(&self.layout.file(block, Kind::Good))?;
+                match good | remove(&self.layout.file(block, Kind::Corrupt))? {
+                    true => durable::sync_dir(&self.layout.folder(block)),
+                    false => Ok(()),
+                }
+            });
+            removed.inspect_err(|_| self.index().replaced.push(block))?;
         }
     }
 
     /// Deletes the file of a block. Returns whether it existed.
     pub(super) fn delete_file(&self, block: BlockId) -> io::Result<bool> {
         let _lock = self.lock(block);
-        let good = remove(&self.layout.file(block, Kind::Good))?;
-        let corrupt = remove(&self.layout.file(block, Kind::Corrupt))?;
-        self.set_file(block, None);
-        Ok(good || corrupt)
+        self.disk.write(|| {
+            self.disk.check_directory()?;
+            let good = remove(&self.layout.file(block, Kind::Good))?;
+            let corrupt = remove(&self.layout.file(block, Kind::Corrupt))?;
+            self.set_file(block, None);
+            Ok(good || corrupt)
+        })
     }
 
     /// Updates the index if the file of a block is gone.
     pub(super) fn mark_missing(&self, block: BlockId) {
         let _lock = self.lock(block);
-        let there = |kind| self.layout.file(block, kind).exists();
+        let there = |kind| self.layout.file(block, kind).try_exists();
         match (there(Kind::Good), there(Kind::Corrupt)) {
-            (true, _) => (),
-            (false, true) => self.set_file(block, Some(State::Corrupt)),
-            (false, false) => self.set_file(block, None),
+            _ if self.disk.check_directory().is_err() => (),
+            (Ok(true) | Err(_), _) | (_, Err(_)) => (),
+            (Ok(false), Ok(true)) => self.set_file(block, Some(State::Corrupt)),
+            (Ok(false), Ok(false)) => self.set_file(block, None),
         }
     }
 
@@ -161,7 +183,11 @@ impl Inner {
         }
         log::warn!("block {block} is damaged and will not be served: {damage}");
         let path = self.layout.file(block, Kind::Corrupt);
-        let kept = durable::create_dir_all(&self.layout.folder(block))
+        let kept = self
+            .disk
+            .check()
+            .and_then(|()| self.disk.check_directory())
+            .and_then(|()| durable::create_dir_all(&self.layout.folder(block)))
             .and_then(|()| durable::replace_file(&path, &pack.read_damaged(place)));
         let removal = Change::Remove {
             only: Some(place),

@@ -78,7 +78,7 @@ pub(super) struct Index {
     corrupt: usize,
     /// The packs by their number. Every packed block is in one of them.
     pub packs: BTreeMap<u32, Pack>,
-    /// Blocks that are in a pack now and whose old files must be removed.
+    /// Blocks whose files must be removed: they are in a pack now, or their flush has failed.
     pub replaced: Vec<BlockId>,
 }
 

@@ -24,7 +24,16 @@ pub(super) enum Kind {
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
 /// What a data directory has.
-pub(super) const ENTRIES: [&str; 6] = ["lock", "id", "cluster", "blocks", "packs", "tmp"];
+pub(super) const ENTRIES: [&str; 8] = [
+    "lock",
+    "id",
+    "cluster",
+    "metaservers",
+    super::disk::PROBE,
+    "blocks",
+    "packs",
+    "tmp",
+];
 
 /// The subdirectories of a data directory.
 #[derive(Debug)]

@@ -10,6 +10,7 @@
 //! - `rescan`: finds changes that other programs made to the files
 //! - `index`, `sorted`: the list of blocks, in memory
 //! - `space`: the free disk space
+//! - `disk`: whether the disk works
 //!
 //! Functions that are not `async` block, except for [`BlockStore::write`] and those that only ask the index.
 //! Asynchronous callers use `spawn_blocking` for them. The service, the orders, the scrubber and the heartbeats use this
@@ -23,6 +24,7 @@
 //!   another program changed the directory.
 
 mod batch;
+mod disk;
 mod files;
 mod footer;
 mod index;
@@ -48,6 +50,7 @@ use minfs_proto::ids::BlockId;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+pub(crate) use self::disk::{Disk, DiskFailure};
 pub use self::footer::{CHUNK, Damage, MAX_BLOCK};
 pub use self::index::Inventory;
 use self::index::{Blocks, Index, State};
@@ -85,6 +88,9 @@ struct Inner {
     packed_below: u64,
     /// The size of a full pack in bytes.
     pack_size: u32,
+    /// The size of the disk at the start, in bytes.
+    total: u64,
+    disk: Arc<Disk>,
     blocks: Arc<Blocks>,
     packs: Packs,
     /// See [`Inner::lock`].
@@ -101,6 +107,7 @@ impl BlockStore {
     /// Opens a data directory: creates it if it is missing, removes partial files of an earlier crash, and
     /// lists the blocks. It does not read the data of the blocks, except for those in the newest pack after a crash.
     /// `reserve` is the disk space to keep free, in bytes; `None`: the default. It is at least the size of a pack.
+    /// On a read-only file system the blocks can be read, and the disk counts as failed.
     ///
     /// # Errors
     /// Another process uses the directory, or an error of the operating system, with the file name.
@@ -116,16 +123,24 @@ impl BlockStore {
         pack_size: Option<u32>,
     ) -> io::Result<BlockStore> {
         let layout = Layout::new(dir);
-        durable::create_dir_all(dir)?;
-        let process_lock = durable::lock_directory(dir)?;
-        minfs_daemon::private::close_data_directory(dir, &layout::ENTRIES);
-        durable::create_dir_all(&layout.blocks)?;
-        durable::create_dir_all(&layout.temporary)?;
-        files::clear(&layout.temporary)?;
+        let (process_lock, read_only) = match prepare(dir, &layout) {
+            Ok(lock) => (lock, None),
+            Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem && layout.blocks.is_dir() => {
+                let lock = File::open(dir.join("lock"))?;
+                lock.try_lock()
+                    .map_err(|_| io::Error::other(format!("data directory {} is in use", dir.display())))?;
+                (lock, Some(e))
+            }
+            Err(e) => return Err(e),
+        };
         let total = space(dir, reserve)?.total;
         let pack_size = pack_size.unwrap_or_else(|| space::pack_size(total));
         let blocks = Arc::<Blocks>::default();
-        let (packs, damaged) = Packs::open(dir, blocks.clone(), pack_size)?;
+        let disk = Arc::new(Disk::new(dir, blocks.clone())?);
+        if let Some(e) = read_only {
+            disk.fail(e.to_string(), true);
+        }
+        let (packs, damaged) = Packs::open(dir, blocks.clone(), disk.clone(), pack_size)?;
         let store = BlockStore {
             inner: Arc::new(Inner {
                 dir: dir.to_owned(),
@@ -133,6 +148,8 @@ impl BlockStore {
                 reserve: space::reserve(total, reserve).max(pack_size.into()),
                 packed_below,
                 pack_size,
+                total,
+                disk,
                 blocks,
                 packs,
                 stripes: [(); STRIPES].map(Mutex::new),
@@ -153,6 +170,11 @@ impl BlockStore {
     /// The data directory.
     pub fn dir(&self) -> &Path {
         &self.inner.dir
+    }
+
+    /// The health of the disk.
+    pub(crate) fn disk(&self) -> &Arc<Disk> {
+        &self.inner.disk
     }
 
     /// All blocks at this moment.
@@ -188,19 +210,31 @@ impl BlockStore {
         self.inner.flushes.clone()
     }
 
-    /// The disk space.
+    /// The disk space. A failed disk is not asked, and has no free space.
     ///
     /// # Errors
     /// Those of the operating system.
     pub fn space(&self) -> io::Result<Space> {
-        self.inner.space()
+        match self.inner.disk.failure() {
+            Some(_) => Ok(self.no_space()),
+            None => self.inner.space(),
+        }
+    }
+
+    /// The disk space of a disk that takes nothing.
+    pub(crate) fn no_space(&self) -> Space {
+        Space {
+            total: self.inner.total,
+            free: 0,
+        }
     }
 
     /// Starts to write a block of `expected` bytes, after a check of the free disk space. An existing block
     /// with this id stays until the new one is complete. Does not wait for the disk.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] when the disk is nearly full, and those of the operating system.
+    /// [`io::ErrorKind::StorageFull`] when the disk is nearly full, [`io::ErrorKind::ReadOnlyFilesystem`] when it has
+    /// failed, and those of the operating system.
     pub fn write(&self, block: BlockId, expected: u64) -> io::Result<BlockWriter> {
         BlockWriter::begin(self.inner.clone(), block, expected)
     }
@@ -227,7 +261,10 @@ impl BlockStore {
     /// # Errors
     /// Those of the operating system.
     pub fn compact(&self) -> io::Result<Option<Compaction>> {
-        Compaction::begin(self.inner.clone())
+        match self.inner.disk.failure() {
+            Some(_) => Ok(None),
+            None => Compaction::begin(self.inner.clone()),
+        }
     }
 
     /// The bytes in packs, and how many of them belong to blocks that exist.
@@ -274,6 +311,17 @@ impl Inner {
     fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
+}
+
+/// Creates and locks a data directory, and removes partial files.
+fn prepare(dir: &Path, layout: &Layout) -> io::Result<File> {
+    durable::create_dir_all(dir)?;
+    let process_lock = durable::lock_directory(dir)?;
+    minfs_daemon::private::close_data_directory(dir, &layout::ENTRIES);
+    durable::create_dir_all(&layout.blocks)?;
+    durable::create_dir_all(&layout.temporary)?;
+    files::clear(&layout.temporary)?;
+    Ok(process_lock)
 }
 
 /// The blocks of a data directory that another process may use, and the file or pack of each one.

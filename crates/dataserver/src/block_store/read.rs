@@ -152,7 +152,8 @@ impl FileReader {
                 });
             }
             Err(e) => {
-                let source = durable::with_path(&path, &e);
+                let source = store.disk.check_readable().err();
+                let source = source.unwrap_or_else(|| durable::with_path(&path, &e));
                 return Err(ReadError::Io { block, source });
             }
         };
@@ -192,9 +193,19 @@ impl FileReader {
     }
 }
 
+/// A block is not damaged if the whole disk cannot be read. It would be lost in quarantine when the disk comes back.
+fn blame(store: &Inner, fault: Fault) -> Fault {
+    match fault {
+        Fault::Damaged(Damage::Unreadable(_)) | Fault::Io(_) => {
+            store.disk.check_readable().map_or_else(Fault::Io, |()| fault)
+        }
+        Fault::Damaged(_) => fault,
+    }
+}
+
 /// Converts a fault into an error, and quarantines a damaged block.
 fn handle_fault(store: &Inner, block: BlockId, file: &File, fault: Fault) -> ReadError {
-    match fault {
+    match blame(store, fault) {
         Fault::Damaged(damage) => {
             store.quarantine(block, file, &damage);
             ReadError::Damaged { block, damage }
@@ -210,7 +221,7 @@ pub(super) fn read_packed(
     place: Place,
     pack: &PackFile,
 ) -> Result<Content, ReadError> {
-    match pack.read(block, place) {
+    match pack.read(block, place).map_err(|fault| blame(store, fault)) {
         Ok(content) => Ok(content),
         Err(Fault::Damaged(damage)) => {
             store.quarantine_packed(block, place, pack, &damage);

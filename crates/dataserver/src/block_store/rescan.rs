@@ -34,6 +34,11 @@ pub struct Rescanned {
 impl Inner {
     pub(super) fn rescan(self: &Arc<Self>) -> io::Result<Rescanned> {
         let mut result = Rescanned::default();
+        // What a failed disk shows is not true.
+        if self.disk.check_directory().is_err() || self.disk.failure().is_some() {
+            return Ok(result);
+        }
+        self.remove_replaced()?;
         // Blocks that are in this list and not found below have disappeared. Blocks that are written
         // meanwhile are not in the list.
         let has_file = |state| !matches!(state, State::Packed(_));
@@ -74,7 +79,6 @@ impl Inner {
             self.mark_missing(block);
             result.vanished += usize::from(known && self.index().get(block).is_none());
         }
-        self.remove_replaced()?;
         self.rescan_packs(&mut result);
         Ok(result)
     }
@@ -87,7 +91,9 @@ impl Inner {
         };
         for (pack, end) in packs {
             if !is_at(&pack.file, &pack.path) {
-                result.vanished += self.forget_pack(pack.number);
+                if pack.path.try_exists().is_ok() && self.disk.check_readable().is_ok() {
+                    result.vanished += self.forget_pack(pack.number);
+                }
             } else if pack.file.metadata().is_ok_and(|now| now.len() < end.into()) {
                 let damaged =
                     |block: &BlockId| matches!(self.read_whole(*block), Err(ReadError::Damaged { .. }));

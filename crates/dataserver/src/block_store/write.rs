@@ -58,6 +58,18 @@ impl Drop for TemporaryFile {
     }
 }
 
+impl Drop for BlockWriter {
+    fn drop(&mut self) {
+        // The removal of the file would wait for the disk, too, and stop a thread that serves connections.
+        if let Some(file) = self.file.take()
+            && self.store.disk.is_stalled()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn_blocking(move || drop(file));
+        }
+    }
+}
+
 impl BlockWriter {
     pub(super) fn begin(store: Arc<Inner>, block: BlockId, expected: u64) -> io::Result<BlockWriter> {
         check_room(&store, expected)?;
@@ -96,7 +108,8 @@ impl BlockWriter {
             return Ok(self);
         }
         on_thread(move || {
-            self.write(&pieces, length)?;
+            let disk = self.store.disk.clone();
+            disk.write(|| self.write(&pieces, length))?;
             Ok(self)
         })
         .await
@@ -127,21 +140,21 @@ impl BlockWriter {
     ///
     /// # Errors
     /// Those of the operating system. The old block, if any, is unchanged then, unless only the last step
-    /// failed: making the file name durable.
+    /// failed: making the file name durable. A new block does not exist then.
     pub async fn finish(mut self) -> io::Result<()> {
         let begun = Instant::now();
         let (store, block) = (self.store.clone(), self.block);
         if self.length() < store.packed_below {
             let content = Content {
-                pieces: self.small,
+                pieces: std::mem::take(&mut self.small),
                 length: self.checksums.length() as u32,
-                checksums: self.checksums.finish(),
+                checksums: std::mem::take(&mut self.checksums).finish(),
             };
             store.put(vec![(block, content)]).await?;
         } else {
             on_thread(move || {
-                self.write(&[], 0)?;
-                self.publish()
+                let disk = self.store.disk.clone();
+                disk.flush(|| self.write(&[], 0).and_then(|()| self.publish()))
             })
             .await?;
         }
@@ -155,14 +168,14 @@ impl BlockWriter {
     }
 
     /// Flushes the file to the disk and moves it to its final path.
-    fn publish(self) -> io::Result<()> {
-        let Some(TemporaryFile { path, file }) = &self.file else {
+    fn publish(mut self) -> io::Result<()> {
+        let Some(TemporaryFile { path, file }) = &self.file.take() else {
             return Ok(());
         };
         let footer = Footer {
             block: self.block,
             length: self.checksums.length(),
-            checksums: self.checksums.finish(),
+            checksums: std::mem::take(&mut self.checksums).finish(),
         };
         let written = write_all(file, &[footer.encode().into()]).and_then(|()| file.sync_data());
         written.map_err(|e| durable::with_path(path, &e))?;
@@ -179,8 +192,9 @@ impl Inner {
     }
 }
 
-/// Fails if less than `needed` bytes are free.
+/// Fails if less than `needed` bytes are free, or if the disk has failed.
 pub(super) fn check_room(store: &Inner, needed: u64) -> io::Result<()> {
+    store.disk.check()?;
     let free = space(&store.dir, Some(store.reserve))?.free;
     match free < needed {
         true => Err(io::Error::new(

@@ -7,7 +7,8 @@
 //! Invariants:
 //! - The bytes of the copies under way are bounded: in all, to one DataServer, and from one. The most urgent copies go
 //!   first. A copy that can go out with the next heartbeat of its target keeps its place in front of the later ones.
-//! - A copy is under way until its target reports the block, or until it expires. It is not ordered again meanwhile.
+//! - A copy is under way until its target reports the block, until it expires, or until a disk fails. It is not
+//!   ordered again meanwhile.
 //!   If a new plan names another target, it waits for the copy under way.
 //! - Relocations go out after all other copies, and at the rate of `pace`.
 //! - A removal goes out only if the last plan for this replica says so, and the last report of the DataServer shows the
@@ -183,6 +184,13 @@ impl Orders {
             !has_arrived
         });
         arrived
+    }
+
+    /// The disk of a DataServer has failed: its copies will not arrive. The next plan need not wait until they expire.
+    pub fn disk_failed(&mut self, server: ServerId) {
+        self.waiting.retain(|repair| repair.to != server);
+        self.copying
+            .retain(|(to, _), copying| *to != server && copying.from != server);
     }
 
     /// Whether a DataServer was ordered to delete a block.

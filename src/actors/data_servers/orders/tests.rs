@@ -492,3 +492,13 @@ fn relocations_come_last_and_at_a_rate() {
     harness.now += Duration::from_secs(60);
     assert_eq!(harness.heartbeat(2).len(), 2);
 }
+
+#[test]
+fn a_copy_to_a_failed_disk_does_not_delay_the_next_one() {
+    let mut harness = Harness::new(100, [live(1, &[7], &[]), live(2, &[], &[]), live(3, &[], &[])]);
+    harness.repair(vec![repair(7, 2, &[1])], vec![]);
+    assert_eq!(harness.heartbeat(2), [copy(7, 1)]);
+    harness.orders.disk_failed(server(2));
+    harness.repair(vec![repair(7, 3, &[1])], vec![]);
+    assert_eq!(harness.heartbeat(3), [copy(7, 1)]);
+}

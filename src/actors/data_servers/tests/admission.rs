@@ -211,3 +211,36 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
     harness.receive(other).await.unwrap();
     assert_eq!(harness.state.servers().pop().unwrap().own_from, None);
 }
+
+fn blank(addr: &str, n: u32) -> HeartbeatReceived {
+    HeartbeatReceived {
+        blank: true,
+        ..at(addr, n, vec![])
+    }
+}
+
+#[actix::test]
+async fn a_blank_directory_registers_nothing_and_takes_no_known_place_without_an_operator() {
+    let mut harness = Harness::new().with_three();
+    harness.becomes(1, Role::Leader).await;
+    assert_eq!(harness.receive(blank("new:1", 7)).await, Ok(vec![]));
+    // One has its configured id. The other has drawn a new one.
+    let (same_id, new_id) = (blank("host-1:8001", 1), blank("host-2:8002", 8));
+    for (beat, known) in [(&same_id, "ds-1"), (&new_id, "ds-2")] {
+        let why = refused(harness.receive(beat.clone()).await);
+        assert!(
+            why.ends_with(&format!("`minfs cluster --admit {known}`")),
+            "{why}"
+        );
+    }
+    assert_eq!(harness.proposed().await, []);
+    harness.plan(1).unwrap_err();
+
+    harness.admit("ds-2").await.unwrap();
+    harness.receive(new_id).await.unwrap();
+    refused(harness.receive(same_id).await);
+    harness.receive(at("host-2:8002", 8, vec![])).await.unwrap();
+    assert_eq!(harness.plan(1).unwrap().servers.len(), 2);
+    // The admission was for one directory.
+    refused(harness.receive(blank("host-2:8002", 8)).await);
+}

@@ -54,6 +54,8 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
         has_left: false,
         own_from: ALL_OWN,
         foreign_blocks: 0,
+        disk_failure: None,
+        blank: false,
         zone: String::new(),
         mode: crate::domain::state::ServerMode::Normal,
     };

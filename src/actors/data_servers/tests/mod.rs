@@ -163,6 +163,8 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         deadline: Instant::now() + Duration::from_secs(60),
         addr_is_derived: false,
         of_this_cluster: true,
+        disk_failure: None,
+        blank: false,
         connection: u64::from(n),
         zone: String::new(),
     }

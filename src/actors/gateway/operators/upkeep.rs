@@ -124,5 +124,7 @@ fn data_server(
         placed_blocks: found.placed_blocks,
         open_blocks: found.open_blocks,
         block_bytes: found.held_bytes,
+        disk_failure: report.disk_failure.clone().unwrap_or_default(),
+        blank: report.blank,
     }
 }

@@ -160,6 +160,8 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         deadline: beats[0].deadline,
         addr_is_derived: true,
         of_this_cluster: false,
+        disk_failure: None,
+        blank: false,
         connection: beats[0].connection,
         zone: String::new(),
     };

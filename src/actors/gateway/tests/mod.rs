@@ -705,6 +705,8 @@ fn report(server: u32, blocks: &[u64]) -> DataServerReport {
         has_left: false,
         own_from: crate::domain::state::ALL_OWN,
         foreign_blocks: 0,
+        disk_failure: None,
+        blank: false,
         zone: String::new(),
         mode: crate::domain::state::ServerMode::Normal,
     }

@@ -165,6 +165,8 @@ impl Harness {
                 has_left: false,
                 own_from: crate::domain::state::ALL_OWN,
                 foreign_blocks: 0,
+                disk_failure: None,
+                blank: false,
                 zone: String::new(),
                 mode: crate::domain::state::ServerMode::Normal,
             });

@@ -10,10 +10,11 @@ use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
 use super::super::copy;
+use super::super::disk::Disk;
 use super::super::index::{Blocks, Index, Pack, State};
 use super::super::layout::Layout;
 use super::super::write::write_all;
-use super::file::{Content, Contents, PackFile};
+use super::file::{self, Content, Contents, PackFile};
 use super::format::{HEAD, HEADER, Head, Place, record_size};
 use super::{Change, FOLDER, Job, Queue};
 
@@ -184,6 +185,7 @@ impl Group {
 /// The state of the thread.
 pub(super) struct Committer {
     pub blocks: Arc<Blocks>,
+    pub disk: Arc<Disk>,
     pub queue: Arc<Queue>,
     /// The data directory.
     pub dir: PathBuf,
@@ -197,8 +199,9 @@ pub(super) struct Committer {
 impl Committer {
     /// Carries out jobs until the queue is closed.
     pub fn run(mut self) {
+        let disk = self.disk.clone();
         while let Some(jobs) = self.queue.take() {
-            let result = self.commit(&jobs);
+            let result = disk.flush(|| self.commit(&jobs));
             for job in jobs {
                 let _ = job.done.send(copy(&result));
             }
@@ -267,6 +270,10 @@ impl Committer {
         let folder = self.dir.join(FOLDER);
         Layout::new(&self.dir).exclude_former_releases()?;
         durable::create_dir_all(&folder)?;
+        // A disk that has failed may have kept the file of the last attempt.
+        while file::path(&folder, self.last + 1).exists() {
+            self.last += 1;
+        }
         let pack = Arc::new(PackFile::create(&folder, self.last + 1)?);
         self.last += 1;
         let known = Pack::new(pack.clone(), HEADER);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
+use super::super::disk::drop_cache;
 use super::super::footer::{Damage, Fault, chunks, read_part, verified};
 use super::format::{self, HEAD, HEADER, Head, Place};
 
@@ -104,7 +105,10 @@ impl PackFile {
     pub fn open(folder: &Path, number: u32) -> io::Result<Option<PackFile>> {
         let path = path(folder, number);
         let open = || {
-            let file = File::options().read(true).append(true).open(&path)?;
+            let file = match File::options().read(true).append(true).open(&path) {
+                Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => File::open(&path)?,
+                opened => opened?,
+            };
             Ok((format::nonce(&file, number)?, file))
         };
         let (nonce, file) = open().map_err(|e: io::Error| durable::with_path(&path, &e))?;
@@ -178,7 +182,10 @@ impl PackFile {
                     sealed: true,
                     damaged: Vec::new(),
                 },
-                None => self.search(size),
+                None => {
+                    drop_cache(&self.file);
+                    self.search(size)
+                }
             })
         };
         read().map_err(|e: io::Error| durable::with_path(&self.path, &e))

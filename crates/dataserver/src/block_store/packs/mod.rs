@@ -48,6 +48,7 @@ pub(super) use self::compaction::blocks_of;
 use self::file::Contents;
 pub(super) use self::file::{Content, PackFile};
 pub(super) use self::format::Place;
+use super::disk::Disk;
 use super::index::{Blocks, Index, Pack, State};
 use super::layout::Layout;
 
@@ -156,12 +157,18 @@ impl Packs {
     ///
     /// # Errors
     /// Those of the operating system, with the file name, and a pack of a newer release.
-    pub fn open(dir: &Path, blocks: Arc<Blocks>, pack_size: u32) -> io::Result<(Packs, Vec<BlockId>)> {
+    pub fn open(
+        dir: &Path,
+        blocks: Arc<Blocks>,
+        disk: Arc<Disk>,
+        pack_size: u32,
+    ) -> io::Result<(Packs, Vec<BlockId>)> {
         let folder = dir.join(FOLDER);
         let (mut newest, mut damaged) = (None, Vec::new());
         let numbers = file::numbers(&folder)?;
         let last = numbers.last().copied().unwrap_or(0);
-        if last > 0 {
+        let is_writable = disk.failure().is_none();
+        if last > 0 && is_writable {
             Layout::new(dir).exclude_former_releases()?;
         }
         for number in &numbers {
@@ -171,14 +178,18 @@ impl Packs {
             let pack = Arc::new(pack);
             damaged.extend(&contents.damaged);
             replay(&mut blocks.index(), &pack, &contents);
-            if contents.sealed && *number != last {
+            if contents.sealed && *number != last || !is_writable {
                 continue;
             }
             let mut active = Active::new(pack, &contents);
+            if !contents.sealed {
+                // Without the flush, blocks of a killed process might be reported that a power failure still removes. It comes
+                // before the footer, because a flush after a failed one proves nothing.
+                let flushed = active.pack.file.sync_data();
+                flushed.map_err(|e| minfs_daemon::durable::with_path(&active.pack.path, &e))?;
+            }
             if let Err(e) = active.seal() {
-                // Without the flush, blocks of a killed process might be reported that a power failure still removes.
                 log::warn!("a pack could not be completed after a crash: {e}");
-                active.pack.file.sync_data()?;
                 continue;
             }
             newest = Some(active);
@@ -186,6 +197,7 @@ impl Packs {
         let queue = Arc::<Queue>::default();
         let committer = Committer {
             blocks,
+            disk,
             queue: queue.clone(),
             dir: dir.to_owned(),
             pack_size,
@@ -262,7 +274,10 @@ fn read(folder: &Path, number: u32) -> io::Result<Option<(PackFile, Contents)>> 
         let path = file::path(folder, number);
         match std::fs::metadata(&path)?.len() <= format::HEADER.into() {
             // A crash interrupted its creation.
-            true => std::fs::remove_file(&path)?,
+            true => match std::fs::remove_file(&path) {
+                Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => (),
+                removed => removed?,
+            },
             false => log::error!(
                 "{} is damaged or has another name than it had; its blocks must be copied from other DataServers",
                 path.display()

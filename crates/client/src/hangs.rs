@@ -1,0 +1,128 @@
+//! Tells a DataServer that hangs from one that is slow. Writers of blocks use it: the client, and DataServers that forward.
+//!
+//! The duration of a transfer does not show the difference. So a writer that waits sends gRPC health checks, on a
+//! connection without block data. A DataServer hangs if it does not answer in time, or says `NOT_SERVING`. Every other
+//! answer counts as a sign of life, also the error of a DataServer that knows no health checks.
+//!
+//! Invariant: the result is only a hint. Callers use it to choose between DataServers, never to fail a write.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use minfs_security::{Channels, Role, Tls};
+use tokio::time::{Instant, sleep, timeout};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+/// The health service of the process.
+pub const PROCESS: &str = "";
+/// The health service of the disk. It is `NOT_SERVING` while the disk has flushed nothing for [`SILENCE`] and a write waits.
+pub const DISK: &str = "minfs.disk";
+
+/// The time before the first health check, and between two of them. Most writes end before.
+pub const INTERVAL: Duration = Duration::from_millis(250);
+/// How long an answer may take.
+pub const SILENCE: Duration = Duration::from_millis(750);
+/// How long a DataServer that hangs is watched. The leader places no blocks on it by then.
+const WATCHED: Duration = Duration::from_secs(60);
+/// The most DataServers that are remembered.
+const MAX_SERVERS: usize = 4096;
+
+/// Knows which DataServers hang. Clones share that.
+#[derive(Debug, Clone)]
+pub struct HangDetector {
+    channels: Channels,
+    service: &'static str,
+    servers: Arc<Mutex<HashMap<String, Arc<Server>>>>,
+}
+
+#[derive(Debug, Default)]
+struct Server {
+    hangs: AtomicBool,
+    /// When it answered last. The lock is held during a check, so that concurrent writes share it.
+    answered: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl HangDetector {
+    /// A detector that asks for `service`: [`PROCESS`] or [`DISK`].
+    pub fn new(tls: Tls, service: &'static str) -> Self {
+        HangDetector {
+            channels: Channels::new(tls, Role::DataServer, |endpoint| {
+                endpoint.connect_timeout(SILENCE * 4)
+            }),
+            service,
+            servers: Arc::default(),
+        }
+    }
+
+    fn servers(&self) -> MutexGuard<'_, HashMap<String, Arc<Server>>> {
+        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the DataServer at `addr` has failed a check, and has passed none since. Sends nothing.
+    pub fn is_hanging(&self, addr: &str) -> bool {
+        let servers = self.servers();
+        let known = servers.get(addr);
+        known.is_some_and(|server| server.hangs.load(Ordering::Relaxed))
+    }
+
+    /// Returns when the DataServer at `addr` hangs: at once if that is known, otherwise after about a second.
+    pub async fn until_hanging(&self, addr: &str) {
+        while !self.is_hanging(addr) {
+            sleep(INTERVAL).await;
+            self.check(addr).await;
+        }
+    }
+
+    /// Checks the DataServer at `addr`, unless there is a recent result. Returns whether it has passed.
+    pub async fn check(&self, addr: &str) -> bool {
+        let server = {
+            let mut servers = self.servers();
+            if servers.len() >= MAX_SERVERS {
+                servers.clear();
+            }
+            servers.entry(addr.to_owned()).or_default().clone()
+        };
+        let mut answered = server.answered.lock().await;
+        if server.hangs.load(Ordering::Relaxed) {
+            return false;
+        }
+        if answered.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return true;
+        }
+        if self.ask(addr).await {
+            *answered = Some(Instant::now());
+            return true;
+        }
+        log::debug!("the DataServer at {addr} hangs");
+        server.hangs.store(true, Ordering::Relaxed);
+        tokio::spawn(self.clone().watch(addr.to_owned(), server.clone()));
+        false
+    }
+
+    /// Waits until a DataServer works again.
+    async fn watch(self, addr: String, server: Arc<Server>) {
+        let began = Instant::now();
+        while began.elapsed() < WATCHED && !self.ask(&addr).await {
+            sleep(INTERVAL).await;
+        }
+        server.hangs.store(false, Ordering::Relaxed);
+    }
+
+    /// One health check. A connection that fails is no hang: the write fails, too.
+    async fn ask(&self, addr: &str) -> bool {
+        let Ok(channel) = self.channels.get(addr) else {
+            return true;
+        };
+        let service = self.service.to_owned();
+        let mut health = HealthClient::new(channel);
+        match timeout(SILENCE, health.check(HealthCheckRequest { service })).await {
+            Ok(Ok(answer)) => answer.get_ref().status() != ServingStatus::NotServing,
+            Ok(Err(_)) => true,
+            Err(_) => false,
+        }
+    }
+}

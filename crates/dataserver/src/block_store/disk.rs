@@ -1,0 +1,399 @@
+//! Whether the disk under the data directory works.
+//!
+//! The store runs every write through [`Disk::write`] or [`Disk::flush`], and [`Disk::watch`] probes the disk regularly, so
+//! that an idle DataServer notices a failure, too. The disk has failed when
+//!
+//! - a write or a flush fails, except for lack of space, memory or file descriptors;
+//! - the file with the DataServer's id cannot be read. A block that cannot be read is only a damaged block;
+//! - the path of the data directory leads to another directory, for example after `umount -l`;
+//! - it flushes nothing for [`HANG`] while a write waits.
+//!
+//! Invariant: a failed disk takes no block and deletes none. It works again when a probe succeeds some time after the last error.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use minfs_client::hangs::{INTERVAL, SILENCE};
+use minfs_daemon::durable;
+use minfs_proto::ids::BlockId;
+use rustix::io::Errno;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::index::{Blocks, Inventory};
+use super::layout::Layout;
+
+/// The file in the data directory that a probe writes.
+pub(super) const PROBE: &str = "probe";
+
+/// A disk that flushes nothing for this long has failed.
+const HANG: Duration = Duration::from_secs(10);
+/// The time between two probes of a failed disk, and between two looks at a probe that has not ended.
+const TICK: Duration = Duration::from_secs(1);
+/// How long a disk stays failed after its last error. The time doubles with each failure that no probe shows, because the next
+/// block will probably fail again.
+const MIN_PROBATION: Duration = Duration::from_secs(2);
+const MAX_PROBATION: Duration = Duration::from_secs(600);
+
+/// What is wrong with a disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DiskFailure {
+    /// The first error, for operators.
+    pub why: String,
+    /// Whether its blocks can still be read.
+    pub readable: bool,
+}
+
+/// The health of the disk of one data directory.
+#[derive(Debug)]
+pub(crate) struct Disk {
+    dir: PathBuf,
+    /// The device and the inode of the directory that was opened.
+    opened: (u64, u64),
+    /// Told when the report changes.
+    blocks: Arc<Blocks>,
+    state: Mutex<State>,
+    probe_now: Notify,
+}
+
+#[derive(Debug)]
+struct State {
+    failure: Option<DiskFailure>,
+    last_error: Instant,
+    probation: Duration,
+    /// Blocks that could not be deleted. They are not reported, so that the leader can finish its repair.
+    given_up: HashSet<u64>,
+    /// The writes under way and their beginnings, the oldest first.
+    running: BTreeMap<u64, Instant>,
+    next_write: u64,
+    last_flush: Instant,
+    /// A writer has stopped waiting for the disk, and nothing was flushed since.
+    abandoned: bool,
+}
+
+impl State {
+    /// For how long a write has waited while nothing was flushed.
+    fn stalled_for(&self) -> Duration {
+        let oldest = self.running.values().next();
+        oldest.map_or(Duration::ZERO, |began| (*began).max(self.last_flush).elapsed())
+    }
+}
+
+impl Disk {
+    pub(super) fn new(dir: &Path, blocks: Arc<Blocks>) -> io::Result<Disk> {
+        let now = Instant::now();
+        Ok(Disk {
+            dir: dir.to_owned(),
+            opened: identity(dir)?,
+            blocks,
+            state: Mutex::new(State {
+                failure: None,
+                last_error: now,
+                probation: MIN_PROBATION / 2,
+                given_up: HashSet::new(),
+                running: BTreeMap::new(),
+                next_write: 0,
+                last_flush: now,
+                abandoned: false,
+            }),
+            probe_now: Notify::new(),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Nothing panics while it is held.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `None`: the disk works.
+    pub fn failure(&self) -> Option<DiskFailure> {
+        self.state().failure.clone()
+    }
+
+    /// Fails with [`io::ErrorKind::ReadOnlyFilesystem`] if the disk has failed in any way.
+    pub fn check(&self) -> io::Result<()> {
+        match &self.state().failure {
+            None => Ok(()),
+            Some(DiskFailure { why, .. }) => Err(io::Error::new(
+                io::ErrorKind::ReadOnlyFilesystem,
+                format!("the disk has failed: {why}"),
+            )),
+        }
+    }
+
+    /// Whether a write has waited for [`SILENCE`] while nothing was flushed.
+    pub fn is_stalled(&self) -> bool {
+        self.state().stalled_for() >= SILENCE
+    }
+
+    /// Whether [`until_hanging`](Self::until_hanging) has returned, and the disk is still stalled.
+    pub fn is_hanging(&self) -> bool {
+        let state = self.state();
+        state.abandoned && state.stalled_for() >= SILENCE
+    }
+
+    /// Returns when the disk is stalled. The caller stops waiting for it.
+    pub async fn until_hanging(&self) {
+        while !self.is_hanging() {
+            sleep(INTERVAL).await;
+            let mut state = self.state();
+            state.abandoned = state.stalled_for() >= SILENCE;
+        }
+    }
+
+    /// Whether the path of the data directory leads to another directory than at the start.
+    pub fn is_replaced(&self) -> bool {
+        identity(&self.dir).is_ok_and(|now| now != self.opened)
+    }
+
+    /// Runs a write, and records its failure.
+    pub(super) fn write<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.timed(write).inspect_err(|error| {
+            if is_failure(error) {
+                self.fail(error.to_string(), true);
+            }
+        })
+    }
+
+    /// The same for a write that ends with a flush. It only succeeds in the directory that was opened.
+    pub(super) fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.write(|| {
+            self.check_directory()?;
+            flush()?;
+            self.flushed();
+            self.check_directory()
+        })
+    }
+
+    fn timed<T>(&self, work: impl FnOnce() -> T) -> T {
+        let number = {
+            let mut state = self.state();
+            state.next_write += 1;
+            let number = state.next_write;
+            state.running.insert(number, Instant::now());
+            number
+        };
+        let result = work();
+        self.state().running.remove(&number);
+        result
+    }
+
+    fn flushed(&self) {
+        let mut state = self.state();
+        state.last_flush = Instant::now();
+        state.abandoned = false;
+    }
+
+    /// Checks that paths below the data directory lead to this DataServer's files. A missing file means nothing otherwise.
+    pub(super) fn check_directory(&self) -> io::Result<()> {
+        let error = match identity(&self.dir) {
+            Ok(now) if now == self.opened => return Ok(()),
+            Ok(_) => io::Error::other(format!(
+                "{} is not the directory that this DataServer opened: its disk was unmounted, or another one was mounted",
+                self.dir.display()
+            )),
+            Err(error) if !is_failure(&error) => return Err(error),
+            Err(error) => error,
+        };
+        self.fail(error.to_string(), false);
+        Err(error)
+    }
+
+    /// Checks that the disk can read at all. Tells a failed disk from a damaged block.
+    pub(super) fn check_readable(&self) -> io::Result<()> {
+        self.check_directory()?;
+        let path = self.dir.join("id");
+        let read = File::open(&path).and_then(|mut file| {
+            drop_cache(&file);
+            file.read(&mut [0])
+        });
+        match read.map_err(|e| durable::with_path(&path, &e)) {
+            Err(error) if is_failure(&error) && error.kind() != io::ErrorKind::NotFound => {
+                self.fail(error.to_string(), false);
+                Err(error)
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Records an error. A disk that cannot read stays so until a probe reads it.
+    pub(super) fn fail(&self, why: String, readable: bool) {
+        let mut state = self.state();
+        let since = std::mem::replace(&mut state.last_error, Instant::now());
+        match &state.failure {
+            Some(known) if readable || !known.readable => return,
+            Some(_) => (),
+            None if since.elapsed() > 2 * MAX_PROBATION => state.probation = MIN_PROBATION,
+            None => state.probation = (state.probation * 2).min(MAX_PROBATION),
+        }
+        let serves = match readable {
+            true => "serves those that it has",
+            false => "reports none",
+        };
+        let line = format!("the disk has failed: {why}. This DataServer takes no blocks, and {serves}");
+        state.failure = Some(DiskFailure { why, readable });
+        drop(state);
+        self.blocks.changed();
+        self.probe_now.notify_one();
+        log::error!("{line}");
+    }
+
+    /// Leaves these blocks out of the reports until the disk works again.
+    pub(super) fn give_up(&self, blocks: &[BlockId]) {
+        let mut state = self.state();
+        if state.failure.is_some() {
+            state.given_up.extend(blocks.iter().map(|block| block.0));
+            self.blocks.changed();
+        }
+    }
+
+    /// The blocks that the leader can count on, and the failure that this is true for.
+    pub fn report(&self) -> (Inventory, Option<DiskFailure>) {
+        let mut inventory = self.blocks.index().inventory();
+        let state = self.state();
+        if let Some(failure) = &state.failure {
+            for list in [&mut inventory.good, &mut inventory.corrupt] {
+                list.retain(|block| failure.readable && !state.given_up.contains(block));
+            }
+        }
+        (inventory, state.failure.clone())
+    }
+
+    /// Probes the disk every `interval`. Runs until it is dropped.
+    pub async fn watch(self: Arc<Self>, interval: Duration) {
+        loop {
+            let (done, mut ended) = oneshot::channel::<()>();
+            let disk = self.clone();
+            // Not in the pool of threads: all of them may wait for the disk.
+            let probe = std::thread::Builder::new().name("probe".to_owned());
+            drop(probe.spawn(move || {
+                disk.timed(|| disk.probe());
+                drop(done);
+            }));
+            // Ticks are counted, because a process that was paused has not watched its disk meanwhile.
+            let mut watched = Duration::ZERO;
+            while timeout(TICK, &mut ended).await.is_err() {
+                watched += TICK;
+                if watched.min(self.state().stalled_for()) >= HANG {
+                    let dir = self.dir.display();
+                    self.fail(format!("{dir} hangs: nothing was flushed for {HANG:?}"), false);
+                    self.state().probation = MIN_PROBATION;
+                }
+            }
+            match self.failure() {
+                Some(_) => sleep(TICK).await,
+                None => drop(timeout(interval.max(TICK), self.probe_now.notified()).await),
+            }
+        }
+    }
+
+    /// Reads, writes and flushes, and records the result.
+    pub(super) fn probe(&self) {
+        let is_readable = self.check_readable().is_ok();
+        if is_readable && let Some(failure) = &mut self.state().failure {
+            if !std::mem::replace(&mut failure.readable, true) {
+                self.blocks.changed();
+            }
+        }
+        let works = is_readable
+            && match self.write_probe() {
+                Err(error) if is_failure(&error) => {
+                    self.fail(error.to_string(), true);
+                    false
+                }
+                Ok(()) | Err(_) => true,
+            };
+        let mut state = self.state();
+        if !works {
+            state.probation = MIN_PROBATION;
+        } else if state.last_error.elapsed() >= state.probation && state.failure.take().is_some() {
+            state.given_up = HashSet::new();
+            drop(state);
+            self.blocks.changed();
+            log::warn!("the disk works again: this DataServer takes blocks");
+        }
+    }
+
+    fn write_probe(&self) -> io::Result<()> {
+        let temporary = Layout::new(&self.dir).temporary;
+        fs::metadata(&temporary).map_err(|e| durable::with_path(&temporary, &e))?;
+        let path = self.dir.join(PROBE);
+        let write = || {
+            // It is overwritten in place, which needs no space on most file systems.
+            let mut options = File::options();
+            let file = options.create(true).truncate(false).write(true).open(&path)?;
+            file.write_all_at(&rand::random::<u64>().to_le_bytes(), 0)?;
+            file.sync_data()
+        };
+        write().map_err(|e| durable::with_path(&path, &e))?;
+        self.flushed();
+        Ok(())
+    }
+}
+
+fn identity(dir: &Path) -> io::Result<(u64, u64)> {
+    let found = fs::metadata(dir).map_err(|e| durable::with_path(dir, &e))?;
+    Ok((found.dev(), found.ino()))
+}
+
+/// Whether an error is the fault of the disk, and not a lack of something.
+fn is_failure(error: &io::Error) -> bool {
+    const LACKS: [Errno; 6] = [
+        Errno::NOSPC,
+        Errno::DQUOT,
+        Errno::FBIG,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+    ];
+    durable::os_error(error).is_some_and(|number| !LACKS.contains(&Errno::from_raw_os_error(number)))
+}
+
+/// Makes the next read of a file come from the disk. After a failed flush, Linux keeps pages that the disk does not have.
+pub(super) fn drop_cache(file: &File) {
+    // A file system that cannot do it has no such cache.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_of_something_is_no_failure_of_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        for (number, fails) in [
+            (Errno::NOSPC, false),
+            (Errno::DQUOT, false),
+            (Errno::MFILE, false),
+            (Errno::IO, true),
+            (Errno::ROFS, true),
+        ] {
+            let disk = Disk::new(dir.path(), Arc::default()).unwrap();
+            let error = durable::with_path(dir.path(), &number.into());
+            disk.flush(|| Err(error)).unwrap_err();
+            assert_eq!(disk.failure().is_some(), fails, "{number}");
+        }
+    }
+
+    #[test]
+    fn a_failure_that_no_probe_shows_lasts_longer_each_time() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("tmp")).unwrap();
+        let disk = Disk::new(dir.path(), Arc::default()).unwrap();
+        for seconds in [2, 4, 8] {
+            disk.fail("an error".to_owned(), true);
+            for is_over in [false, true] {
+                disk.state().last_error -= Duration::from_secs(seconds / 2);
+                disk.probe();
+                assert_eq!(disk.failure().is_none(), is_over, "{seconds}");
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Keeps a destination that hangs from delaying a write: this server's disk, or another DataServer.
+//!
+//! The pipeline and the service for small blocks use it. It also answers the health checks of other writers
+//! ([`minfs_client::hangs`]).
+//!
+//! Invariant: a destination is left out only if it hangs and [`QUORUM`] others take the block. One that is slow, or that is
+//! needed, has the whole stall timeout.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use minfs_client::hangs::{DISK, HangDetector};
+use minfs_proto::blocks::QUORUM;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::Health;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_health::server::{HealthReporter, HealthService};
+
+use super::block_store::Disk;
+use super::peers::Peers;
+
+/// Knows which destinations hang. They are named by their addresses.
+#[derive(Clone)]
+pub(super) struct Liveness {
+    disk: Arc<Disk>,
+    peers: HangDetector,
+    own_address: Arc<str>,
+}
+
+impl Liveness {
+    pub fn new(disk: Arc<Disk>, peers: &Peers) -> Liveness {
+        Liveness {
+            disk,
+            peers: peers.hangs.clone(),
+            own_address: peers.own_address().advertised.as_str().into(),
+        }
+    }
+
+    fn is_hanging(&self, addr: &str) -> bool {
+        match addr == &*self.own_address {
+            true => self.disk.is_hanging(),
+            false => self.peers.is_hanging(addr),
+        }
+    }
+
+    async fn until_hanging(&self, addr: &str) {
+        match addr == &*self.own_address {
+            true => self.disk.until_hanging().await,
+            false => self.peers.until_hanging(addr).await,
+        }
+    }
+
+    /// Whether a block for this server and `others` is not even sent to `addr`, where it would only fill queues.
+    pub fn skips(&self, addr: &str, others: &[String]) -> bool {
+        let all = others.iter().map(String::as_str).chain([&*self.own_address]);
+        self.is_hanging(addr) && all.filter(|other| !self.is_hanging(other)).count() >= QUORUM
+    }
+
+    /// Waits for the work of each destination, and returns the results in order. Once the results so far are `enough`, it does
+    /// not wait for destinations that hang: their result is `None`.
+    pub async fn join<T>(
+        &self,
+        work: Vec<(&str, impl Future<Output = T>)>,
+        enough: impl Fn(&[Option<T>]) -> bool,
+    ) -> Vec<Option<T>> {
+        let (addresses, work): (Vec<_>, Vec<_>) = work.into_iter().unzip();
+        let mut results: Vec<Option<T>> = addresses.iter().map(|_| None).collect();
+        let mut running = FuturesUnordered::new();
+        for (at, work) in work.into_iter().enumerate() {
+            running.push(async move { (at, work.await) });
+        }
+        while !running.is_empty() {
+            let mut hangs = Vec::new();
+            if enough(&results) {
+                let waiting = (0..results.len()).filter(|at| results[*at].is_none());
+                hangs.extend(waiting.map(|at| self.until_hanging(addresses[at])));
+            }
+            let may_leave_out = !hangs.is_empty();
+            tokio::select! {
+                biased;
+                Some((at, result)) = running.next() => results[at] = Some(result),
+                _ = join_all(hangs), if may_leave_out => break,
+            }
+        }
+        results
+    }
+}
+
+/// The gRPC health service, with the service [`DISK`].
+pub(super) struct HealthChecks {
+    process: HealthService,
+    disk: Arc<Disk>,
+}
+
+impl HealthChecks {
+    pub fn new(disk: Arc<Disk>) -> HealthChecks {
+        let process = HealthService::from_health_reporter(HealthReporter::new());
+        HealthChecks { process, disk }
+    }
+}
+
+#[tonic::async_trait]
+impl Health for HealthChecks {
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        if request.get_ref().service != DISK {
+            return self.process.check(request).await;
+        }
+        let status = match self.disk.is_stalled() {
+            true => ServingStatus::NotServing.into(),
+            false => ServingStatus::Serving.into(),
+        };
+        Ok(Response::new(HealthCheckResponse { status }))
+    }
+
+    type WatchStream = <HealthService as Health>::WatchStream;
+
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        self.process.watch(request).await
+    }
+}
