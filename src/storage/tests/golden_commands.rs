@@ -608,7 +608,7 @@ fn the_encoding_of_limits_in_log_entries_does_not_change() {
         inode: InodeId(7),
         first: BlockId(8),
     };
-    let cases: [(Op, _, &[u8]); 3] = [
+    let cases: [(Op, _, &[u8]); 4] = [
         // 5 client { 21 abandon { 1 inode, 2 first_block } }, 25 max_file_size
         (
             abandon.into(),
