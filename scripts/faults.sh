@@ -7,6 +7,7 @@
 # happen in which order. The default is a random seed, which is printed. --only selects the faults whose names contain one
 # of the words; commas separate the words ("kill -9,disk full"). Partitions and a full disk need root.
 # The fault "repeated restore" has a cluster of its own. It runs for a tenth of the time, or all of it if --only names it.
+# So have the faults of the DataServers' disks. They run beside the others, or alone with --only "data disks".
 # The script always removes its processes, network namespaces, mounts and directories, also when it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -77,13 +78,17 @@ trap 'exit 143' TERM
 tests=(histories_are_linearizable repeated_restores)
 if [[ "$only" == *restore && "$only" != *,* ]]; then
     tests=(repeated_restores)
+elif [[ "$only" == "data disks" ]]; then
+    tests=(data_disks)
+elif [[ -z "$only" ]]; then
+    tests+=(data_disks)
 fi
 
 echo "faults.sh: --seconds $seconds --seed $seed"
 # The test gets its own process group.
 set -m
 MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed MINFS_FAULT_ONLY=$only TMPDIR=$work \
-    cargo test --locked "${profile[@]}" --test faults -- --nocapture "${tests[@]}" &
+    cargo test --locked "${profile[@]}" --test faults -- --nocapture --test-threads "${#tests[@]}" "${tests[@]}" &
 run=$!
 set +m
 wait "$run" && status=0 || status=$?

@@ -76,7 +76,7 @@ impl Preload {
 
     /// Makes each flush of a node take this long.
     pub fn slow_flushes(&self, n: usize, time: Duration) {
-        self.machines[n].order(1, time.as_millis() as i64);
+        self.machines[n].slow_flushes(time);
     }
 
     /// Gives the flushes of a node their normal duration again.
@@ -139,6 +139,11 @@ impl Machine {
     /// process is not killed.
     pub fn kill_before_call(&self, calls: i64) {
         self.order(2, calls);
+    }
+
+    /// Makes each flush that begins from now on take this long.
+    pub fn slow_flushes(&self, time: Duration) {
+        self.order(1, time.as_millis() as i64);
     }
 
     /// Makes the disk fail from now on, or work again.

@@ -5,13 +5,14 @@
 //! checker and of the tools. Read the modules in this order: `history` (the records), `model` (the correct
 //! behaviour), `checker` (compares the two; `planted` tests it with known histories), `clients`, `nemesis` with
 //! `machine`, `disk`, `bytes` and `preload.c`, `aftermath` (checks the final state), and `report`. `restores` has the fault
-//! "repeated restore", with a cluster of its own.
+//! "repeated restore", with a cluster of its own. So has `data_disks`, for the disks of DataServers.
 #![allow(clippy::unwrap_used)]
 
 mod aftermath;
 mod bytes;
 mod checker;
 mod clients;
+mod data_disks;
 mod disk;
 mod history;
 mod machine;

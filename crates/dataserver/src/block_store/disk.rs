@@ -293,12 +293,13 @@ impl Disk {
     }
 
     /// Reads, writes and flushes, and records the result.
-    pub(super) fn probe(&self) {
+    fn probe(&self) {
         let is_readable = self.check_readable().is_ok();
-        if is_readable && let Some(failure) = &mut self.state().failure {
-            if !std::mem::replace(&mut failure.readable, true) {
-                self.blocks.changed();
-            }
+        if is_readable
+            && let Some(failure) = &mut self.state().failure
+            && !std::mem::replace(&mut failure.readable, true)
+        {
+            self.blocks.changed();
         }
         let works = is_readable
             && match self.write_probe() {
