@@ -256,13 +256,7 @@ impl HeartbeatSender {
     /// Passes on the leader's orders. If the MetaServers belong to another cluster, waits until they belong
     /// to the right one.
     async fn handle_answer(&mut self, client: &Client, answer: HeartbeatResponse) {
-        // The name of the cluster must not get into a mount point.
-        if self
-            .store
-            .disk()
-            .failure()
-            .is_some_and(|failure| !failure.readable)
-        {
+        if self.is_unmounted(&answer.cluster_id) {
             return;
         }
         match self.owning_cluster.check(&answer.cluster_id) {
@@ -294,6 +288,13 @@ impl HeartbeatSender {
         }
     }
 
+    /// Whether the name of `cluster` would be written into a mount point, which would not look blank at the next start.
+    fn is_unmounted(&self, cluster: &str) -> bool {
+        let disk = self.store.disk();
+        let is_new = self.owning_cluster.cluster() != Some(cluster);
+        is_new && (disk.failure().is_some_and(|failure| !failure.readable) || disk.is_replaced())
+    }
+
     /// Follows a leader whose epoch began under a wrong clock. It refuses this DataServer, whose epoch has a higher number.
     /// Returns whether the epoch has changed. It does not while a MetaServer of the present epoch answers.
     async fn follow_new_epoch(&mut self, client: &Client) -> bool {
@@ -308,6 +309,9 @@ impl HeartbeatSender {
         let Some(led) = led.filter(|led| !led.is_empty() && self.owning_cluster.cluster().is_some()) else {
             return false;
         };
+        if self.is_unmounted(&led) {
+            return false;
+        }
         let checked = self.owning_cluster.check(&led);
         let checked = checked.inspect_err(|e| log::error!("cannot follow cluster {led}: {e}"));
         checked.is_ok_and(|checked| checked == ClusterCheck::Same)

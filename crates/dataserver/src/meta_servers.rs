@@ -63,7 +63,7 @@ pub(super) async fn remember(
         if count == known || problem.borrow().is_some() || store.disk().failure().is_some() {
             continue;
         }
-        match store_members(client, &given, store.dir()).await {
+        match store_members(client, &given, &store).await {
             Ok(()) => known = count,
             Err(why) => {
                 log::debug!("the addresses of the MetaServers are not stored yet: {why}");
@@ -73,13 +73,14 @@ pub(super) async fn remember(
     }
 }
 
-async fn store_members(client: &Client, given: &[String], dir: &Path) -> Result<(), String> {
+async fn store_members(client: &Client, given: &[String], store: &BlockStore) -> Result<(), String> {
     let members = client.leader().await.map_err(|e| e.to_string())?;
     let members = members.leader.iter().chain(&members.followers).map(host_port);
-    let (path, text) = (dir.join(FILE), united(given, members).join("\n") + "\n");
+    let (path, text) = (store.dir().join(FILE), united(given, members).join("\n") + "\n");
+    let disk = store.disk().clone();
     let stored = tokio::task::spawn_blocking(move || match std::fs::read_to_string(&path) {
         Ok(same) if same == text => Ok(()),
-        Ok(_) | Err(_) => durable::replace_file(&path, text.as_bytes()),
+        Ok(_) | Err(_) => disk.flush(|| durable::replace_file(&path, text.as_bytes())),
     });
     let stored = stored.await.map_err(|e| e.to_string())?;
     stored.map_err(|e| e.to_string())

@@ -161,7 +161,7 @@ impl Disk {
     }
 
     /// The same for a write that ends with a flush. It only succeeds in the directory that was opened.
-    pub(super) fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.write(|| {
             self.check_directory()?;
             flush()?;

@@ -62,6 +62,7 @@ impl Inner {
     pub(super) fn publish(&self, block: BlockId, temporary: &Path, file: &File) -> io::Result<()> {
         let target = self.layout.file(block, Kind::Good);
         let folder = self.layout.folder(block);
+        self.disk.check_directory()?;
         durable::create_dir_all(&folder)?;
         let state = Some(State::File(Some(Stamp::of(&file.metadata()?))));
         let changed = {
