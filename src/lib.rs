@@ -24,7 +24,8 @@
 //! 13. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
 //! 14. [`node`]: creates, connects, starts and stops the actors.
 //! 15. [`standalone`]: all servers in one process, for `minfs server`.
-//! 16. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
+//! 16. [`convert`]: converts a stopped cluster of format 3.
+//! 17. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
 //!
 //! `src/bin/metaserver.rs` reads the command line and runs a [`node`].
 //!
@@ -46,6 +47,7 @@ mod background;
 pub mod backups;
 pub mod config;
 pub mod connections;
+pub mod convert;
 pub mod delivery;
 pub mod domain;
 pub mod encoding;

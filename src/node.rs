@@ -382,7 +382,7 @@ fn start_tasks(
     let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());
     let mut tasks = vec![
         actix::spawn(watch_space),
-        actix::spawn(membership.run(bootstrap.then_some(config.bootstrap_wait))),
+        actix::spawn(membership.run(bootstrap, config.bootstrap_wait)),
         actix::spawn(snapshots),
         actix::spawn(async move {
             // Fails when the node is being stopped.

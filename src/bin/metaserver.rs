@@ -1,12 +1,13 @@
 //! The MetaServer: `metaserver --config config.yaml --port 9090 --raft-port 10090 [--bootstrap]`.
 
 use std::io::{self, ErrorKind, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
 use minfs::config::arguments::{Arguments, Command, NodeArguments};
 use minfs::config::{self, Config, NodeSettings, Overrides};
+use minfs::convert::Conversion;
 use minfs::node::recover::Remains;
 use minfs::node::restore::Restoration;
 use minfs::node::{Node, NodeError};
@@ -48,17 +49,21 @@ fn main() -> ExitCode {
             security,
             yes,
         }) => ("recover", system.block_on(recover(&data_dir, &security, yes))),
-        Some(Command::Restore { node, yes, backup }) => match settings(node) {
-            Ok((settings, warnings)) => {
-                for warning in warnings {
-                    eprintln!("metaserver restore: warning: {warning}");
-                }
-                ("restore", system.block_on(restore(settings, yes, &backup)))
-            }
-            Err(error) => {
-                eprintln!("metaserver restore: {error}");
-                return ExitCode::from(2);
-            }
+        Some(Command::Restore { node, yes, backup }) => match settings_for("restore", node) {
+            Some(settings) => ("restore", system.block_on(restore(settings, yes, &backup))),
+            None => return ExitCode::from(2),
+        },
+        Some(Command::Convert {
+            node,
+            yes,
+            without_majority,
+            old,
+        }) => match settings_for("convert", node) {
+            Some(settings) => (
+                "convert",
+                system.block_on(convert(settings, yes, &old, without_majority)),
+            ),
+            None => return ExitCode::from(2),
         },
     };
     match done {
@@ -92,6 +97,16 @@ fn settings(arguments: NodeArguments) -> Result<(NodeSettings, Vec<String>), Box
     Ok((settings, warnings))
 }
 
+/// The same for a command without a log: prints the warnings, or the error.
+fn settings_for(command: &str, arguments: NodeArguments) -> Option<NodeSettings> {
+    let read = settings(arguments).inspect_err(|error| eprintln!("metaserver {command}: {error}"));
+    let (settings, warnings) = read.ok()?;
+    for warning in warnings {
+        eprintln!("metaserver {command}: warning: {warning}");
+    }
+    Some(settings)
+}
+
 fn start_logging(
     (settings, warnings): (NodeSettings, Vec<String>),
 ) -> Result<NodeSettings, Box<dyn std::error::Error>> {
@@ -123,7 +138,7 @@ fn confirmed(yes: bool) -> io::Result<bool> {
     Ok(confirmed)
 }
 
-/// Says how the operator goes on after a recovery or a restore.
+/// Says how the operator goes on after a recovery, a restore or a conversion.
 fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
     println!(
         "\nThis is cluster {cluster} now. Start this MetaServer. Then start the others with empty data directories."
@@ -153,6 +168,21 @@ async fn restore(settings: NodeSettings, yes: bool, backup: &str) -> io::Result<
     }
     let cluster = restoration.run().await?;
     Ok(cluster_began(cluster))
+}
+
+/// Shows the old directories, asks, and makes the data of the cluster's first node.
+async fn convert(
+    settings: NodeSettings,
+    yes: bool,
+    old: &[PathBuf],
+    without_majority: bool,
+) -> io::Result<ExitCode> {
+    let conversion = Conversion::prepare(settings, old, without_majority).await?;
+    println!("{conversion}");
+    if !confirmed(yes)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    Ok(cluster_began(conversion.run().await?))
 }
 
 fn failure(error: &NodeError) -> ExitCode {

@@ -83,4 +83,22 @@ pub enum Command {
         /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
         backup: String,
     },
+    /// Convert a stopped cluster of format 3 (the first release, 7fa99fd)
+    ///
+    /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start. The
+    /// old directories stay as they are. The others come with empty data directories and are refilled.
+    Convert {
+        /// Which node this is.
+        #[command(flatten)]
+        node: NodeArguments,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+        /// Go on with fewer directories than a majority; what only the others had is lost
+        #[arg(long)]
+        without_majority: bool,
+        /// The old data directories, or copies of them: those of all MetaServers, or of a majority
+        #[arg(required = true)]
+        old: Vec<PathBuf>,
+    },
 }

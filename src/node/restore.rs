@@ -43,10 +43,15 @@ const WORK: &str = "restoring";
 
 /// A backup, and the node that gets its state.
 pub struct Restoration {
-    settings: NodeSettings,
+    node: FirstNode,
     place: Place,
     manifest: Manifest,
     cluster: ClusterId,
+}
+
+/// A node with an empty data directory, which begins a cluster with a state from elsewhere.
+pub(crate) struct FirstNode {
+    pub settings: NodeSettings,
     _lock: File,
 }
 
@@ -70,27 +75,53 @@ impl Restoration {
             refused(&why)
         })?;
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
-        let lock = lock_empty(&settings)?;
-        let restoration = Restoration {
-            settings,
+        let node = FirstNode::lock(settings)?;
+        let members = manifest.members.iter().map(|(name, address)| (address, name));
+        let running = node.running(members).await?;
+        if !running.is_empty() {
+            let why = format!(
+                "MetaServers with data answer: {}. Their data are newer than the backup. If a majority is left, start it. If not, use \
+                 `metaserver recover`. To restore the backup all the same, stop all MetaServers first",
+                running.join(", ")
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        Ok(Restoration {
+            node,
             place,
             manifest,
             cluster,
-            _lock: lock,
-        };
-        restoration.check_others().await?;
-        Ok(restoration)
+        })
     }
 
-    /// Refuses to begin a second cluster beside one that runs: the DataServers would follow the new one.
-    async fn check_others(&self) -> io::Result<()> {
+    /// Makes the data directory. Returns the cluster's new id.
+    ///
+    /// # Errors
+    /// The backup is damaged or cannot be read, or the disk is full. The data directory is empty then.
+    pub async fn run(self) -> io::Result<ClusterId> {
+        let fill = async |storage: &mut Storage| {
+            let put = |records: Records| storage.put_records(records.iter()).map_err(io::Error::from);
+            self.place.read(&self.manifest, put).await.map(drop)
+        };
+        self.node.begin(self.cluster, fill).await
+    }
+}
+
+impl FirstNode {
+    /// Locks the data directory, and refuses one with data.
+    pub fn lock(settings: NodeSettings) -> io::Result<FirstNode> {
+        let _lock = lock_empty(&settings)?;
+        Ok(FirstNode { settings, _lock })
+    }
+
+    /// The MetaServers that answer and have data, of `raft.peers` and the `known` addresses and names. No second cluster may begin
+    /// beside them: the DataServers would follow the new one.
+    pub async fn running<'a>(
+        &'a self,
+        known: impl Iterator<Item = (&'a String, &'a String)>,
+    ) -> io::Result<Vec<String>> {
         let configured = self.settings.config.raft.peers.iter();
         let configured = configured.map(|peer| (&peer.raft_addr, &peer.id));
-        let known = self
-            .manifest
-            .members
-            .iter()
-            .map(|(name, address)| (address, name));
         let addresses: BTreeMap<_, _> = known.chain(configured).collect();
         let settings = &self.settings;
         let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name));
@@ -102,26 +133,19 @@ impl Restoration {
         });
         let answers: Result<Vec<_>, PeerError> = join_all(answers).await.into_iter().collect();
         let answers = answers.map_err(|PeerError(why)| io::Error::other(why))?;
-        let running: Vec<_> = answers.into_iter().flatten().collect();
-        if running.is_empty() {
-            return Ok(());
-        }
-        let why = format!(
-            "MetaServers with data answer: {}. Their data are newer than the backup. If a majority is left, start it. If not, use \
-             `metaserver recover`. To restore the backup all the same, stop all MetaServers first",
-            running.join(", ")
-        );
-        Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+        Ok(answers.into_iter().flatten().collect())
     }
 
-    /// Makes the data directory. Returns the cluster's new id.
-    ///
-    /// # Errors
-    /// The backup is damaged or cannot be read, or the disk is full. The data directory is empty then.
-    pub async fn run(self) -> io::Result<ClusterId> {
+    /// Makes the data directory with the state that `fill` writes, in a new epoch of `cluster`. Returns the cluster's new id.
+    /// After an error the directory is empty.
+    pub async fn begin(
+        self,
+        cluster: ClusterId,
+        fill: impl AsyncFnOnce(&mut Storage) -> io::Result<()>,
+    ) -> io::Result<ClusterId> {
         let work = self.settings.data_dir.join(WORK);
         close_data_directory(&self.settings.data_dir);
-        let made = self.make(&work).await;
+        let made = self.make(&work, cluster, fill).await;
         if made.is_err() {
             let _ = fs::remove_dir_all(&work);
             return made;
@@ -135,28 +159,36 @@ impl Restoration {
         made
     }
 
-    async fn make(&self, work: &Path) -> io::Result<ClusterId> {
+    async fn make(
+        &self,
+        work: &Path,
+        cluster: ClusterId,
+        fill: impl AsyncFnOnce(&mut Storage) -> io::Result<()>,
+    ) -> io::Result<ClusterId> {
         if work.exists() {
             fs::remove_dir_all(work)?;
         }
         durable::create_dir_all(work)?;
         let identity = Identity::open(work, &self.settings.name)?;
-        let (applied, counters) = self.make_state(work).await?;
+        let (applied, counters) = self.make_state(work, fill).await?;
         let mut log = LogStore::open(&log_dir(work), LogLimits::default())?;
-        identity.claim(self.cluster)?;
+        identity.claim(cluster)?;
         let members = self.members(identity.incarnation());
         begin_epoch(&identity, &mut log, applied, &counters, members, unix_ms()).await
     }
 
     /// Makes the state, and a Raft snapshot of it. Returns the last log entry in it, and its counters.
-    async fn make_state(&self, work: &Path) -> io::Result<(Option<LogId>, Counters)> {
+    async fn make_state(
+        &self,
+        work: &Path,
+        fill: impl AsyncFnOnce(&mut Storage) -> io::Result<()>,
+    ) -> io::Result<(Option<LogId>, Counters)> {
         let mut storage = Storage::open(&StorageOptions {
             dir: work.to_owned(),
             map_size: self.settings.config.database.map_size,
             verify: false,
         })?;
-        let put = |records: Records| storage.put_records(records.iter()).map_err(io::Error::from);
-        self.place.read(&self.manifest, put).await?;
+        fill(&mut storage).await?;
         // This reads the whole state again and compares it with its hash.
         let snapshot = storage.build_snapshot().run()?;
         let counters = storage.reader().read(|view| view.counters())?;
@@ -220,7 +252,7 @@ impl fmt::Display for Restoration {
             f,
             "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n"
         )?;
-        let keep = self.settings.config.history.keep;
+        let keep = self.node.settings.config.history.keep;
         if (Utc::now() - self.manifest.time)
             .to_std()
             .is_ok_and(|age| age > keep)
@@ -240,8 +272,8 @@ impl fmt::Display for Restoration {
             f,
             "{} begins the cluster anew in {}. The old data of all MetaServers are never used again: the others come back with \
              empty data directories and are refilled.",
-            self.settings.name,
-            self.settings.data_dir.display()
+            self.node.settings.name,
+            self.node.settings.data_dir.display()
         )
     }
 }

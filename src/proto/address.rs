@@ -1,7 +1,7 @@
 //! Parses addresses of the form `host:port`. This is the only parser for addresses in configurations, command
 //! lines, messages and etcd.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 
 /// The text is not a valid `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,10 +64,19 @@ impl<'a> HostPort<'a> {
     pub fn listen_ip(&self) -> IpAddr {
         match self.ip() {
             Some(ip) if ip.is_loopback() => ip,
-            None if self.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+            None if self.is_loopback() => localhost(),
             Some(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
             Some(IpAddr::V6(_)) | None => Ipv6Addr::UNSPECIFIED.into(),
         }
+    }
+}
+
+/// Where a server must listen to be reachable at `localhost`: `127.0.0.1`, unless this machine has only `::1` for that name.
+pub fn localhost() -> IpAddr {
+    let found: Vec<_> = ("localhost", 0).to_socket_addrs().into_iter().flatten().collect();
+    match !found.is_empty() && found.iter().all(|address| address.is_ipv6()) {
+        true => Ipv6Addr::LOCALHOST.into(),
+        false => Ipv4Addr::LOCALHOST.into(),
     }
 }
 

@@ -24,6 +24,9 @@ use crate::encoding::OtherFormat;
 /// The format of the file. It changes with the file alone: formats of the state do not matter here.
 const FILE_FORMAT: u32 = 5;
 
+/// How the file begins in a directory whose state has format 3.
+pub const IDENTITY_OF_FORMAT_3: &str = "version=2\n";
+
 /// One past the largest incarnation: it stays positive in signed 64-bit integers.
 const INCARNATION_LIMIT: NodeId = 1 << 63;
 
@@ -135,6 +138,17 @@ pub fn refuse_first_server(dir: &Path, shared: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Refuses a directory of format 3 before anything in it is changed, and names the way out.
+fn refuse_format_3(dir: &Path) -> io::Result<()> {
+    let identity = fs::read_to_string(dir.join("raft/identity"));
+    if !identity.is_ok_and(|text| text.starts_with(IDENTITY_OF_FORMAT_3)) {
+        return Ok(());
+    }
+    let why = "written in format 3, which needs a conversion: stop all MetaServers, and let `metaserver convert` make a new data \
+        directory from the old ones. It leaves them as they are (docs/operating.md, \"Convert a cluster of format 3\")";
+    Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+}
+
 /// The result of a claim of a data directory for a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimOutcome {
@@ -180,6 +194,7 @@ impl Identity {
                 format!("bad node name: {name:?}"),
             ));
         }
+        refuse_format_3(dir)?;
         let raft = dir.join("raft");
         durable::create_dir_all(&raft)?;
         let lock = durable::lock_directory(dir)?;
@@ -247,6 +262,7 @@ impl Identity {
     /// # Errors
     /// No node has used it, or those of [`Identity::open`].
     pub fn open_existing(dir: &Path) -> io::Result<Self> {
+        refuse_format_3(dir)?;
         let path = dir.join("raft/identity");
         let text = fs::read_to_string(&path).map_err(|e| durable::with_path(&path, &e))?;
         let content = Content::parse(&text).map_err(|why| invalid(&path, &why))?;

@@ -50,7 +50,7 @@ fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
     Ok(socket.ok().filter(|socket| socket.bind(address).is_ok()))
 }
 
-/// The servers at `localhost` listen on 127.0.0.1, but clients try `::1` first. Checks both, and reserves the second.
+/// The servers at `localhost` listen on one of 127.0.0.1 and `::1`, but clients try both. Checks both, and reserves the other.
 pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
     let Some(address) =
         HostPort::split(meta_server).filter(|address| address.is_loopback() && address.ip().is_none())
@@ -59,8 +59,9 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
     };
     let mut reserved = Vec::new();
     for port in [address.port, of_data_server(meta_server)] {
-        let [_, second] = LOCALHOST.map(|ip| SocketAddr::new(ip, port));
-        let socket = reserve((Ipv4Addr::LOCALHOST, port).into()).and_then(|_| reserve(second));
+        let own = minfs_proto::address::localhost();
+        let second = SocketAddr::new(LOCALHOST[usize::from(own.is_ipv4())], port);
+        let socket = reserve((own, port).into()).and_then(|_| reserve(second));
         reserved.extend(socket.map_err(|error| {
             format!("cannot listen on localhost:{port}: {error}. For other ports, change raft.peers in config.yaml")
         })?);

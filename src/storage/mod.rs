@@ -1,4 +1,4 @@
-//! The replicated state on disk. No other module uses LMDB.
+//! The replicated state on disk. No other module uses LMDB, except `convert` for the files of format 3.
 //!
 //! - [`Storage`] is the only writer. The store actor owns it.
 //! - [`StateReader`] reads. It opens an LMDB read transaction on the calling thread. The caller needs a read permit
@@ -254,6 +254,22 @@ impl Storage {
         self.current.load().put_records(records)?;
         // A release that cannot read the backup must not start with this state either.
         self.dir.set_format(self.progress()?.format)
+    }
+
+    /// Lets `write` fill a new state, as if the log entries up to `applied` had done it.
+    ///
+    /// # Errors
+    /// Those of `write`, or the disk is full. The state stays empty.
+    pub fn fill(
+        &mut self,
+        applied: &pb::LogId,
+        write: impl FnOnce(&mut tables::StateTxn<'_>) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let generation = self.current.load();
+        let mut txn = generation.write()?;
+        write(&mut txn)?;
+        txn.end_entry(applied)?;
+        txn.commit()
     }
 
     /// A job that builds a snapshot of the current state. Run it on a background thread, see

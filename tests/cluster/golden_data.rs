@@ -219,7 +219,7 @@ async fn data_in_an_older_format_stop_the_start_and_stay_as_they_are() {
 
 /// Makes the golden data with this build.
 #[tokio::test]
-#[ignore = "replaces tests/golden"]
+#[ignore = "replaces tests/golden/data"]
 async fn write_golden_data() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(setup());
@@ -257,9 +257,7 @@ async fn write_golden_data() {
     fleet.stop().await;
     let tree = tree(&cluster).await;
     assert!(cluster.terminate(0).await.success());
-    if golden().exists() {
-        fs::remove_dir_all(golden()).unwrap();
-    }
+    fs::remove_dir_all(golden().join("data")).unwrap();
     copy(cluster.data_dir(0), &golden().join("data"));
     fs::write(golden().join("tree.txt"), tree).unwrap();
 }

@@ -48,6 +48,7 @@ mod puts_across_a_failover;
 mod quotas;
 mod ranges;
 mod recovery;
+mod released_formats;
 mod replaced_disks;
 mod restart_log;
 mod retries;

@@ -9,6 +9,11 @@ use std::path::Path;
 use minfs_daemon::durable;
 use minfs_daemon::values::parse_id;
 
+/// The default id of the first release, if `dir` is of that release: it belongs to a cluster, and has no id stored.
+pub(super) fn of_first_release(dir: &Path, port: u16) -> Option<String> {
+    (dir.join("cluster").exists() && !dir.join("id").exists()).then(|| format!("ds-{port}"))
+}
+
 /// Returns the id of the data directory `dir`. `given` is the value of `--id`.
 ///
 /// # Errors

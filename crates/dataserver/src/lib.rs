@@ -50,7 +50,7 @@ mod tests;
 mod upload;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -204,7 +204,9 @@ impl DataServer {
             .advertise
             .clone()
             .unwrap_or_else(|| match local_addr.ip() {
-                ip if ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST => format!("localhost:{port}"),
+                ip if ip.is_unspecified() || ip == minfs_proto::address::localhost() => {
+                    format!("localhost:{port}")
+                }
                 _ => local_addr.to_string(),
             });
         log_start(&id, &addr, &store, &owning_cluster);
@@ -439,9 +441,11 @@ async fn open(
     given: Option<String>,
 ) -> Result<(BlockStore, OwningCluster, String), StartError> {
     let (dir, reserve) = (settings.data_dir.clone(), settings.reserved_space);
+    let port = settings.listen.port();
     let opened = tokio::task::spawn_blocking(move || {
         let store = BlockStore::open(&dir, reserve)?;
         let owning_cluster = OwningCluster::open(&dir)?;
+        let given = given.or_else(|| identity::of_first_release(&dir, port));
         let id = identity::identity(&dir, given.as_deref())?;
         Ok((store, owning_cluster, id))
     });

@@ -3,7 +3,7 @@
 //! `src/bin/dataserver.rs` parses [`Arguments`]; tests build [`Settings`] directly. Invariant: [`Settings`]
 //! made from a command line are valid.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -153,7 +153,7 @@ impl Settings {
         Settings {
             id: None,
             zone: String::new(),
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            listen: SocketAddr::new(minfs_proto::address::localhost(), 0),
             advertise: None,
             data_dir: data_dir.into(),
             metaservers,
@@ -223,7 +223,7 @@ impl Arguments {
         let ip = self
             .listen
             .or(advertised.map(|address| address.listen_ip()))
-            .unwrap_or(Ipv4Addr::LOCALHOST.into());
+            .unwrap_or_else(minfs_proto::address::localhost);
         let port = self
             .port
             .or(advertised.map(|address| address.port))

@@ -149,13 +149,13 @@ impl Membership {
         }
     }
 
-    /// Waits until this node belongs to a cluster. With `bootstrap` it may form one after that time. Then checks the
+    /// Waits until this node belongs to a cluster. With `bootstrap` it may form one after `wait`. Then checks the
     /// membership whenever this node leads, until Raft stops.
-    pub async fn run(mut self, bootstrap: Option<Duration>) {
-        self.join_or_form(bootstrap).await;
+    pub async fn run(mut self, bootstrap: bool, wait: Duration) {
+        self.join_or_form(bootstrap, wait).await;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             self.check().await;
-            if bootstrap.is_some() {
+            if bootstrap {
                 self.warn_of_lone_bootstrap();
             }
             let next_check = tokio::time::Instant::now() + CHECK_INTERVAL;

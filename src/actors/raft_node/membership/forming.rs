@@ -39,8 +39,8 @@ pub(super) enum Step {
 
 impl Membership {
     /// Waits until this node has data: a leader has added it, or it has formed a cluster. It does that only with `bootstrap`,
-    /// and not before that time has passed.
-    pub(super) async fn join_or_form(&mut self, bootstrap: Option<Duration>) {
+    /// and not before `wait` has passed.
+    pub(super) async fn join_or_form(&mut self, bootstrap: bool, wait: Duration) {
         let began = Instant::now();
         let mut unclaimed = self.identity.cluster().is_none();
         while !self.raft.is_initialized().await.unwrap_or(true) {
@@ -53,13 +53,13 @@ impl Membership {
             {
                 self.identity.called_as_member_of(cluster);
             }
-            match next_step(&self.identity, bootstrap.is_some(), &self.configured, &found) {
-                Step::Form(_) if bootstrap.is_some_and(|wait| began.elapsed() < wait) => {}
+            match next_step(&self.identity, bootstrap, &self.configured, &found) {
+                Step::Form(_) if began.elapsed() < wait => {}
                 Step::Form(cluster) => {
                     unclaimed = false;
                     self.form(cluster, &found).await;
                 }
-                Step::Wait(why) if began.elapsed() >= LOG_AFTER => {
+                Step::Wait(why) if began.elapsed() >= LOG_AFTER.max(wait + 2 * CHECK_INTERVAL) => {
                     self.log_throttled(log::Level::Warn, format!("this node has no data: {why}"));
                 }
                 Step::Wait(_) => {}

@@ -1,0 +1,336 @@
+//! The state of format 3 in memory, and what the commands of its log do to it.
+//!
+//! Invariant: a command gives out the same numbers, and is refused in the same cases, as in revision 7fa99fd, because later
+//! commands name these numbers. A rule returns `None` for a refusal, before it has changed anything.
+//!
+//! The sizes of directories are not kept: `export` computes them. The runs of deleted files stay in `runs`: `export` makes
+//! garbage of every run that no file has.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+
+use minfs_proto::raft::{BlockRun, DataServerStatus};
+
+use super::messages::{
+    Allocate, Command, Counters, Entry, Finalize, Garbage, MoveReplica, Moved, Op, OpenWrite, Run, Server,
+};
+
+/// For how long, in milliseconds, request ids are kept, and how many at most.
+const REMEMBER_MS: i64 = 10 * 60 * 1000;
+const REMEMBER_MAX: usize = 200_000;
+
+/// A directory's inode, and a name in it.
+pub type Place = (u64, String);
+
+pub const ROOT: Place = (0, String::new());
+
+#[derive(Default)]
+pub struct State {
+    pub entries: BTreeMap<Place, Entry>,
+    /// By the first block.
+    pub runs: BTreeMap<u64, Run>,
+    pub garbage: BTreeMap<u64, Garbage>,
+    pub moved: BTreeMap<u64, Moved>,
+    pub servers: BTreeMap<u32, Server>,
+    pub counters: Counters,
+    requests: HashSet<Vec<u8>>,
+    /// The same with their times, the oldest first.
+    request_order: VecDeque<(Vec<u8>, i64)>,
+}
+
+/// A place in a directory that exists.
+struct Found {
+    /// The place of the directory.
+    above: Place,
+    place: Place,
+    entry: Option<Entry>,
+}
+
+impl State {
+    /// Has only the root.
+    pub fn new() -> State {
+        let root = Entry {
+            inode: 1,
+            directory: true,
+            ..Entry::default()
+        };
+        State {
+            entries: [(ROOT, root)].into(),
+            counters: Counters {
+                next_inode: 2,
+                next_block: 1,
+                next_server: 1,
+            },
+            ..State::default()
+        }
+    }
+
+    pub fn remember(&mut self, id: Vec<u8>, time_ms: i64) {
+        self.requests.insert(id.clone());
+        self.request_order.push_back((id, time_ms));
+    }
+
+    /// Applies a command, unless it is a repeat.
+    pub fn apply(&mut self, command: Command) {
+        let Command {
+            time_ms,
+            request_id,
+            op,
+        } = command;
+        if self.requests.contains(&request_id) {
+            return;
+        }
+        op.and_then(|op| self.perform(op, time_ms));
+        if request_id.is_empty() {
+            return;
+        }
+        self.remember(request_id, time_ms);
+        for _ in 0..2 {
+            let (oldest, since_ms) = &self.request_order[0];
+            if self.request_order.len() > REMEMBER_MAX || time_ms.saturating_sub(*since_ms) >= REMEMBER_MS {
+                self.requests.remove(oldest);
+                self.request_order.pop_front();
+            }
+        }
+    }
+
+    fn perform(&mut self, op: Op, now: i64) -> Option<()> {
+        match op {
+            Op::Create(create) => {
+                let found = self.find(&create.path).filter(|found| found.entry.is_none())?;
+                let entry = Entry {
+                    inode: self.draw_inode(),
+                    directory: create.directory,
+                    ..Entry::default()
+                };
+                self.put(found, entry, now);
+            }
+            Op::Delete(delete) => {
+                let Found { above, place, entry } = self.find(&delete.path)?;
+                let inode = entry?.inode;
+                (delete.recursive || self.children(inode).next().is_none()).then_some(())?;
+                self.entries.remove(&place);
+                self.touch(&above, now);
+            }
+            Op::Allocate(allocate) => self.allocate(allocate, now)?,
+            Op::Finalize(finalize) => self.finalize(finalize, now)?,
+            Op::AbandonWrites(runs) => runs.blocks.into_iter().for_each(|first| self.abandon(first)),
+            Op::MoveReplica(change) => self.move_replica(&change)?,
+            Op::RegisterDataServer(server) => self.register(server)?,
+            Op::SetDataServerStatus(set) => self.servers.get_mut(&set.server)?.status = set.status,
+            Op::ReleaseGarbage(runs) => runs
+                .blocks
+                .iter()
+                .for_each(|first| drop(self.garbage.remove(first))),
+            // They only make garbage: of deleted files, and of blocks without a record. The new cluster finds both again.
+            Op::Reclaim(()) | Op::Condemn(()) => {}
+        }
+        Some(())
+    }
+
+    pub fn children(&self, directory: u64) -> impl Iterator<Item = (&Place, &Entry)> {
+        let from = self.entries.range((directory, String::new())..);
+        from.take_while(move |((parent, _), _)| *parent == directory)
+    }
+
+    /// Paths in the log are clean. `None`: it is the root, or its directory is missing.
+    fn find(&self, path: &str) -> Option<Found> {
+        let (mut above, mut place) = (None, ROOT);
+        for name in path.split('/').filter(|name| !name.is_empty()) {
+            let directory = self.entries.get(&place).filter(|entry| entry.directory)?;
+            above = Some(std::mem::replace(&mut place, (directory.inode, name.to_owned())));
+        }
+        let entry = self.entries.get(&place).cloned();
+        Some(Found {
+            above: above?,
+            place,
+            entry,
+        })
+    }
+
+    /// The same for a place that has no directory.
+    fn find_file(&self, path: &str) -> Option<Found> {
+        self.find(path)
+            .filter(|found| found.entry.as_ref().is_none_or(|entry| !entry.directory))
+    }
+
+    fn draw_inode(&mut self) -> u64 {
+        self.counters.next_inode += 1;
+        self.counters.next_inode - 1
+    }
+
+    fn touch(&mut self, place: &Place, now: i64) {
+        if let Some(entry) = self.entries.get_mut(place) {
+            entry.mtime_ms = now;
+        }
+    }
+
+    fn put(&mut self, found: Found, entry: Entry, now: i64) {
+        self.entries.insert(
+            found.place,
+            Entry {
+                mtime_ms: now,
+                ..entry
+            },
+        );
+        self.touch(&found.above, now);
+    }
+
+    /// A plain allocation empties the file at once. A staged one gets an inode that is not in the tree.
+    fn allocate(&mut self, allocate: Allocate, now: i64) -> Option<()> {
+        let Allocate {
+            path,
+            size,
+            plan,
+            staged,
+        } = allocate;
+        let plan = plan.filter(|plan| {
+            let distinct = plan.servers.iter().collect::<BTreeSet<_>>().len();
+            size > 0
+                && plan.block_size > 0
+                && distinct == plan.servers.len()
+                && (1..=distinct).contains(&(plan.replication as usize))
+        })?;
+        let found = self.find_file(&path)?;
+        let (first, count) = (self.counters.next_block, size.div_ceil(plan.block_size));
+        self.counters.next_block = first.checked_add(count).filter(|next| *next < 1 << 63)?;
+        let inode = match &found.entry {
+            Some(entry) if !staged => entry.inode,
+            Some(_) | None => self.draw_inode(),
+        };
+        let (parent, name) = found.place.clone();
+        if !staged {
+            self.put(
+                found,
+                Entry {
+                    inode,
+                    blocks: first,
+                    ..Entry::default()
+                },
+                now,
+            );
+        }
+        let run = BlockRun {
+            first,
+            count,
+            block_size: plan.block_size,
+            replication: plan.replication,
+            servers: plan.servers,
+        };
+        let open = Some(OpenWrite { parent, name, staged });
+        self.runs.insert(
+            first,
+            Run {
+                inode,
+                run: Some(run),
+                open,
+                written_ms: 0,
+            },
+        );
+        Some(())
+    }
+
+    fn finalize(&mut self, finalize: Finalize, now: i64) -> Option<()> {
+        let Finalize {
+            path,
+            inode,
+            size,
+            md5,
+            staged_block,
+        } = finalize;
+        let found = self.find_file(&path)?;
+        let first = match staged_block {
+            0 => found.entry.as_ref().filter(|entry| entry.inode == inode)?.blocks,
+            first => {
+                let open = self
+                    .runs
+                    .get(&first)
+                    .filter(|run| run.inode == inode)?
+                    .open
+                    .as_ref()?;
+                (open.staged && (open.parent, &open.name) == (found.place.0, &found.place.1))
+                    .then_some(first)?
+            }
+        };
+        let mut blocks = 0;
+        if size > 0 {
+            let owned = self.runs.get_mut(&first)?;
+            let run = owned.run.as_mut()?;
+            let needed = size.div_ceil(run.block_size.max(1));
+            (needed <= run.count).then_some(())?;
+            if needed < run.count {
+                let mut rest = BlockRun {
+                    first: first + needed,
+                    count: run.count - needed,
+                    ..run.clone()
+                };
+                rest.servers
+                    .rotate_left(needed.checked_rem(run.servers.len() as u64)? as usize);
+                self.garbage.insert(rest.first, Garbage { run: Some(rest) });
+            }
+            run.count = needed;
+            (owned.open, owned.written_ms, blocks) = (None, now, first);
+        } else {
+            self.abandon(first);
+        }
+        self.put(
+            found,
+            Entry {
+                inode,
+                size,
+                md5,
+                blocks,
+                ..Entry::default()
+            },
+            now,
+        );
+        Some(())
+    }
+
+    /// Ends a write that was not finalized. A file that names its run has no blocks then.
+    fn abandon(&mut self, first: u64) {
+        if self.runs.get(&first).is_some_and(|run| run.open.is_some()) {
+            let run = self.runs.remove(&first).and_then(|owned| owned.run);
+            self.garbage.insert(first, Garbage { run });
+        }
+    }
+
+    fn move_replica(&mut self, change: &MoveReplica) -> Option<()> {
+        let MoveReplica { block, from, to } = *change;
+        let run = self.runs.range(..=block).next_back()?.1.run.as_ref()?;
+        let offset = block
+            .checked_sub(run.first)
+            .filter(|offset| *offset < run.count)?;
+        let placed = || {
+            let servers = run
+                .servers
+                .iter()
+                .cycle()
+                .skip(offset.checked_rem(run.servers.len() as u64)? as usize);
+            Some(servers.take(run.replication as usize).copied().collect())
+        };
+        let mut servers: Vec<u32> = self
+            .moved
+            .get(&block)
+            .map(|moved| moved.servers.clone())
+            .or_else(placed)?;
+        (self.servers.contains_key(&to) && !servers.contains(&to)).then_some(())?;
+        *servers.iter_mut().find(|server| **server == from)? = to;
+        self.moved.insert(block, Moved { servers });
+        Some(())
+    }
+
+    fn register(&mut self, server: Server) -> Option<()> {
+        (!server.id.is_empty() && !server.addr.is_empty()).then_some(())?;
+        let mut number = self.counters.next_server;
+        for (known, other) in &mut self.servers {
+            if other.id == server.id {
+                number = *known;
+            } else if other.addr == server.addr {
+                other.status = DataServerStatus::Down.into();
+            }
+        }
+        self.counters.next_server = self.counters.next_server.max(number + 1);
+        self.servers.insert(number, server);
+        Some(())
+    }
+}
