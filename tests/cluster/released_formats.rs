@@ -41,7 +41,8 @@ fn cluster_of(nodes: usize) -> Cluster {
         nodes,
         names: vec!["meta-0", "meta-1", "meta-2"],
         election_timeout: if nodes == 1 { "200ms" } else { "1s" },
-        cluster: "{ default_replication: 2 }",
+        // The DataServers come at new addresses. They are refused until the old ones have been silent for this long.
+        cluster: "{ default_replication: 2, heartbeat_timeout: 2s }",
         ..Setup::default()
     })
 }
