@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use minfs_daemon::{durable, private};
 use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
 use minfs_proto::ids::BlockId;
-use minfs_security::{Mode, Secrets};
+use minfs_security::Mode;
 
 use super::credentials::write_private;
 use super::{Result, ports};
-use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE};
+use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE, Security};
 use crate::domain::state::WriteState;
 use crate::domain::tables::ReadTables;
 use crate::raft::identity::Identity;
@@ -220,16 +220,17 @@ impl Directory {
     pub fn settings(&self) -> Result<(NodeSettings, Vec<String>)> {
         let path = self.path.join(CONFIG);
         if !path.try_exists()? {
-            // Keys of users are encrypted with it. A start that was interrupted may have made it already.
-            let secret = self.path.join("security").join(Secrets::FILE);
-            if !secret.try_exists()? {
-                durable::create_dir_all(&self.path.join("security"))?;
-                write_private(&secret, &rand::random::<[u8; 32]>())?;
-            }
+            self.make_secret()?;
             durable::replace_file(&path, first_config()?.as_bytes())?;
         }
         let mut loaded = Config::load(&path)?;
         loaded.config.follow_directory(&self.path);
+        // A file that an operator wrote need not name a directory for the secret.
+        let security = &mut loaded.config.security.dir;
+        if *security == Security::default().dir && !security.exists() {
+            *security = self.path.join("security");
+            self.make_secret()?;
+        }
         let node_id = match &*loaded.config.raft.peers {
             [only] => Some(only.id.clone()),
             _ => None,
@@ -245,6 +246,15 @@ impl Directory {
         }
         self.check_paths(&settings.config)?;
         Ok((settings, loaded.warnings))
+    }
+
+    /// Makes the secret that encrypts the keys of users, unless it exists.
+    fn make_secret(&self) -> io::Result<()> {
+        if self.has(SECRET)? {
+            return Ok(());
+        }
+        durable::create_dir_all(&self.path.join("security"))?;
+        write_private(&self.path.join(SECRET), &rand::random::<[u8; 32]>())
     }
 
     /// Refuses a setting or a link that leads into another data directory: this one is a copy of it.

@@ -2,19 +2,23 @@
 //!
 //! Invariant: a wait ends. While nothing changes it says what it waits for, and then fails with that.
 
+use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use minfs_client::Client;
 use minfs_dataserver::block_store::BlockStore;
 use minfs_proto::admin::GetNodeStatusResponse;
+use minfs_security::Secrets;
 use tokio::time::sleep;
 
 use super::directory::Directory;
 use super::{Result, say};
+use crate::actors::gateway::owner_of;
 use crate::actors::proposer::Proposer;
 use crate::config::NodeSettings;
 use crate::domain::command::UpkeepOp;
+use crate::domain::state::{Key, User};
 use crate::domain::tables::ReadTables;
 use crate::encoding::FORMAT;
 use crate::space::mebibytes;
@@ -26,6 +30,9 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// How long the other members of a cluster may take to answer.
 const ELECTION: Duration = Duration::from_secs(3);
+
+const NO_MAJORITY: &str = "this directory belongs to a cluster of several MetaServers, and no majority of them answers: \
+                           start it with metaserver and dataserver";
 
 /// The time between two looks during the start, and between two looks at the free space.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
@@ -71,27 +78,56 @@ impl Servers<'_> {
     /// Waits until the MetaServer has applied its log, and takes all commands.
     pub async fn wait_for_meta_server(&self) -> Result<()> {
         let began = Instant::now();
-        self.wait(async |status| {
+        // Clients may write meanwhile.
+        let end_of_log = OnceCell::new();
+        let lacks = async |status: GetNodeStatusResponse| {
             let alone = status.members.len().max(self.settings.config.raft.peers.len()) <= 1;
-            if status.leader.is_none() && !alone && began.elapsed() > ELECTION {
-                let why = "this directory belongs to a cluster of several MetaServers, and no majority of them answers: \
-                           start it with metaserver and dataserver";
-                return Err(why.into());
+            if status.leader.is_none() {
+                return match !alone && began.elapsed() > ELECTION {
+                    true => Err(NO_MAJORITY.into()),
+                    false => Ok(Some("the MetaServer has no leader".to_owned())),
+                };
             }
-            // A copy with other ports must not send its clients to the original.
-            let has_moved = status.members.iter().any(|member| member.grpc_addr != self.settings.peer.grpc_addr);
+            let own = &self.settings.peer.grpc_addr;
             let counters = self.state.read(|view| view.counters())?;
-            Ok(if status.leader.is_none() || status.applied_index < status.last_log_index {
-                Some("the MetaServer has not applied its log".to_owned())
-            } else if alone && has_moved {
-                Some("the MetaServer has not recorded its new address".to_owned())
+            let lacks = if status.applied_index < *end_of_log.get_or_init(|| status.last_log_index) {
+                "the MetaServer has not applied its log"
+            } else if alone && status.members.iter().any(|member| member.grpc_addr != *own) {
+                // A copy with other ports must not send its clients to the original.
+                "the MetaServer has not recorded its new address"
             } else if alone && (counters.format < FORMAT || counters.adoption.is_pending()) {
-                Some("the state is being converted to the format of this release".to_owned())
+                "the state is being converted to the format of this release"
             } else {
-                None
-            })
-        })
-        .await
+                return Ok(None);
+            };
+            Ok(Some(lacks.to_owned()))
+        };
+        self.wait(lacks).await
+    }
+
+    /// Warns if the secret does not decrypt the keys of users. The operator may have replaced one that was lost.
+    pub fn check_keys(&self) -> Result<()> {
+        let dir = self.settings.security().dir;
+        let secrets = Secrets::open(&dir)?;
+        let users = self.state.read(|view| view.users())?;
+        let is_lost = |user: &&User| {
+            let works = |key: &Key| {
+                let owner = owner_of(&user.name, &key.id);
+                secrets
+                    .as_ref()
+                    .is_some_and(|secrets| secrets.unseal(&owner, &key.sealed).is_ok())
+            };
+            !user.keys.iter().all(works)
+        };
+        let names: Vec<_> = users.iter().filter(is_lost).map(|user| &*user.name).collect();
+        if !names.is_empty() {
+            let (file, names) = (dir.join(Secrets::FILE), names.join(", "));
+            say(&format!(
+                "warning: {} does not decrypt keys of these users: {names}",
+                file.display()
+            ));
+        }
+        Ok(())
     }
 
     /// Records that the DataServer `id` has another address, if so. The leader would take it for a second one with this id.

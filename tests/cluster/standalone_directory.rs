@@ -206,6 +206,15 @@ fn a_copy_has_files_and_keys_and_leaves_the_original_alone() {
     drop(beside);
     assert_files(&original.server);
 
+    fs::write(dir.path().join("new/security/secrets.key"), [0; 32]).unwrap();
+    let mut server = Standalone::ready(&mut Standalone::command(&dir.path().join("new")));
+    let mut said = BufReader::new(server.process.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| {
+        line.unwrap()
+            .ends_with("does not decrypt keys of these users: bea")
+    }));
+    drop(server);
+
     let backups = format!("backup: {{ to: {:?} }}", dir.path().join("old/backups"));
     fs::write(&config, fs::read_to_string(&config).unwrap() + &backups).unwrap();
     let said = refusal(&mut Standalone::command(&dir.path().join("new")));
