@@ -319,3 +319,34 @@ async fn keys_go_on_working_in_a_secured_cluster() {
         let _ = fs::remove_dir_all(data.join("security"));
     }
 }
+
+#[tokio::test]
+async fn backups_go_on_after_one_from_a_clock_that_was_ahead() {
+    let _turn = turn();
+    let dir = tempfile::tempdir().unwrap();
+    let backups = dir.path().join("backups");
+    fs::create_dir(&backups).unwrap();
+    let server = Standalone::start(dir.path(), &[]);
+    let made = done(
+        &server.server,
+        &["--json", "backup", "create", backups.to_str().unwrap()],
+    );
+    stop(server);
+    let mut manifest: serde_json::Value = serde_json::from_str(&made).unwrap();
+    let ahead = "backup-29990101T000000.000Z";
+    (manifest["name"], manifest["time"]) = (ahead.into(), "2999-01-01T00:00:00Z".into());
+    fs::write(backups.join(format!("{ahead}.json")), manifest.to_string()).unwrap();
+    let config = dir.path().join("config.yaml");
+    let schedule = "backup: { to: '${config_dir}/backups', every: 200ms }";
+    fs::write(&config, fs::read_to_string(&config).unwrap() + schedule).unwrap();
+    let server = Standalone::start(dir.path(), &[]);
+    until("there are two more backups", EVENTUALLY, async || {
+        (done(&server.server, &["backup", "list"])
+            .matches("backup-")
+            .count()
+            >= 4)
+            .then_some(())
+    })
+    .await;
+    assert!(!done(&server.server, &["backup", "verify"]).contains(ahead));
+}
