@@ -176,7 +176,7 @@ async fn serve(
     Reserve::of(&dir.path).refill()?;
     let watch = Watch::begin(&dir.path);
     let store = data_server.store().clone();
-    let is_full = servers.report_space(&store, false).await;
+    let is_full = servers.check_disk(&store, false).await?;
 
     let key = OneKey::new(&credentials.access_key, &credentials.secret_key, ADMIN);
     let keys = Arc::new(ClusterKeys::new(&client, Some(key)));
@@ -202,7 +202,7 @@ async fn serve(
         why = meta_server.failed() => return Err(why.into()),
         why = data_server.failed() => return Err(why.into()),
         _ = &mut gateway => return Err("the S3 gateway ended".into()),
-        never = servers.watch_space(&store, is_full) => match never {},
+        why = servers.watch_disk(&store, is_full) => return Err(why),
     }
     drop(stop_gateway);
     let _ = timeout(REQUESTS_END_WITHIN, gateway).await;

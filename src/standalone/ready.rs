@@ -1,9 +1,9 @@
-//! Waits until every command works, and tells when the disk is full.
+//! Waits until every command works, and tells when the disk is full or has failed.
 //!
 //! Invariant: a wait ends. While nothing changes it says what it waits for, and then fails with that.
 
 use std::cell::OnceCell;
-use std::convert::Infallible;
+use std::error::Error;
 use std::time::{Duration, Instant};
 
 use minfs_client::Client;
@@ -180,9 +180,15 @@ impl Servers<'_> {
     }
 
     /// Says so if the disk is full. Returns whether it is.
-    pub async fn report_space(&self, store: &BlockStore, was_full: bool) -> bool {
+    ///
+    /// # Errors
+    /// The disk of the blocks has failed. No other DataServer could take over.
+    pub async fn check_disk(&self, store: &BlockStore, was_full: bool) -> Result<bool> {
+        if let Some(why) = store.failure() {
+            return Err(format!("the disk of {} has failed: {why}", store.dir().display()).into());
+        }
         let Ok(status) = self.status().await else {
-            return was_full;
+            return Ok(was_full);
         };
         let is_full = store
             .space()
@@ -202,14 +208,17 @@ impl Servers<'_> {
             (None, true) => say("the disk has space again"),
             (Some(_), true) | (None, false) => {}
         }
-        full.is_some()
+        Ok(full.is_some())
     }
 
-    /// Says whenever that changes.
-    pub async fn watch_space(&self, store: &BlockStore, mut is_full: bool) -> Infallible {
+    /// Says whenever that changes. Returns when the disk has failed.
+    pub async fn watch_disk(&self, store: &BlockStore, mut is_full: bool) -> Box<dyn Error + Send + Sync> {
         loop {
             sleep(PAUSE.1).await;
-            is_full = self.report_space(store, is_full).await;
+            match self.check_disk(store, is_full).await {
+                Ok(now) => is_full = now,
+                Err(error) => return error,
+            }
         }
     }
 }

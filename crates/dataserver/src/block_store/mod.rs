@@ -172,6 +172,11 @@ impl BlockStore {
         &self.inner.dir
     }
 
+    /// Why the disk takes no blocks. `None`: it works.
+    pub fn failure(&self) -> Option<String> {
+        self.inner.disk.failure().map(|failure| failure.why)
+    }
+
     /// The health of the disk.
     pub(crate) fn disk(&self) -> &Arc<Disk> {
         &self.inner.disk
