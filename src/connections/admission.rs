@@ -27,11 +27,11 @@ use super::encoded::Replacement;
 use super::requests::{MemoryShare, OneMessage};
 use super::responses::UntilSent;
 
-/// How long a client may take to read a large [`Encoded`](super::Encoded) response, which holds memory meanwhile.
-const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-
 /// Decides which calls are admitted, and what each may take.
 pub trait AdmissionPolicy {
+    /// How long a client may take to read a large [`Encoded`](super::Encoded) response, which holds memory meanwhile.
+    const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
     /// Admits or refuses a call by its path, headers and extensions. The body is not read yet.
     ///
     /// # Errors
@@ -129,7 +129,9 @@ where
             let mut deadline = deadline.filter(|_| whole_response);
             let replacement = response.extensions_mut().remove::<Replacement>();
             if let Some(body) = replacement.and_then(Replacement::into_body) {
-                deadline = deadline.or(body.is_large().then(|| Instant::now() + LARGE_RESPONSE_TIMEOUT));
+                deadline = deadline.or(body
+                    .is_large()
+                    .then(|| Instant::now() + P::LARGE_RESPONSE_TIMEOUT));
                 *response.body_mut() = Body::new(body);
             }
             if let Some(deadline) = deadline {

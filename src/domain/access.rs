@@ -13,6 +13,7 @@ use minfs_proto::ids::InodeId;
 use super::command::{Credential, Limit, Refusal, Subject};
 use super::state::{Entry, Right, User};
 use super::tables::ReadTables;
+use super::work::CHECK_OF_RIGHTS;
 
 /// The first user of every cluster.
 pub const ADMIN: &str = "admin";
@@ -264,7 +265,8 @@ impl Demand<'_> {
             Scope::Rewrites => {
                 Ok(self.need != Need::Right(Right::Administer) && entry.is_some_and(Entry::needs_rewrite))
             }
-            Scope::Granted(_) => {
+            Scope::Granted(granted) => {
+                tables.count_work(CHECK_OF_RIGHTS + granted.user.grants.len() as u64 / 2)?;
                 let to_read = Need::Right(Right::Read);
                 let need = match entry {
                     // Only directories are on the way to something.

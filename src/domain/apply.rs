@@ -243,6 +243,9 @@ fn perform_each<'t, T: Tables>(
 ) -> Result<Applied, Stop<T::Error>> {
     let mut answers = Vec::with_capacity(ops.len());
     for op in ops {
+        if tables.should_pause() {
+            break;
+        }
         match tables.whole(|tables| change(tables, op)) {
             Ok(Ok(Outcome::Unfinished)) => break,
             Ok(answer) => answers.push(answer),

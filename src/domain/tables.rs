@@ -101,6 +101,10 @@ pub trait ReadTables {
     fn servers(&self) -> Result<Vec<DataServer>, Self::Error>;
     /// The counters.
     fn counters(&self) -> Result<Counters, Self::Error>;
+    /// Counts [work](super::work) that a rule does without reading.
+    fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
+        Ok(())
+    }
     /// Up to `limit` runs whose first block is `from` or later, in the order of their blocks.
     fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
     /// The blocks with moved replicas among `count` blocks from `first` on, in order.

@@ -33,6 +33,8 @@ const READ_DIRECTORY: u64 = 2;
 const WRITE_DIRECTORY: u64 = 2;
 /// What a change costs beside its accesses.
 const CHANGE: u64 = 16;
+/// What it costs to build a path and compare it with a few grants.
+pub(super) const CHECK_OF_RIGHTS: u64 = 16;
 
 /// The work that the next command of a log entry may take, if those before it have taken `spent`.
 pub(super) fn allowance(spent: u64) -> u64 {
@@ -80,6 +82,11 @@ impl<'t, T: Tables> Metered<'t, T> {
         self.spent.get()
     }
 
+    /// Whether the further changes of a command that is not atomic should go into a later entry.
+    pub(super) fn should_pause(&self) -> bool {
+        self.pauses && self.spent() > SHARED_WORK
+    }
+
     /// Begins a change whose parameters have so many bytes.
     pub(super) fn begin_change(&mut self, bytes: usize) -> Result<(), Stop<T::Error>> {
         self.before_change = self.spent();
@@ -113,7 +120,7 @@ impl<'t, T: Tables> Metered<'t, T> {
 fn of_entry(entry: &Entry) -> u64 {
     let extended = entry.attributes.extended.iter();
     let extended: usize = extended
-        .map(|(name, value)| 1 + (name.len() + value.len()) / 256)
+        .map(|(name, value)| 1 + (name.len() + value.len()) / 112)
         .sum();
     let content = match &entry.kind {
         EntryKind::File { pieces, .. } => pieces.len() / 2,
@@ -165,7 +172,8 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         entry(parent: InodeId, name: &str) -> Option<Entry> = |found| READ + found.as_ref().map_or(0, of_entry);
         children(parent: InodeId, from: &str, limit: usize) -> Vec<(String, Entry)> =
             |found| READ + of_each(found, |(_, entry)| of_entry(entry));
-        directory(inode: InodeId) -> Option<Directory> = |_| READ_DIRECTORY;
+        directory(inode: InodeId) -> Option<Directory> =
+            |found| READ_DIRECTORY + found.as_ref().map_or(0, |record| record.name.len() as u64 / 128);
         directories_from(from: InodeId, limit: usize) -> Vec<InodeId> = |found| READ + found.len() as u64;
         next_past(parent: InodeId, name: &str, after: Stamp) -> Option<(String, PastEntry)> =
             |found| READ + found.as_ref().map_or(0, |(_, past)| of_past(past));
@@ -198,6 +206,10 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
 
     fn counters(&self) -> Result<Counters, Self::Error> {
         self.tables.counters().map_err(Stop::Tables)
+    }
+
+    fn count_work(&self, units: u64) -> Result<(), Self::Error> {
+        self.charge(units)
     }
 }
 

@@ -64,7 +64,7 @@ async fn a_request_of_much_work_gets_all_its_results_and_so_does_its_repeat() {
     claim(&client, "/byte", 1).await;
     repeat(&client, "/byte", 1000, "/some").await;
     repeat(&client, "/some", 10, "/pieces").await;
-    // About 20 of these fit into a log entry.
+    // About 8 of these fit into a log entry.
     let copy = |n| v1::Operation {
         operation: Some(Operation::Copy(v1::Copy {
             from: Some("/pieces".into()),

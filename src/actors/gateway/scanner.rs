@@ -18,6 +18,7 @@ use tokio::time::timeout_at;
 use super::call::Call;
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
+use crate::background;
 use crate::connections::{Exhausted, Keyed, Tenant};
 use crate::domain::access::Demand;
 use crate::domain::command::Refusal;
@@ -181,7 +182,7 @@ impl Scanner {
         }
     }
 
-    /// Runs `scan` on another thread when it gets a slot. It keeps the slot until it ends or the time of the request is over,
+    /// Runs `scan` on a low-priority thread when it gets a slot. It keeps the slot until it ends or the time of the request is over,
     /// also when the client is gone.
     pub async fn scan_large<T: Send + 'static>(
         &self,
@@ -204,7 +205,7 @@ impl Scanner {
                 let _slots = slots;
                 read(&state, budget, scan)
             };
-            tokio::task::spawn_blocking(scan).await
+            background::run("large-read", scan).await
         };
         match timeout_at(call.deadline.for_service().into(), work).await {
             Ok(Ok(result)) => answer(call, result),
@@ -263,4 +264,46 @@ pub(super) fn entry_at(
         LastLink::Follow,
     )??;
     found.ok_or_else(|| Refusal::not_found(format!("not found: {path}")).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+    use crate::actors::testing::TestState;
+
+    #[actix::test]
+    async fn large_scans_wait_for_a_slot_and_one_tenant_gets_half_of_them() {
+        let state = TestState::empty();
+        let scanner = Arc::new(Scanner::new(state.reader()));
+        let end = Arc::new(Barrier::new(LARGE_SLOTS + 1));
+        let waits = async |user: &str| {
+            let call = Call::of_tenant(Tenant::of(user), Duration::from_millis(50));
+            let result = scanner.scan_large(&call, |_| -> Result<(), _> { unreachable!("it has no slot") });
+            matches!(result.await, Err(Failure::NoAnswer(NoAnswer::TimedOut { .. })))
+        };
+        let mut running = Vec::new();
+        for (user, next) in [("anna", "anna"), ("bob", "carl")] {
+            for _ in 0..LARGE_SLOTS_OF_TENANT {
+                let (scanner, end) = (scanner.clone(), end.clone());
+                let (begins, begun) = tokio::sync::oneshot::channel();
+                running.push(actix::spawn(async move {
+                    let call = Call::of_tenant(Tenant::of(user), Duration::from_secs(60));
+                    let scan = scanner.scan_large(&call, move |_| {
+                        begins.send(()).unwrap();
+                        end.wait();
+                        Ok(())
+                    });
+                    scan.await.is_ok()
+                }));
+                begun.await.unwrap();
+            }
+            assert!(waits(next).await, "{next}");
+        }
+        end.wait();
+        for scan in running {
+            assert!(scan.await.unwrap());
+        }
+    }
 }

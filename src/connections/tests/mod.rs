@@ -1,6 +1,7 @@
 //! Clients that misbehave, over real sockets. A test waits until the server closes a bad connection, and then checks
 //! that a good one is still served.
 
+mod large_answers;
 mod limits;
 mod responses;
 mod shutdown;

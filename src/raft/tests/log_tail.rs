@@ -346,7 +346,7 @@ async fn a_missing_sector_is_refused_also_if_the_commit_index_has_not_changed_si
 /// An entry whose command has `content`, as that of a small file has.
 fn entry_with(index: u64, content: &[u8]) -> Entry {
     let command = pb::Command {
-        request_id: [&[7; 600], content, &[7; 600]].concat().into(),
+        request_id: [&[7; 600], content, &[7; 600]].concat(),
         ..pb::Command::default()
     };
     let commands = pb::CommandBatch {

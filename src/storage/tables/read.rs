@@ -1,5 +1,6 @@
 //! Reading records, in read and in write transactions.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use heed::RoTxn;
@@ -31,11 +32,19 @@ impl StateView<'_> {
         self.count_record(found)?;
         found.map(codec::decode_directory).transpose()
     }
+
+    fn directories_in_memory(&self, _: InodeId) -> impl Iterator<Item = InodeId> {
+        std::iter::empty()
+    }
 }
 
 impl StateTxn<'_> {
     /// Only views have a budget for reads.
     fn count_record(&self, _: Option<&[u8]>) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn spend(&self, _: u64) -> Result<(), StorageError> {
         Ok(())
     }
 }
@@ -78,7 +87,13 @@ macro_rules! read_tables {
                 let start = from.0.to_be_bytes();
                 let range = (Bound::Included(&start[..]), Bound::Unbounded);
                 let found = self.layout.directories.range(self.txn(), &range)?.take(limit);
-                found.map(|item| be_u64("directory", item?.0).map(InodeId)).collect()
+                let found = found.map(|item| be_u64("directory", item?.0).map(InodeId));
+                let all: Result<BTreeSet<_>, _> = found.chain(self.directories_in_memory(from).take(limit).map(Ok)).collect();
+                Ok(all?.into_iter().take(limit).collect())
+            }
+
+            fn count_work(&self, units: u64) -> Result<(), StorageError> {
+                self.spend(units)
             }
 
             fn next_past(

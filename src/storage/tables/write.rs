@@ -87,6 +87,11 @@ impl<'e> StateTxn<'e> {
         found.map(codec::decode_directory).transpose()
     }
 
+    /// The changed directories from this one on. The table lacks those that the present entry has made.
+    pub(super) fn directories_in_memory(&self, from: InodeId) -> impl Iterator<Item = InodeId> {
+        self.directories.range(from..).map(|(inode, _)| *inode)
+    }
+
     fn remember_directory(&mut self, inode: InodeId, old: Option<ChangedDirectory>) {
         if !self.parts.is_empty() {
             self.old_directories.push((inode, old));

@@ -331,3 +331,19 @@ fn the_past_of_a_heavy_directory_goes_first_and_is_not_shown_in_part() {
     apply_op(&mut storage, snapshot_of("with-a-hole", of_anna)).unwrap_err();
     apply_op(&mut storage, restore("/b/old", "/b/old")).unwrap();
 }
+
+#[test]
+fn a_quota_from_the_same_log_entry_is_counted_with_those_of_an_older_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_servers(dir.path());
+    raise(&mut storage, WITH_LIMITS - 1);
+    let with_quota = |raw| group(true, [mkdir(raw), quota(raw, Some(KB), None)]);
+    apply_op(&mut storage, with_quota("/old")).unwrap();
+    raise(&mut storage, WITH_LIMITS);
+    apply(
+        &mut storage,
+        &[at(9000, with_quota("/new")), at(9000, reclaim(1, Stamp(0)))],
+    );
+    assert_eq!(counters(&storage).uncounted_from, None);
+    assert_eq!(soundness::decoded(&dump(&storage)).directories[&1].quotas, 2);
+}

@@ -4,7 +4,8 @@
 //! The short form asserts what holds on any machine: each put succeeds at its first attempt, and no process ends. The long form
 //! also asserts how long the puts take, and prints the cost of each kind of request. `MINFS_BIN_DIR` names other programs.
 //!
-//!     cargo test --release --test cluster costly_requests -- --ignored --nocapture
+//!     cargo build --release
+//!     MINFS_BIN_DIR=target/release cargo test --test cluster costly_requests -- --ignored --nocapture
 
 mod kinds;
 

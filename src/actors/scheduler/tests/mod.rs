@@ -24,6 +24,7 @@ use crate::space::SpaceStatus;
 
 mod fsck;
 mod gc;
+mod quotas;
 mod reclaim;
 mod slices;
 

@@ -79,7 +79,7 @@ impl Harness {
     }
 
     /// Lets the actor look for something that has expired. Returns what it proposed, when that is carried out.
-    async fn reclaims(&mut self) -> Vec<Op> {
+    pub(super) async fn reclaims(&mut self) -> Vec<Op> {
         self.actor.send(ReclaimDue).await.unwrap();
         while self.actor.send(GetActivity).await.unwrap().reclaiming {
             tokio::task::yield_now().await;
@@ -100,7 +100,7 @@ impl Harness {
     }
 
     /// The DataServers have this share of their space free.
-    fn free_space(&self, share: f64) {
+    pub(super) fn free_space(&self, share: f64) {
         let servers = self.reported.borrow().servers.len() as u32;
         for server in 1..=servers {
             self.change(server, |report| {

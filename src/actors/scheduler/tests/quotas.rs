@@ -1,0 +1,82 @@
+//! The upkeep of quotas: whose past goes first, and when the write of an old client counts.
+
+use super::*;
+use crate::actors::testing::{target, wait_until};
+use crate::domain::state::{Quota, WITH_LIMITS};
+
+/// A leader with the directory `/anna`, which may have 40 bytes.
+async fn with_quota() -> Harness {
+    let keep_past = Duration::from_secs(3600);
+    let harness = Harness::leading(
+        SchedulerSettings {
+            keep_past,
+            ..settings()
+        },
+        2,
+    )
+    .await;
+    let quota = ClientOp::SetRules {
+        target: target("/anna"),
+        quota: Some(Quota {
+            bytes: Some(40),
+            files: None,
+        }),
+        keeps_versions: None,
+    };
+    let format = WITH_LIMITS;
+    for op in [
+        UpkeepOp::RaiseFormat { format }.into(),
+        mkdir("/anna"),
+        quota.into(),
+    ] {
+        harness.state.apply(op).unwrap();
+    }
+    harness
+}
+
+#[actix::test]
+async fn the_past_of_a_heavy_directory_goes_before_the_older_past_of_others() {
+    let mut harness = with_quota().await;
+    let write_and_delete = |path: &str| {
+        let run = harness.write(path, 10, &[1, 2]);
+        harness.state.apply(delete(path)).unwrap();
+        run.first
+    };
+    let of_bob = write_and_delete("/bob");
+    let of_anna = ["/anna/0", "/anna/1", "/anna/2", "/anna/3"].map(write_and_delete);
+    harness.free_space(0.075);
+    harness.gc().await;
+    harness.reclaims().await;
+    let is_kept = |first| {
+        harness
+            .state
+            .reader()
+            .read(|view| view.run(first))
+            .unwrap()
+            .is_some()
+    };
+    assert!(is_kept(of_bob));
+    assert_eq!(of_anna.map(is_kept), [false, false, true, true]);
+}
+
+#[actix::test]
+async fn the_write_of_an_old_client_counts_when_a_data_server_reports_its_block() {
+    let mut harness = with_quota().await;
+    let (_unwritten, written) = (
+        harness.allocate("/anna/read", 10, &[1, 2]),
+        harness.allocate("/anna/written", 10, &[1, 2]),
+    );
+    harness.reports(1, &[written.first.0 + 1]);
+    harness.actor.send(ReclaimDue).await.unwrap();
+    let review = loop {
+        if let Op::Upkeep(UpkeepOp::ReviewWrites { runs }) = harness.next_proposal().await {
+            break runs;
+        }
+    };
+    assert_eq!(review, [written.first]);
+    let reserved = || {
+        let anna = harness.state.reader().read(|view| view.directory(InodeId(2)));
+        anna.unwrap().unwrap().reserved.growth.bytes
+    };
+    wait_until("the write counts", || reserved() == 40).await;
+}
