@@ -89,7 +89,6 @@ wordings! {
         TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
         NoSpace: too_few_with_space(need, have, healthy, full) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
-        NoSpace: disk_full(text) = "the disk is full, only reads and deletes work: {text}";
         NoSpace: space_is_held(need, have, healthy, full, text) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full; {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";

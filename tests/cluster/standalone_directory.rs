@@ -247,7 +247,7 @@ async fn a_full_disk_serves_reads_and_deletes_and_names_the_snapshots_that_hold_
     let mut said = BufReader::new(server.process.stderr.take().unwrap()).lines();
     assert!(said.next().unwrap().unwrap().contains("is full"));
     assert_files(&server.server);
-    let refused = refusal(&mut minfs(&server.server, &["mkdir", "/new"]));
+    let refused = refusal(&mut minfs(&server.server, &["--timeout", "2s", "mkdir", "/new"]));
     assert!(
         refused.contains("the disk is full") && refused.contains("holder"),
         "{refused}"

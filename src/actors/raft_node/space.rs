@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use minfs_proto::refusals;
 use tokio::sync::watch;
 
 use super::RaftNodeActor;
@@ -47,8 +46,6 @@ pub struct WriteRejection {
     pub reason: String,
     /// Only commands that make the state larger are rejected.
     only_growth: bool,
-    /// Neither another node nor a retry helps, so the caller gets a refusal.
-    is_final: bool,
 }
 
 impl WriteRejection {
@@ -56,7 +53,6 @@ impl WriteRejection {
         WriteRejection {
             reason: format!("nothing was changed: {reason}"),
             only_growth: false,
-            is_final: false,
         }
     }
 
@@ -145,9 +141,10 @@ impl ClusterSpace {
         match self.own.shortage() {
             Some(own) if voters == 1 && self.own.measured.free >= LAST_BYTES => {
                 SpaceDecision::Reject(WriteRejection {
-                    reason: refusals::disk_full(own).message,
+                    reason: format!(
+                        "nothing was changed: the disk is full, only reads and deletes work: {own}"
+                    ),
                     only_growth: true,
-                    is_final: true,
                 })
             }
             Some(_) if others.with_space >= majority && others.successors > 0 => {
@@ -231,18 +228,9 @@ impl RaftNodeActor {
             SpaceDecision::Reject(rejection) => rejection,
         };
         for proposal in self.queue.take_matching(|op| rejection.applies_to(op)) {
-            proposal.reject(match rejection.is_final {
-                true => {
-                    let parts = self
-                        .space
-                        .own
-                        .shortage()
-                        .into_iter()
-                        .chain(self.planner.held_by());
-                    ProposeError::Refused(refusals::disk_full(parts.collect::<Vec<_>>().join("; ")).into())
-                }
-                false => ProposeError::NoSpace(rejection.reason.clone()),
-            });
+            let held = rejection.only_growth.then(|| self.planner.held_by()).flatten();
+            let held = held.map(|held| format!("; {held}")).unwrap_or_default();
+            proposal.reject(ProposeError::NoSpace(format!("{}{held}", rejection.reason)));
         }
         true
     }
