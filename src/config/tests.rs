@@ -211,11 +211,11 @@ fn every_key_changes_its_setting() {
     check("raft.election_timeout", "2s", &|c| {
         c.raft.election_timeout = seconds(2)
     });
-    check("raft.snapshot_interval", "1m30s", &|c| {
-        c.raft.snapshot_interval = seconds(90)
-    });
     check("raft.bootstrap_wait", "0s", &|c| {
         c.raft.bootstrap_wait = Duration::ZERO
+    });
+    check("raft.snapshot_interval", "1m30s", &|c| {
+        c.raft.snapshot_interval = seconds(90)
     });
     check("raft.snapshot_threshold", "9", &|c| c.raft.snapshot_threshold = 9);
     check("scheduler.fsck_interval", "1h", &|c| {

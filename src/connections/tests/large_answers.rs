@@ -41,7 +41,9 @@ impl Service<Request<Body>> for Answers {
 
     fn call(&mut self, _: Request<Body>) -> Self::Future {
         let mut answer = Encoded::new(self.1.share(Tenant::default()));
-        answer.merge(&vec![7_u8; self.0]).unwrap();
+        for _ in 0..self.0 / 1000 {
+            answer.merge(&vec![7_u8; 1000]).unwrap();
+        }
         let mut response = Response::new(Body::empty());
         *response.extensions_mut() = answer.into_response::<()>().into_parts().2;
         std::future::ready(Ok(response))

@@ -41,15 +41,12 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
 
     let first = until("there are two backups", EVENTUALLY, async || {
         let found = names(&run(&["backup", "list"]));
-        (found.len() >= 2).then(|| found[0].clone())
+        (found.len() >= 2).then(|| (found[0].clone(), found[found.len() - 1].clone()))
     });
-    let first = first.await;
+    // The first one is deleted soon.
+    let (first, last) = first.await;
+    assert!(run(&["backup", "verify", &last]).contains(&last));
     assert!(run(&["backup", "verify"]).contains("sound"));
-    for command in ["create", "list"] {
-        assert!(run(&["backup", command]).contains("holds no content"));
-        assert!(run(&["backup", command, "--json"]).contains("has_content"));
-    }
-    assert!(run(&["backup", "verify", &first]).contains(&first));
     assert!(run(&["snapshot", "list"]).contains("backup-"));
     until(
         "the first backup and its snapshot are deleted",
@@ -63,6 +60,10 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     )
     .await;
 
+    for command in ["create", "list"] {
+        assert!(run(&["backup", command]).contains("holds no content"));
+        assert!(run(&["backup", command, "--json"]).contains("has_content"));
+    }
     let mut without_keys = minfs(&servers, &["backup", "list"]);
     let without_keys = without_keys
         .env_clear()
