@@ -316,6 +316,11 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
     }
     let client = cluster.any_client().await;
     data.alive(&client, 4).await;
+    until("the zones are recorded", EVENTUALLY, async || {
+        let servers = client.upkeep().await.ok()?.data_servers;
+        servers.iter().all(|server| !server.zone.is_empty()).then_some(())
+    })
+    .await;
     let local = cluster.dir().join("file");
     fs::write(&local, content(1, 300_000)).unwrap();
     put(&cluster.servers(), &local, "/file");
@@ -324,6 +329,11 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
         .into_iter()
         .map(|n| cluster.node(n).name.clone())
         .collect();
+    until("all replicas are reported", EVENTUALLY, async || {
+        let servers = client.upkeep().await.ok()?.data_servers;
+        (servers.iter().map(|server| server.blocks).sum::<u64>() == 3).then_some(())
+    })
+    .await;
 
     // Each host has one replica of the block.
     let said = succeeds(&cluster, &["safe-to-stop", "--host", "127.0.0.11"]).await;

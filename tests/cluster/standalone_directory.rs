@@ -247,7 +247,16 @@ async fn a_full_disk_serves_reads_and_deletes_and_names_the_snapshots_that_hold_
     let mut said = BufReader::new(server.process.stderr.take().unwrap()).lines();
     assert!(said.next().unwrap().unwrap().contains("is full"));
     assert_files(&server.server);
-    let refused = refusal(&mut minfs(&server.server, &["--timeout", "2s", "mkdir", "/new"]));
+    // A start frees the zeros at the end of the log for a moment.
+    let refused = until("a write is refused", EVENTUALLY, async || {
+        disk.fill(1);
+        let path = format!("/{}", rand::random::<u64>());
+        let output = minfs(&server.server, &["--timeout", "1s", "mkdir", &path])
+            .output()
+            .unwrap();
+        (output.status.code() == Some(6)).then(|| String::from_utf8(output.stderr).unwrap())
+    })
+    .await;
     assert!(
         refused.contains("the disk is full") && refused.contains("holder"),
         "{refused}"
