@@ -251,13 +251,19 @@ async fn one_user_ends_no_process_and_keeps_nobody_out() {
 async fn the_puts_of_another_user_stay_fast() {
     let _turn = turn();
     let mut scene = Scene::new(Setup::default(), (2000, u64::MAX), Duration::from_secs(5)).await;
+    // Else the first rows measure how the disk writes the prepared files.
+    rustix::fs::sync();
     let mut slow = Vec::new();
     println!(
         "| request | alone | answer | another's put: median | p99 | peak memory so far | answers in 16 loops |"
     );
     println!("|---|---|---|---|---|---|---|");
     let each = KINDS.chunks(1).map(|kind| (kind[0].0, kind, 16, 4));
-    for (name, kinds, loops, seconds) in each.chain([("all together", KINDS, 4, 30)]) {
+    let together = [
+        ("all together", KINDS, 1, 20),
+        ("all together, each in 4 loops", KINDS, 4, 20),
+    ];
+    for (name, kinds, loops, seconds) in each.chain(together) {
         let began = Instant::now();
         let code = code_of(name, kinds[0].1(scene.doors[0].clone()).await);
         let alone = match kinds.len() {
