@@ -23,9 +23,9 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use super::cutter::Payload;
 use super::direct_reads::{DirectRead, DirectReads, NotRead};
 use super::hash::BlockData;
-use super::reader::Payload;
 use super::small_blocks::SmallBlocks;
 use crate::Client;
 use crate::hangs::{self, HangDetector};

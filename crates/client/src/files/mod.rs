@@ -15,7 +15,7 @@
 //! - `put`, `get`: whole files, with retries on other replicas
 //! - `verify`: reads all replicas of a file
 //! - `hash`: the checksums of content
-//! - `write`: new blocks. `reader`: cuts content into them
+//! - `write`: new blocks. `cutter`: cuts content into them
 //! - `edit`: changes of a part of a file
 //! - `copy`: from a file in one cluster to another cluster
 //! - `stream`: content that arrives piece by piece. `range`: content that is read piece by piece
@@ -25,6 +25,7 @@
 
 mod content;
 mod copy;
+mod cutter;
 mod data_servers;
 mod destination;
 mod direct_reads;
@@ -37,7 +38,6 @@ mod located;
 mod open_writes;
 mod put;
 mod range;
-mod reader;
 mod requests;
 mod rounds;
 mod small_blocks;

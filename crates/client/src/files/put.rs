@@ -10,10 +10,10 @@ use minfs_proto::v1::{AttributeChange, Block, Compose, Condition, Finalize, Put}
 use tokio::task::spawn_blocking;
 
 use super::content::Content;
+use super::cutter::{ContentReader, Payload};
 use super::destination::Destination;
 use super::hash::ContentHash;
 use super::open_writes::settled;
-use super::reader::{ContentReader, Payload};
 use super::write::Written;
 use super::{Files, Progress, TransferError, hex, joined};
 use crate::changes::{checked, finalization, putting};

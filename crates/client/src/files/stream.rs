@@ -13,9 +13,9 @@ use minfs_proto::refusals;
 use minfs_proto::v1::Allocated;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::cutter::Payload;
 use super::hash::combined;
 use super::open_writes::OpenWrite;
-use super::reader::Payload;
 use super::write::{Written, room_of, set_sizes};
 use super::{Files, TransferError, hex};
 

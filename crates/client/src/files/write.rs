@@ -22,8 +22,8 @@ use minfs_proto::v1::{Allocated, Block, Part, Target, WritePart, part};
 use tokio::task::spawn_blocking;
 
 use super::content::Source;
+use super::cutter::{ContentReader, Payload};
 use super::open_writes::OpenWrite;
-use super::reader::{ContentReader, Payload};
 use super::{Files, Progress, TransferError, joined};
 use crate::Error;
 use crate::hangs::{HangDetector, INTERVAL};
