@@ -83,13 +83,13 @@ history:
   keep: 7d                         # for so long; 0 turns it off, and blocks of deleted files are freed at once
   min_free: 0.15                   # with a smaller share of the DataServers' space free, the oldest goes first
 
-# Backups of the MetaServers' state: the leader makes them. docs/operating.md says what they bring back.
+# Backups of the MetaServers' state: the leader makes them. docs/guides/backup.md says what they bring back.
 backup:
   to: ""                           # a directory (on all MetaServers) or s3://bucket/path; empty: no schedule
   every: 6h
   keep: 7d                         # older ones are deleted, but never the newest one
 
-# Encryption, and who is who: docs/security.md. Switch a running cluster over with "optional" first.
+# Encryption, and who is who: docs/guides/security.md. Switch a running cluster over with "optional" first.
 security:
   tls: "off"                 # off, optional (if the other end can do it) or required
   # The files that `minfs security` makes for this node: ca.pem, node.pem, node.key and secrets.key. They may also be in
@@ -101,7 +101,7 @@ security:
   legacy_user: "legacy"
   # The ids of old DataServers in these networks. They serve their blocks to everybody, without encryption.
   legacy_data_servers: []
-  # Only for `minfs server` (docs/standalone.md). false: other accounts than its owner and root need a token. true: everybody
+  # Only for `minfs server` (docs/guides/standalone.md). false: other accounts than its owner and root need a token. true: everybody
   # who reaches its ports may do everything, as old clients of other accounts need it.
   open_to_all: false
 

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/alerts.md says what to do for each one. `severity: page` needs somebody now, `ticket` within a
+# Alerts for Prometheus. docs/reference/alerts.md says what to do for each one. `severity: page` needs somebody now, `ticket` within a
 # day or two. Test a change with: promtool test rules ops/alerts_test.yml
 groups:
   - name: minfs

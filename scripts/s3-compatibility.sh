@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries programs of others with the S3 gateway, and prints the table in docs/s3.md.
+# Tries programs of others with the S3 gateway, and prints the table in docs/guides/s3-clients.md.
 #
 #   scripts/s3-compatibility.sh              installs the programs, starts a cluster and a gateway, and tries all
 #   scripts/s3-compatibility.sh NAME...      only those whose names contain one of these

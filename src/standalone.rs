@@ -4,7 +4,7 @@
 //! and the S3 gateway share the threads of another runtime. The main thread only waits for signals, so they work at every moment.
 //!
 //! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
-//!   can become the first node of a cluster (`docs/standalone.md`). `credentials`: the first key for S3.
+//!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
 //! - `ports`, `meta_server`, `ready`: the start.
 //! - `disk`: watches the directory, and keeps a reserve for a full disk.
 //!

@@ -14,7 +14,7 @@ use super::state::{
 };
 use super::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
-/// The most work of one command. `docs/limits.md` says how long that takes.
+/// The most work of one command. `docs/reference/limits.md` says how long that takes.
 pub const MAX_WORK: u64 = 400_000;
 
 /// A command may take [`MAX_WORK`] if those before it in its log entry have taken at most so much.

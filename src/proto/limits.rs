@@ -1,4 +1,4 @@
-//! Limits of changes that servers and clients both know. `docs/limits.md` lists all limits.
+//! Limits of changes that servers and clients both know. `docs/reference/limits.md` lists all limits.
 
 /// The most operations of one request, and the most parts of all files that it composes.
 pub const MAX_OPERATIONS: usize = 1000;

@@ -128,7 +128,7 @@ pub fn refuse_first_server(dir: &Path, shared: &Path) -> io::Result<()> {
                     format!(
                         "{} is data of the first MinFS server, which this server cannot read. Give this node another \
                          directory (database.dir or --data-dir), and copy the files with `minfs migrate` while the first \
-                         server runs: docs/migrating.md",
+                         server runs: docs/guides/migrating.md",
                         file.display()
                     ),
                 ));
@@ -145,7 +145,7 @@ fn refuse_format_3(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     let why = "written in format 3, which needs a conversion: stop all MetaServers, and let `metaserver convert` make a new data \
-        directory from the old ones. It leaves them as they are (docs/operating.md, \"Convert a cluster of format 3\")";
+        directory from the old ones. It leaves them as they are (docs/guides/upgrade.md, \"Convert a cluster of format 3\")";
     Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 

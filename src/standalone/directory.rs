@@ -103,7 +103,7 @@ impl Directory {
 
     fn missing(&self, part: &str) -> String {
         let otherwise = match part {
-            SECRET | CREDENTIALS => ". If it is lost, docs/standalone.md says how to make new keys",
+            SECRET | CREDENTIALS => ". If it is lost, docs/guides/standalone.md says how to make new keys",
             _ => ". To start without any files, use another directory",
         };
         format!(

@@ -232,7 +232,7 @@ fn every_alert_is_tested_and_explained() {
     }
     let (tests, page) = (
         ops("alerts_test.yml"),
-        std::fs::read_to_string(root.join("docs/alerts.md")).unwrap(),
+        std::fs::read_to_string(root.join("docs/reference/alerts.md")).unwrap(),
     );
     let rules = ops("alerts.yml");
     let alerts: Vec<_> = rules
@@ -247,7 +247,7 @@ fn every_alert_is_tested_and_explained() {
         );
         assert!(
             page.contains(&format!("\n## {alert}\n")),
-            "{alert} is not in docs/alerts.md"
+            "{alert} is not in docs/reference/alerts.md"
         );
     }
 }

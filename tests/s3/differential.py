@@ -1,7 +1,7 @@
 """Runs random sequences of S3 calls against the gateway and against another implementation, and compares the answers.
 
 The key of the gateway is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. At the first difference, the sequence is shrunk
-and printed, and the exit code is 1. The section "Compared with another implementation" of `docs/s3.md` has the accepted
+and printed, and the exit code is 1. The section "Compared with another implementation" of `docs/reference/s3.md` has the accepted
 differences.
 """
 

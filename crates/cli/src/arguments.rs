@@ -409,7 +409,7 @@ pub(super) enum Command {
     Server(ServerArguments),
     /// Make certificates for the servers and users of a secured cluster
     ///
-    /// No server is needed. docs/security.md says how a cluster is secured.
+    /// No server is needed. docs/guides/security.md says how a cluster is secured.
     Security {
         #[command(subcommand)]
         command: SecurityCommand,

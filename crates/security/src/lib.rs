@@ -4,7 +4,7 @@
 //! servers put that into the extensions of each request. [`Authority`] makes certificates. A [`Token`] proves a user without a
 //! certificate. [`Secrets`] encrypts what the replicated state must not show.
 //!
-//! `docs/security.md` is for operators.
+//! `docs/guides/security.md` is for operators.
 
 pub mod accounts;
 mod authority;

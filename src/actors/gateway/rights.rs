@@ -1,4 +1,4 @@
-//! Which right each call needs: [`rule_of`] is the table, and `docs/security.md` has it for people.
+//! Which right each call needs: [`rule_of`] is the table, and `docs/reference/access-control.md` has it for people.
 //!
 //! A new call must be added here before it compiles. [`guard`](super::guard) checks what needs only an identity, or a right at
 //! the root. What needs a right at a path is checked with the state that answers: changes where they are applied, and reads

@@ -38,7 +38,7 @@ fn a_directory_with_data_of_the_first_server_is_refused() {
             let error = refuse_first_server(data, shared).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
             assert!(error.to_string().contains(file), "{error}");
-            assert!(error.to_string().contains("docs/migrating.md"), "{error}");
+            assert!(error.to_string().contains("docs/guides/migrating.md"), "{error}");
         }
         assert!(!node.exists());
         let elsewhere = TempDir::new().unwrap();

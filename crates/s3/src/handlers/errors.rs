@@ -21,7 +21,7 @@ pub(crate) fn custom_error(code: &'static str, status: StatusCode, message: impl
     custom
 }
 
-/// What S3 has and this gateway has not. `docs/s3.md` has the reasons.
+/// What S3 has and this gateway has not. `docs/reference/s3.md` has the reasons.
 pub(crate) fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "MinFS has no {what}")
 }

@@ -655,11 +655,13 @@ async fn the_record_says_who_did_what() {
     assert!(!format!("{record:?}").contains(SECRET));
 }
 
-/// The table in `docs/security.md` is the one in the code.
+/// The table in `docs/reference/access-control.md` is the one in the code.
 #[test]
 fn the_documented_rights_are_those_of_the_code() {
-    let text =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/security.md")).unwrap();
+    let text = std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/access-control.md"),
+    )
+    .unwrap();
     let mut documented = std::collections::BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -683,7 +685,7 @@ fn the_documented_rights_are_those_of_the_code() {
         assert_eq!(
             documented.get(&name).map(String::as_str),
             Some(expected),
-            "{name} in docs/security.md"
+            "{name} in docs/reference/access-control.md"
         );
     }
 }
