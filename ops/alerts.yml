@@ -82,7 +82,7 @@ groups:
         expr: minfs_blocks_held_back > 0
         for: 15m
         labels: { severity: ticket }
-        annotations: { summary: "{{ $value }} blocks without a record wait for your decision" }
+        annotations: { summary: "{{ $value }} orphan blocks wait for your decision" }
       - alert: MinfsNoBackup
         expr: >
           minfs_backup_failed == 1 or minfs_backup_age_seconds > 2 * minfs_backup_every_seconds

@@ -264,17 +264,22 @@ fn data_servers(registry: &mut Registry, reports: &DataServerReports) {
 
 fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus) {
     let (running, waiting) = (orders.repairs_running as u64, orders.repairs_waiting as u64);
-    gauge(registry, "repairs_running", "Copies under way", running);
+    gauge(
+        registry,
+        "repairs_running",
+        "Repairs of replicas under way",
+        running,
+    );
     gauge(
         registry,
         "repairs_waiting",
-        "Copies that are not ordered yet",
+        "Repairs of replicas that are not ordered yet",
         waiting,
     );
     gauge(
         registry,
         "relocations",
-        "Replicas that move to balance the DataServers, and are not copied yet",
+        "Replicas that move to rebalance the DataServers, and are not copied yet",
         upkeep.relocations as u64,
     );
     let Some(fsck) = upkeep.fsck else {
@@ -302,9 +307,9 @@ fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus
         gauge(registry, name, help, value);
     }
     if let Some(gc) = &upkeep.gc {
-        let help = "Blocks of no file that are being deleted";
+        let help = "Blocks that garbage collection is deleting";
         gauge(registry, "blocks_garbage", help, gc.counts.garbage_blocks);
-        let help = "Blocks without a record that wait for minfs fsck --allow-mass-delete";
+        let help = "Orphan blocks that wait for minfs fsck --allow-mass-delete";
         gauge(registry, "blocks_held_back", help, gc.counts.held_back);
     }
 }

@@ -20,7 +20,7 @@ pub struct Arguments {
     /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts if raft.peers lists all members
     #[arg(long)]
     pub bootstrap: bool,
-    /// The same, but only if raft.peers lists other nodes, too. This is the one for unit files
+    /// Like --bootstrap, but only if raft.peers lists other nodes, too; for systemd units
     #[arg(long)]
     pub bootstrap_with_peers: bool,
     /// `None`: it serves.
@@ -54,7 +54,7 @@ pub struct NodeArguments {
 /// What an operator does with a MetaServer that is stopped.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make the one MetaServer that is left a cluster of its own, after a majority was lost for good
+    /// Make the surviving MetaServer a cluster of its own, after the quorum was lost for good
     ///
     /// The MetaServer must be stopped. What the others acknowledged without it is lost. They come back with empty data
     /// directories and are refilled; their old data are refused.
@@ -65,11 +65,11 @@ pub enum Command {
         /// Of a secured cluster: to ask which of the others are left
         #[command(flatten)]
         security: security::Arguments,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Begin the cluster anew from a backup, after all MetaServers were lost
+    /// Restore the cluster from a backup, after all MetaServers were lost
     ///
     /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start.
     /// Every change after the backup is missing. The others come with empty data directories and are refilled.
@@ -77,7 +77,7 @@ pub enum Command {
         /// Which node this is.
         #[command(flatten)]
         node: NodeArguments,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
@@ -91,7 +91,7 @@ pub enum Command {
         /// Which node this is.
         #[command(flatten)]
         node: NodeArguments,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         /// Go on with fewer directories than a majority; what only the others had is lost

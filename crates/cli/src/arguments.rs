@@ -47,9 +47,9 @@ Exit codes:
   7  outcome unknown: the failed request may have been executed, check before you try again
   8  a local file or directory, the place of a backup, or the output cannot be read or written
   9  any other error of the server
-  10 damaged: a file does not match its MD5, or the records of a backup or (cluster --verify) of
-     a MetaServer do not match the hash of the state
-  11 not allowed: the user has no right to do this, or the cluster does not know who asks
+  10 damaged: a file does not match its checksum, or a backup or (cluster --verify) the state
+     of a MetaServer does not match its hash
+  11 not allowed: the user has no right to do this, or is not authenticated
   130, 143  interrupted, terminated; the last request may have been executed
 
 With --json, every command prints one JSON document on stdout; an error is
@@ -206,7 +206,7 @@ pub(super) enum Command {
     Mv(Mv),
     /// Create a symbolic link
     Ln(Ln),
-    /// Change permissions
+    /// Change the POSIX permission bits; MinFS stores them and does not enforce them
     Chmod(Chmod),
     /// Change owner and group
     Chown(Chown),
@@ -219,19 +219,19 @@ pub(super) enum Command {
     /// Show the space in the cluster
     #[command(disable_help_flag = true)]
     Df(Df),
-    /// Show, set or remove the limits of a directory
+    /// Show, set or remove the quota of a directory
     ///
     /// A change that would exceed a limit is refused (exit code 5).
     Quota(QuotaOfDirectory),
-    /// Show what happened to a path: when, what, and who did it
+    /// Show the history of a path: when it changed, how, and who did it
     Log(Log),
-    /// Bring back what was deleted, or an earlier version
+    /// Restore what was deleted, or an earlier version (point-in-time restore)
     ///
     /// Without --at, what was deleted last under this name comes back in one step, with everything below it. If a file is
-    /// there, its version before comes back. With --at, the file or directory is copied as it was then; no data is moved.
+    /// there, its previous version comes back. With --at, the file or directory is copied as it was then; no data is moved.
     /// Restoring changes no past: you can undo it in the same way.
     Restore(Restore),
-    /// Name a moment, so that it stays readable
+    /// Create, list and delete snapshots: named points in time that stay readable
     Snapshot(Snapshot),
     /// Delete files and empty directories
     Rm(Rm),
@@ -278,15 +278,16 @@ pub(super) enum Command {
     /// Upload a local file
     ///
     /// An existing file is replaced in one step when the upload is complete. Permissions and modification time are kept.
-    /// put succeeds when every block is stored on at least two DataServers (on one, if the replication is 1).
+    /// put succeeds when every block is stored on at least two DataServers (on one, if the replication factor is 1). The
+    /// content of a file of up to 16 KiB may be on a quorum of the MetaServers instead.
     Put(Put),
     /// Download a file
     ///
-    /// The local file appears, or is replaced, when the download is complete and its MD5 is verified.
+    /// The local file appears, or is replaced, when the download is complete and its checksum is verified.
     Get(Get),
     /// Print the content of files
     ///
-    /// The MD5 is verified at the end. If it does not match (exit code 10), the content is already printed.
+    /// The checksum of the whole file is verified at the end. If it does not match (exit code 10), the content is already printed.
     Cat(Cat),
     /// Copy files and directories to, from and inside the cluster
     ///
@@ -313,7 +314,7 @@ pub(super) enum Command {
     /// Modes, times and symbolic links are kept, and as root also owners. Links below DESTINATION are never followed. The exit
     /// code is 0 only if everything arrived.
     Sync(Sync),
-    /// Copy a tree from a cluster of the first MinFS server (Go) to the same path in this cluster
+    /// Copy a tree from a cluster of the older MinFS server, written in Go, to the same path in this cluster
     ///
     /// `minfs migrate --from old-server:9090` copies everything and changes nothing in the old cluster. Every
     /// file is read back and compared before it appears. You can run it again after an interruption, or to
@@ -334,12 +335,12 @@ pub(super) enum Command {
         #[arg(default_value = "/")]
         path: String,
     },
-    /// Show the number of replicas of files, or change it
+    /// Show the replicas of files, or change their replication factor
     ///
-    /// New files have as many as `cluster.default_replication` says. --set changes the files that exist. The servers make or
+    /// New files get `cluster.default_replication` replicas. --set changes the files that exist. The servers make or
     /// delete replicas in the background; `minfs fsck` shows how far they are.
     Replicas {
-        /// Give the file, or all files below the directory, so many replicas
+        /// The new replication factor of the file, or of all files below the directory
         #[arg(long, value_name = "N", requires = "path", conflicts_with = "blocks")]
         set: Option<u32>,
         /// Show every block with the DataServers that report it and those that should have it; always on for
@@ -349,7 +350,7 @@ pub(super) enum Command {
         /// Absolute path [default: every file]
         path: Option<String>,
     },
-    /// Check files, DataServers and garbage, and say what to do
+    /// Check files, DataServers and garbage collection, and say what to do
     ///
     /// The files of snapshots and the versions of objects are checked, too. The exit code is 1 when a file is
     /// under-replicated, missing or corrupt, and 10 when --deep finds content that does not match its checksum.
@@ -395,8 +396,8 @@ pub(super) enum Command {
     Leader,
     /// Make, list, verify and delete backups of the MetaServers' state
     ///
-    /// A backup holds no content of files. `metaserver restore` begins a cluster from one. The settings of S3 come from where
-    /// the programs of AWS take them: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or the profile
+    /// A backup holds no content of files. `metaserver restore` restores a cluster from one. The settings of S3 are those
+    /// of the AWS CLI: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or the profile
     /// AWS_PROFILE in ~/.aws.
     Backup {
         #[command(subcommand)]
@@ -414,26 +415,28 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: SecurityCommand,
     },
-    /// Add, remove and replace servers, and check whether one can be stopped
+    /// Add, replace and decommission servers, and check whether one can be stopped
     Node {
         #[command(subcommand)]
         command: NodeCommand,
     },
-    /// Add users, and say what they may do
+    /// Manage users with their rights, S3 keys and tokens
     User {
         #[command(subcommand)]
         command: UserCommand,
     },
-    /// Give a part of your rights to a job or a guest
+    /// Derive a token with fewer rights, for a job or a guest
     Token {
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Serve the files to programs that speak S3
+    /// Run the S3 gateway
     ///
-    /// Buckets are the directories directly below the root, and objects the files in them. The access key and its secret come
-    /// from the environment: MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The gateway has no state of its own: run as many as you
-    /// like. It runs until SIGTERM or SIGINT, and lets running requests finish.
+    /// Buckets are the directories directly below the root, and objects the files in them. In an open cluster, the access key
+    /// and its secret come from MINFS_ACCESS_KEY and MINFS_SECRET_KEY; a secured cluster has the keys of its users. The gateway
+    /// is stateless: run as many as you like.
+    ///
+    /// It runs until SIGTERM or SIGINT, and lets running requests finish.
     S3(S3),
 }
 
@@ -446,7 +449,7 @@ pub struct ServerArguments {
     /// Where S3 listens. Without a host: only on this machine
     #[arg(long, value_name = "[HOST:]PORT", default_value = "localhost:9000")]
     pub s3: String,
-    /// A name of this machine below which each bucket has a name of its own (photos.s3.example.com); may be repeated
+    /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
     pub domain: Vec<String>,

@@ -36,7 +36,7 @@ pub(crate) enum NodeCommand {
     },
     /// Remove a MetaServer
     ///
-    /// Refused if the others could not go on without it. The node serves its clients for some more seconds and stops by
+    /// Refused if the others would have no quorum without it. The node serves its clients for some more seconds and stops by
     /// itself.
     Remove {
         #[command(flatten)]
@@ -44,7 +44,7 @@ pub(crate) enum NodeCommand {
         /// Its name, such as meta-9090
         name: String,
     },
-    /// Put a new MetaServer in the place of another one
+    /// Replace a MetaServer with a new one
     ///
     /// The old MetaServer leaves as soon as the new one votes. It may be dead already.
     Replace {
@@ -55,20 +55,20 @@ pub(crate) enum NodeCommand {
         /// The new MetaServer's address for clients, host:port
         address: String,
     },
-    /// Move all blocks of a DataServer to others, so that it can go
+    /// Decommission a DataServer: move all its blocks to others
     ///
     /// It gets no new blocks, and still serves reads. The command waits until nothing needs it. Repeating it goes on. Refused if
     /// the others have too little space, or are too few.
     Drain {
         #[command(flatten)]
         wait: Wait,
-        /// Take it back: the DataServer takes blocks again
+        /// Cancel the drain: the DataServer takes blocks again
         #[arg(long, conflicts_with = "no_wait")]
         cancel: bool,
         /// Its id or address
         name: String,
     },
-    /// Say that DataServers will be away for a while: their blocks are not copied to others meanwhile
+    /// Put DataServers into maintenance for a while: their blocks are not copied to others meanwhile
     ///
     /// They get no new blocks until the time is over. Blocks that lose another replica are repaired as always.
     Maintenance {

@@ -58,7 +58,7 @@ pub(super) struct Rm {
     /// Delete directories and everything below them
     #[arg(short, long)]
     recursive: bool,
-    /// Also delete what the past has of them, also under snapshots: nobody can restore it. They may be deleted already
+    /// Also delete their earlier versions, even in snapshots: nobody can restore them. The paths may be deleted already
     #[arg(long)]
     forever: bool,
     /// Absolute paths

@@ -109,7 +109,7 @@ impl Log {
 pub(super) struct Restore {
     #[command(flatten)]
     at: At,
-    /// The path that it gets [default: PATH]
+    /// Restore it under this path [default: PATH]
     #[arg(long, value_name = "PATH")]
     pub(super) to: Option<String>,
     /// Absolute path that it had

@@ -24,14 +24,14 @@ pub(super) struct S3 {
     /// The directory whose directories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(super) root: String,
-    /// A name of this gateway below which each bucket has a name of its own (photos.s3.example.com); may be repeated
+    /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
     domain: Vec<String>,
-    /// The region that programs are told
+    /// The region that the gateway reports
     #[arg(long, value_name = "NAME", default_value = "us-east-1")]
     region: String,
-    /// File that gets a line for each refused connection and request; it is rotated
+    /// Audit log: this file gets a line for each refused connection and request; it is rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 }

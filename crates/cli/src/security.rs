@@ -25,8 +25,8 @@ pub(super) enum SecurityCommand {
     Issue {
         #[command(flatten)]
         place: Place,
-        /// Clients accept a server with this certificate only at these host names and IP addresses; needed for clients of
-        /// others, such as grpcurl [default: any]
+        /// Clients accept a server with this certificate only at these host names and IP addresses; needed for
+        /// third-party clients, such as S3 clients and grpcurl [default: any]
         #[arg(long = "host", value_name = "HOST[,…]", value_delimiter = ',')]
         hosts: Vec<String>,
         /// What it is for: metaserver, dataserver, gateway or user

@@ -61,10 +61,10 @@ pub struct Arguments {
     /// Time between two checks for block files that other programs changed
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub rescan_interval: Duration,
-    /// Bytes per second to read in search of silent damage; 0 disables the search
+    /// Bytes per second that the scrub reads to find silent corruption; 0 turns the scrub off
     #[arg(long, value_name = "BYTES", default_value = "8MiB", value_parser = parse_bytes)]
     pub scrub_rate: u64,
-    /// Minimum time between the starts of two searches for silent damage
+    /// Minimum time between the starts of two scrubs
     #[arg(long, value_name = "TIME", default_value = "1day", value_parser = parse_duration)]
     pub scrub_interval: Duration,
     /// Disk space to keep free [default: 1GiB, or 5% of a disk under 20GiB]
@@ -79,7 +79,7 @@ pub struct Arguments {
     /// The encryption of connections.
     #[command(flatten)]
     pub security: security::Arguments,
-    /// Networks of old clients, such as 10.1.0.0/16: they know no encryption and have a port of their own, 2,000 above
+    /// Networks of legacy clients, such as 10.1.0.0/16: they have no TLS and use a port of their own, 2,000 above
     /// --port. The other DataServers must be in these networks, too
     #[arg(long, value_name = "NETWORK[,…]", value_delimiter = ',', value_parser = parse_network)]
     pub legacy_networks: Vec<IpNet>,
@@ -95,7 +95,7 @@ pub struct Arguments {
     /// File that receives the log in addition to stderr; it is appended to
     #[arg(long, value_name = "FILE")]
     pub log_file: Option<PathBuf>,
-    /// File that gets a line for each refused connection and ticket; it is rotated
+    /// Audit log: this file gets a line for each refused connection and ticket; it is rotated
     #[arg(long, value_name = "FILE")]
     pub record: Option<PathBuf>,
 }
