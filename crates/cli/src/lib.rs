@@ -214,7 +214,18 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
         .as_ref()
         .is_ok_and(|arguments| matches!(arguments.command, Command::S3(_)));
     let level = if is_gateway { "minfs=info" } else { "off" };
-    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level)).init();
+    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
+        .format(|out, event| {
+            let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
+            let line = format!(
+                "[{now} {:<5} {}] {}\n",
+                event.level(),
+                event.target(),
+                event.args()
+            );
+            io::Write::write_all(out, line.as_bytes())
+        })
+        .init();
     let mut out = Output::new(Box::new(io::stdout()));
     let exit = match arguments {
         Ok(arguments) => in_runtime(arguments, &mut out),
