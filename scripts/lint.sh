@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks shell scripts with shellcheck, and Python files with ruff (ruff.toml has the rules).
+# Checks shell scripts with shellcheck, and Python files with ruff (ruff.toml has the rules). Python files that are no tests
+# must also pass `mypy --strict`.
 #
 #   scripts/lint.sh
 #
@@ -11,6 +12,7 @@ scripts/setup.sh lint
 listed="$(git -c core.quotePath=false ls-files --cached --others --exclude-standard)"
 shell=()
 python=()
+typed=()
 while IFS= read -r file; do
     [[ -f "$file" ]] || continue
     # A program without an extension is known by its first line.
@@ -22,11 +24,14 @@ while IFS= read -r file; do
         shell+=("$file")
     elif [[ "$file" == *.py || "$first" =~ ^#!.*python ]]; then
         python+=("$file")
+        [[ "/$file" == */tests/* ]] || typed+=("$file")
     fi
 done < <(grep --invert-match --line-regexp --fixed-strings --file scripts/lint-exempt.txt <<<"$listed")
 
 status=0
 ((${#shell[@]} == 0)) || shellcheck --external-sources -- "${shell[@]}" || status=1
 ((${#python[@]} == 0)) || "$HOME/.cache/minfs/ruff/bin/ruff" check --no-cache -- "${python[@]}" || status=1
+((${#typed[@]} == 0)) ||
+    PYTHONPATH="$HOME/.cache/minfs/mypy" python3 -m mypy --strict --cache-dir /dev/null -- "${typed[@]}" || status=1
 echo "lint.sh: checked ${#shell[@]} shell scripts and ${#python[@]} Python files"
 exit "$status"

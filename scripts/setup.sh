@@ -8,7 +8,8 @@
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
 #   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
 #   scripts/setup.sh s3             an S3 server (moto) and a client (boto3), for the tests of backups and of the gateway
-#   scripts/setup.sh lint           shellcheck and ruff, for scripts/lint.sh
+#   scripts/setup.sh lint           shellcheck, ruff and mypy, for scripts/lint.sh
+#   scripts/setup.sh docs           Python, curl and unshare, for scripts/docs.py
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
 # to run. It never installs Rust. The exit code is 0 when nothing is missing.
@@ -18,7 +19,7 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 packages=()
 problems=()
 s3=
-ruff=
+linters=()
 
 # need COMMAND PACKAGE...
 need() {
@@ -64,10 +65,15 @@ for what in "$@"; do
         need shellcheck shellcheck
         need python3 python3
         python3 -m pip --version >/dev/null 2>&1 || packages+=(python3-pip)
-        ruff="$HOME/.cache/minfs/ruff"
+        linters=(ruff==0.17.5 mypy==2.5.0)
+        ;;
+    docs)
+        need python3 python3
+        need curl curl
+        need unshare util-linux
         ;;
     *)
-        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus, rsync, s3 or lint" >&2
+        echo "setup.sh: unknown argument '$what': use build, etcd, network, prometheus, rsync, s3, lint or docs" >&2
         exit 2
         ;;
     esac
@@ -112,15 +118,18 @@ if [[ -n "$s3" && ! (-e "$s3/complete" && -d "$s3/botocore-$boto.dist-info") && 
     fi
 fi
 
-# Not a Debian package either.
-if [[ -n "$ruff" && ! -x "$ruff/bin/ruff" && ${#problems[@]} == 0 ]]; then
-    echo "setup.sh: installing ruff in $ruff"
-    rm -rf "$ruff"
-    if ! said="$(python3 -m pip install --no-compile --target "$ruff" ruff==0.17.5 2>&1 </dev/null)"; then
+# Not Debian packages either.
+for linter in "${linters[@]}"; do
+    name="${linter%==*}"
+    dir="$HOME/.cache/minfs/$name"
+    [[ ! -x "$dir/bin/$name" && ${#problems[@]} == 0 ]] || continue
+    echo "setup.sh: installing $name in $dir"
+    rm -rf "$dir"
+    if ! said="$(python3 -m pip install --no-compile --target "$dir" "$linter" 2>&1 </dev/null)"; then
         tail -n 20 <<<"$said" >&2
-        problems+=("pip could not install ruff; its last output is above")
+        problems+=("pip could not install $name; its last output is above")
     fi
-fi
+done
 
 if ((${#problems[@]} > 0)); then
     printf 'setup.sh: %s\n' "${problems[@]}" >&2
