@@ -85,7 +85,7 @@ scheduler:
 # Point-in-time restore of deleted and replaced files: docs/guides/point-in-time.md.
 history:
   keep: 7d                         # the retention time; 0 turns it off, and blocks of deleted files are freed at once
-  min_free: 0.15                   # with a smaller share of the DataServers' space free, the oldest past expires early
+  min_free: 0.15                   # with a smaller share of the DataServers' space free, the oldest history expires early
 
 # Scheduled backups of the MetaServers' state, made by the leader: docs/guides/backup.md.
 backup:
@@ -99,14 +99,14 @@ security:
   # The files that `minfs security` makes for this node: ca.pem, node.pem, node.key and secrets.key. They may also be in
   # <dir>/<id>, so that all nodes can have the same directory.
   dir: "./security"
-  # Legacy clients, such as the Java SDK, have no TLS. Those in these networks, for example ["10.1.0.0/16"], get a port
+  # Old clients, such as the Java SDK, have no TLS. Those in these networks, for example ["10.1.0.0/16"], get a port
   # 2,000 above the port for clients. Give DataServers the same networks with --legacy-networks.
   legacy_networks: []
-  legacy_user: "legacy"      # the user whose rights legacy clients have
-  # The ids of Go DataServers in these networks. They serve their blocks to everybody, without TLS.
+  legacy_user: "legacy"      # the user whose rights old clients have
+  # The ids of old DataServers in these networks. They serve their blocks to everybody, without TLS.
   legacy_data_servers: []
   # Only for `minfs server` (docs/guides/standalone.md). false: other accounts than its owner and root need a token. true:
-  # everybody who reaches its ports may do everything; legacy clients of other accounts need that.
+  # everybody who reaches its ports may do everything; old clients of other accounts need that.
   open_to_all: false
 
 # The log and the audit log.

@@ -1,4 +1,4 @@
-//! The first session of the README with the real scripts: start, put a file and get it, start again, kill a node,
+//! A first session with the real scripts: start, put a file and get it, start again, kill a node,
 //! start again, stop and wipe. The test uses its own ports and directory, and the programs of this build. And the Debian
 //! package, made of the same programs.
 #![allow(clippy::unwrap_used)]

@@ -79,7 +79,7 @@ pub struct Arguments {
     /// The encryption of connections.
     #[command(flatten)]
     pub security: security::Arguments,
-    /// Networks of legacy clients, such as 10.1.0.0/16: they have no TLS and use a port of their own, 2,000 above
+    /// Networks of old clients, such as 10.1.0.0/16: they have no TLS and use a port of their own, 2,000 above
     /// --port. The other DataServers must be in these networks, too
     #[arg(long, value_name = "NETWORK[,…]", value_delimiter = ',', value_parser = parse_network)]
     pub legacy_networks: Vec<IpNet>,
