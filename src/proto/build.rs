@@ -13,6 +13,16 @@ const SERVICES: [&str; 3] = [
     "minfs.admin.AdminService",
 ];
 
+/// The types that are part of the client's view of a cluster, which can be serialized.
+const IN_THE_VIEW: [&str; 5] = [
+    "BlockProblem",
+    "DataServerUpkeep",
+    "FileCounts",
+    "GetUpkeepResponse",
+    "Role",
+];
+const SERIALIZE: &str = r#"#[derive(serde::Serialize)] #[serde(rename_all = "snake_case")]"#;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     // The contract defines the answer to a request that cannot be decoded. Our own services give the same.
@@ -35,7 +45,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".dfs_project.DeleteBlockRequest.ticket")
         .bytes(".dfs_project.CopyBlockRequest.ticket")
         .compile_protos(&["metaserver.proto", "dataserver.proto"], &["."])?;
-    tonic_prost_build::configure()
+    IN_THE_VIEW
+        .iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.type_attribute(format!(".minfs.admin.{name}"), SERIALIZE)
+        })
+        .field_attribute("BlockProblem.block_id", r#"#[serde(rename = "block")]"#)
         .codec_path("crate::codec::ContractCodec")
         .file_descriptor_set_path(out.join("ours.bin"))
         // The encoding must be the same on every node, so maps are sorted by key.

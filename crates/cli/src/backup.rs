@@ -4,10 +4,10 @@
 
 use clap::Subcommand;
 use minfs_backup::{Error as BackupError, Manifest, NO_CONTENT, Place};
+use minfs_client::view::Statuses;
 use minfs_client::{Client, Error};
 use serde_json::json;
 
-use super::cluster::{Answers, query};
 use super::output::{Output, printable, table};
 use super::usage::human;
 use super::{Exit, Failure};
@@ -105,9 +105,9 @@ async fn only_place(client: &Client, typed: Option<String>) -> Result<Place, Fai
 
 /// `backup.to` of the MetaServers.
 async fn configured(client: &Client) -> Result<String, Failure> {
-    let mut answers = Answers::new();
-    query(client, client.addresses(), &mut answers).await;
-    let mut statuses = answers.values().flatten().peekable();
+    let mut answers = Statuses::default();
+    answers.ask(client, client.addresses()).await;
+    let mut statuses = answers.answered().peekable();
     if statuses.peek().is_none() {
         return Err(
             Error::Unavailable("no MetaServer answers: name the place of the backups".to_owned()).into(),

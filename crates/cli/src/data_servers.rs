@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use minfs_client::view::{DataServer, DataServerState};
 use minfs_client::{Client, Error};
 use minfs_proto::admin::change_data_server_request::Change;
-use minfs_proto::admin::{DataServerUpkeep, GetUpkeepResponse};
 use serde_json::{Value, json};
 
 use super::members::{Wait, report};
-use super::output::{Output, printable, table};
+use super::output::{Output, fields, printable, table};
 use super::usage::human;
 use super::{Exit, Failure};
 
@@ -82,63 +82,32 @@ pub(super) async fn forget(
 }
 
 /// In one word, or two.
-fn state(server: &DataServerUpkeep) -> String {
-    let left = Duration::from_secs(server.maintenance_ms.div_ceil(60_000) * 60);
-    match server {
-        server if server.blank => "empty directory".to_owned(),
-        server if server.alive && !server.disk_failure.is_empty() => "disk failed".to_owned(),
-        server if server.drained => "drained".to_owned(),
-        server if server.draining => "draining".to_owned(),
-        server if server.maintenance_ms > 0 => {
-            format!("maintenance, {} left", humantime::format_duration(left))
+fn state(server: &DataServer) -> String {
+    let words = match server.state {
+        DataServerState::EmptyDirectory => "empty directory",
+        DataServerState::DiskFailed => "disk failed",
+        DataServerState::Drained => "drained",
+        DataServerState::Draining => "draining",
+        DataServerState::Maintenance { left_ms } => {
+            let left = Duration::from_secs(left_ms.div_ceil(60_000) * 60);
+            &format!("maintenance, {} left", humantime::format_duration(left))
         }
-        server if server.alive => "alive".to_owned(),
-        server if server.status == "down" => "down".to_owned(),
-        _ => "silent".to_owned(),
-    }
-}
-
-/// In the order of their ids.
-fn sorted(upkeep: &GetUpkeepResponse) -> Vec<&DataServerUpkeep> {
-    let mut servers: Vec<_> = upkeep.data_servers.iter().collect();
-    servers.sort_by_key(|server| &server.id);
-    servers
-}
-
-/// The part of its space for blocks that blocks use, in percent.
-fn used_percent(server: &DataServerUpkeep) -> f64 {
-    let space = server.block_bytes.saturating_add(server.free_space).max(1);
-    server.block_bytes as f64 * 100.0 / space as f64
-}
-
-/// Why its disk takes no blocks. `None`: it works.
-pub(super) fn disk_failure(server: &DataServerUpkeep) -> Option<&str> {
-    match server.blank {
-        true => Some("the data directory is empty"),
-        false => Some(server.disk_failure.as_str()).filter(|why| !why.is_empty()),
-    }
-}
-
-pub(super) fn documents(upkeep: &GetUpkeepResponse) -> Vec<Value> {
-    let document = |server: &DataServerUpkeep| {
-        json!({
-            "id": server.id,
-            "address": server.addr,
-            "zone": server.zone,
-            "state": state(server),
-            "alive": server.alive,
-            "disk_failure": disk_failure(server),
-            "blocks": server.blocks,
-            "block_bytes": server.block_bytes,
-            "free_bytes": server.free_space,
-            "used_percent": used_percent(server),
-        })
+        DataServerState::Alive => "alive",
+        DataServerState::Down => "down",
+        DataServerState::Silent => "silent",
     };
-    sorted(upkeep).into_iter().map(document).collect()
+    words.to_owned()
 }
 
-pub(super) fn print(out: &mut Output, upkeep: &GetUpkeepResponse) {
-    if upkeep.data_servers.is_empty() {
+pub(super) fn document(server: &DataServer) -> Value {
+    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent";
+    let mut document = fields(server, shown);
+    document["state"] = json!(state(server));
+    document
+}
+
+pub(super) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
+    if servers.is_empty() {
         return out.line("no DataServers");
     }
     let header = [
@@ -152,24 +121,23 @@ pub(super) fn print(out: &mut Output, upkeep: &GetUpkeepResponse) {
         "USED",
     ];
     let mut rows = vec![header.map(str::to_owned)];
-    rows.extend(sorted(upkeep).into_iter().map(|server| {
+    rows.extend(servers.iter().map(|server| {
         let zone = if server.zone.is_empty() { "-" } else { &server.zone };
         // Nobody knows this of a DataServer that is away.
         let known = |text: String| if server.alive { text } else { "-".to_owned() };
         [
             printable(&server.id),
-            printable(&server.addr),
+            printable(&server.address),
             printable(zone),
             state(server),
             server.blocks.to_string(),
             known(human(server.block_bytes)),
-            known(human(server.free_space)),
-            known(format!("{:.1}%", used_percent(server))),
+            known(human(server.free_bytes)),
+            known(format!("{:.1}%", server.used_percent)),
         ]
     }));
     table(&rows).into_iter().for_each(|line| out.line(line));
-    if upkeep.relocations > 0 {
-        let moving = upkeep.relocations;
+    if moving > 0 {
         out.line(format!(
             "balance: replicas on their way to other DataServers: {moving}"
         ));

@@ -31,7 +31,6 @@ mod members;
 mod mirror;
 mod moment;
 mod nodes;
-mod notices;
 mod output;
 mod past;
 mod progress;
@@ -452,7 +451,7 @@ impl Session {
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),
             Command::Cluster { verify: true, .. } => verify::verify(client, out).await,
-            Command::Cluster { admit, .. } if !admit.is_empty() => notices::admit(client, out, &admit).await,
+            Command::Cluster { admit, .. } if !admit.is_empty() => cluster::admit(client, out, &admit).await,
             Command::Cluster { .. } => cluster::cluster(client, out).await,
             Command::Backup { command } => backup::run(client, out, command).await,
             Command::Node { command } => members::run(client, out, command).await,

@@ -7,13 +7,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use minfs_client::view::{self, MemberState, NODE_TIMEOUT, Statuses};
 use minfs_client::{Client, Error};
 use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member};
 use serde_json::json;
 
 use super::arguments::duration;
-use super::cluster::{Answers, NODE_TIMEOUT, most_recent, query};
-use super::output::{Output, printable, table};
+use super::output::{Output, fields, printable, table};
 use super::stop::{self, Selection};
 use super::{Exit, Failure, data_servers};
 
@@ -202,18 +202,12 @@ async fn change(
         return client.change_members(request).await;
     }
     // The servers that the client was given may leave, so the others are remembered from before the change on.
-    let mut answers = statuses(client, Vec::new()).await;
+    let mut statuses = Statuses::of_members(client, None).await;
     client.change_members(request).await?;
     let mut led = Instant::now();
     loop {
-        answers = statuses(client, answers.into_keys().collect()).await;
-        // A removed node has an old list.
-        let leader = answers
-            .values()
-            .flatten()
-            .filter(|status| status.leader.as_ref() == Some(&status.name))
-            .max_by_key(|status| status.term);
-        match leader {
+        statuses = Statuses::of_members(client, Some(statuses)).await;
+        match statuses.leader() {
             Some(status) if wanted(&status.members) => return Ok(()),
             Some(_) => led = Instant::now(),
             None if led.elapsed() > client.timeout() => {
@@ -227,67 +221,31 @@ async fn change(
     }
 }
 
-/// The answers of the MetaServers at the `known` addresses, and of all that the client or a member knows.
-pub(super) async fn statuses(client: &Client, mut known: Vec<String>) -> Answers {
-    let mut answers = Answers::new();
-    known.extend(client.addresses());
-    query(client, known, &mut answers).await;
-    let members = answers.values().flatten().flat_map(|status| &status.members);
-    let members = members.map(|member| member.grpc_addr.clone()).collect();
-    query(client, members, &mut answers).await;
-    answers
-}
-
 async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-    let answers = statuses(client, Vec::new()).await;
-    let Some(status) = most_recent(&answers).filter(|status| !status.members.is_empty()) else {
-        return Err(Error::Unavailable("no member of a cluster answers".to_owned()).into());
+    let members = Statuses::of_members(client, None).await.members()?;
+    let state = |member: &view::Member| match member.state {
+        MemberState::Leader => "votes, leads",
+        MemberState::Voter => "votes",
+        MemberState::Learner => "has no vote yet",
+        MemberState::Leaving => "leaves",
     };
-    let mut members: Vec<_> = status.members.iter().collect();
-    members.sort_by_key(|member| &member.name);
-    let rows = members.into_iter().map(|member| {
-        let state = match member {
-            member if member.leaving => "leaves",
-            member if status.leader.as_ref() == Some(&member.name) && member.voter => "votes, leads",
-            member if member.voter => "votes",
-            _ => "has no vote yet",
-        };
-        let answer = answers
-            .get(&member.grpc_addr)
-            .and_then(|answer| answer.as_ref().ok());
-        let answer = answer.filter(|found| found.incarnation == member.incarnation);
-        (member, state, answer.map(|found| &found.version))
-    });
-    let rows: Vec<_> = rows.collect();
     if out.json() {
-        let nodes = rows.iter().map(|(member, state, release)| {
-            json!({
-                "name": member.name,
-                "state": state,
-                "voter": member.voter,
-                "leaving": member.leaving,
-                "grpc": member.grpc_addr,
-                "raft": member.raft_addr,
-                "reachable": release.is_some(),
-                "release": release,
-            })
+        let nodes = members.iter().map(|member| {
+            let mut node = fields(member, "name voter grpc raft release");
+            node["state"] = json!(state(member));
+            node["leaving"] = json!(member.state == MemberState::Leaving);
+            node["reachable"] = json!(member.release.is_some());
+            node
         });
         out.document(&json!({ "nodes": nodes.collect::<Vec<_>>() }));
         return Ok(Exit::Ok);
     }
     let mut lines = vec![["NODE", "STATE", "GRPC", "RAFT", "REACHABLE", "RELEASE"].map(str::to_owned)];
-    lines.extend(rows.into_iter().map(|(member, state, release)| {
-        let reachable = if release.is_some() { "yes" } else { "no" };
-        [
-            member.name.as_str(),
-            state,
-            &member.grpc_addr,
-            &member.raft_addr,
-            reachable,
-            release.map_or("-", String::as_str),
-        ]
-        .map(printable)
-    }));
+    for member in &members {
+        let (reachable, release) = member.release.as_deref().map_or(("no", "-"), |it| ("yes", it));
+        let (name, grpc, raft) = (&member.name, &member.grpc, &member.raft);
+        lines.push([name, state(member), grpc, raft, reachable, release].map(printable));
+    }
     table(&lines).into_iter().for_each(|line| out.line(line));
     Ok(Exit::Ok)
 }

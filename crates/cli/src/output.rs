@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, SecondsFormat};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use minfs_client::{Kind, Moment, Node};
 
@@ -301,6 +302,20 @@ impl Entry {
             size_width = columns.size,
         ))
     }
+}
+
+/// These fields of a struct of the client. The struct may grow, while a document of `--json` stays as it is.
+pub(super) fn fields(value: impl Serialize, names: &str) -> Value {
+    let mut document = json!(value);
+    if let Some(fields) = document.as_object_mut() {
+        fields.retain(|name, _| names.split(' ').any(|wanted| wanted == name));
+    }
+    document
+}
+
+/// The name of an enum's variant, as `--json` has it.
+pub(super) fn word(variant: impl Serialize) -> String {
+    json!(variant).as_str().unwrap_or("-").to_owned()
 }
 
 /// Formats a table with aligned columns. The first row is the heading.

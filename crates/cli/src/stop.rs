@@ -1,21 +1,12 @@
 //! `node safe-to-stop` and `node maintenance`: for one server, several, or all of a host or zone.
-//!
-//! Servers that stop together are judged together: each of two may be safe to stop while both are not.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::join_all;
+use minfs_client::view::{FailureDomain, ServerGroup, check_stop};
 use minfs_client::{Client, Error};
-use minfs_proto::address::HostPort;
 use minfs_proto::admin::change_data_server_request::Change;
-use minfs_proto::admin::{CheckStopRequest, DataServerUpkeep};
 use serde_json::json;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
-use super::cluster::{NODE_TIMEOUT, most_recent};
-use super::members::statuses;
 use super::output::{Output, printable};
 use super::{Exit, Failure};
 
@@ -33,123 +24,16 @@ pub(crate) struct Selection {
     names: Vec<String>,
 }
 
-/// The servers of some hosts or zones.
-#[derive(Default)]
-struct Group {
-    members: BTreeSet<String>,
-    data_servers: Vec<DataServerUpkeep>,
-}
-
-/// A host's name and its IP addresses: servers of one host may name it in different ways.
-struct Host(BTreeSet<String>);
-
-impl Host {
-    async fn of(address: &str) -> Host {
-        let host = HostPort::split(address).map_or(address, |address| address.host);
-        Host::named(host).await
-    }
-
-    async fn named(name: &str) -> Host {
-        let name = name.trim_matches(['[', ']']);
-        let found = timeout(NODE_TIMEOUT, lookup_host((name, 0))).await;
-        let addresses = found.into_iter().flatten().flatten();
-        let addresses = addresses.map(|address| address.ip().to_canonical().to_string());
-        Host(addresses.chain([name.to_ascii_lowercase()]).collect())
-    }
-
-    fn is(&self, other: &Host) -> bool {
-        !self.0.is_disjoint(&other.0)
-    }
-}
-
 impl Selection {
     /// `None`: the names are those of servers.
-    async fn group(&self, client: &Client) -> Result<Option<Group>, Error> {
-        if !self.host && !self.zone {
-            return Ok(None);
-        }
-        let servers = client.upkeep().await?.data_servers;
-        let hosts = join_all(servers.iter().map(|server| Host::of(&server.addr))).await;
-        let servers: Vec<_> = servers.into_iter().zip(hosts).collect();
-        let answers = statuses(client, Vec::new()).await;
-        let status = most_recent(&answers).filter(|status| !status.members.is_empty());
-        let status = status.ok_or_else(|| Error::Unavailable("no member of a cluster answers".to_owned()))?;
-        let mut members = Vec::new();
-        for member in &status.members {
-            for address in [&member.grpc_addr, &member.raft_addr] {
-                members.push((member.name.clone(), Host::of(address).await));
-            }
-        }
-        let mut wanted = Vec::new();
-        for name in &self.names {
-            if self.zone && servers.iter().all(|(server, _)| server.zone != *name) {
-                return Err(Error::NotFound(format!("no DataServer is in the zone {name:?}")));
-            }
-            if self.host {
-                let host = Host::named(name).await;
-                let known = servers.iter().map(|(_, host)| host);
-                if !known
-                    .chain(members.iter().map(|(_, host)| host))
-                    .any(|known| known.is(&host))
-                {
-                    return Err(Error::NotFound(format!("no server is on the host {name:?}")));
-                }
-                wanted.push(host);
-            }
-        }
-        let is_wanted = |host: &Host| wanted.iter().any(|wanted| wanted.is(host));
-        let in_zone = |server: &DataServerUpkeep| self.zone && self.names.contains(&server.zone);
-        let mut group = Group::default();
-        for (name, host) in members {
-            // A MetaServer names no zone. Its host is in one if all DataServers there are.
-            let mut neighbours = servers.iter().filter(|(_, other)| other.is(&host)).peekable();
-            if is_wanted(&host)
-                || neighbours.peek().is_some() && neighbours.all(|(server, _)| in_zone(server))
-            {
-                group.members.insert(name);
-            }
-        }
-        let selected = servers
-            .iter()
-            .filter(|(server, host)| is_wanted(host) || in_zone(server));
-        group.data_servers = selected.map(|(server, _)| server.clone()).collect();
-        group.data_servers.sort_by(|a, b| a.id.cmp(&b.id));
-        Ok(Some(group))
-    }
-}
-
-impl Group {
-    fn names(&self) -> Vec<String> {
-        let data_servers = self.data_servers.iter().map(|server| &server.id);
-        self.members.iter().chain(data_servers).cloned().collect()
-    }
-}
-
-/// The problems that would follow if these servers stopped together.
-async fn problems_without(client: &Client, names: &[String]) -> Result<Vec<String>, Error> {
-    let (mut problems, mut last, mut single, mut from) = (Vec::new(), 0, 0, 0);
-    loop {
-        let node = names.join(",");
-        let page = client.check_stop(CheckStopRequest { node, from }).await?;
-        problems.extend(page.problems);
-        last += page.last_replicas;
-        single += page.single_replicas;
-        from = page.next;
-        if from == 0 {
-            break;
-        }
-    }
-    if last > 0 {
-        let why = match names {
-            [_] => "their only replica is there",
-            _ => "all their replicas are there",
+    async fn group(&self, client: &Client) -> Result<Option<ServerGroup>, Error> {
+        let domain = match (self.host, self.zone) {
+            (true, _) => FailureDomain::Host,
+            (false, true) => FailureDomain::Zone,
+            (false, false) => return Ok(None),
         };
-        problems.push(format!("{last} blocks could not be read: {why}"));
+        ServerGroup::find(client, domain, &self.names).await.map(Some)
     }
-    if single > 0 {
-        problems.push(format!("{single} blocks would have a single replica left"));
-    }
-    Ok(problems)
 }
 
 pub(super) async fn safe_to_stop(
@@ -162,7 +46,8 @@ pub(super) async fn safe_to_stop(
         Some(group) => (group.names(), format!("{node} ({})", group.names().join(", "))),
         None => (selection.names, node.clone()),
     };
-    let problems = problems_without(client, &servers).await?;
+    let risks = check_stop(client, &servers).await?;
+    let problems: Vec<_> = risks.iter().map(ToString::to_string).collect();
     let safe = problems.is_empty();
     if out.json() {
         out.document(&json!({"node": node, "servers": servers, "safe": safe, "problems": problems}));
@@ -186,7 +71,7 @@ pub(super) async fn maintenance(
 ) -> Result<Exit, Failure> {
     let group = selection.group(client).await?;
     let names = match &group {
-        Some(group) => group.for_maintenance(out, lasts.is_some())?,
+        Some(group) => for_maintenance(group, out, lasts.is_some())?,
         None => selection.names,
     };
     // A wrong name in a list must change nothing.
@@ -224,7 +109,7 @@ pub(super) async fn maintenance(
             [id] => format!("{id} is"),
             all => format!("{} are", all.join(", ")),
         };
-        for problem in problems_without(client, &stopped).await? {
+        for problem in check_stop(client, &stopped).await? {
             out.remark(printable(&format!("while {who} stopped: {problem}")));
         }
     }
@@ -234,28 +119,26 @@ pub(super) async fn maintenance(
     Ok(Exit::Ok)
 }
 
-impl Group {
-    /// The ids of the DataServers. If the maintenance `begins`, without those whose blocks are copied to others anyway: a broken
-    /// disk must not prevent the maintenance of its host.
-    fn for_maintenance(&self, out: &Output, begins: bool) -> Result<Vec<String>, Error> {
-        let mut ids = Vec::new();
-        for server in &self.data_servers {
-            let id = &server.id;
-            match server {
-                server if begins && server.draining => {
-                    out.remark(printable(&format!("{id} is left out: it is being drained")))
-                }
-                server if begins && server.status == "down" => {
-                    out.remark(printable(&format!("{id} is left out: it is down")))
-                }
-                _ => ids.push(id.clone()),
+/// The ids of the DataServers. If the maintenance `begins`, without those whose blocks are copied to others anyway: a broken
+/// disk must not prevent the maintenance of its host.
+fn for_maintenance(group: &ServerGroup, out: &Output, begins: bool) -> Result<Vec<String>, Error> {
+    let mut ids = Vec::new();
+    for server in &group.data_servers {
+        let id = &server.id;
+        match server {
+            server if begins && server.draining => {
+                out.remark(printable(&format!("{id} is left out: it is being drained")))
             }
+            server if begins && server.status == "down" => {
+                out.remark(printable(&format!("{id} is left out: it is down")))
+            }
+            _ => ids.push(id.clone()),
         }
-        match ids.is_empty() {
-            true => Err(Error::FailedPrecondition(
-                "no DataServer there can have a maintenance".to_owned(),
-            )),
-            false => Ok(ids),
-        }
+    }
+    match ids.is_empty() {
+        true => Err(Error::FailedPrecondition(
+            "no DataServer there can have a maintenance".to_owned(),
+        )),
+        false => Ok(ids),
     }
 }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_client::Client;
+use minfs_client::view::{MetaServer, NODE_TIMEOUT, Statuses};
 use minfs_proto::admin::{StateVerification, VerifyStateResponse};
 use minfs_proto::state_hash::{Hashes, StateHash};
 use serde::Serialize;
 use serde_json::json;
 
-use super::cluster::{NODE_TIMEOUT, merge, query_all};
 use super::output::{Output, printable, table};
 use super::{Exit, Failure};
 
@@ -58,8 +58,8 @@ struct Verified {
 }
 
 pub(super) async fn verify(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-    let (answers, _) = query_all(client).await;
-    let mut nodes = merge(&answers);
+    let (statuses, _) = Statuses::of_cluster(client).await;
+    let mut nodes = statuses.meta_servers();
     // A node that lost its disk has two records until the old one is removed.
     nodes.dedup_by(|a, b| a.grpc == b.grpc);
     let asked = nodes.iter().map(|node| verify_node(client, &node.grpc));
@@ -85,7 +85,7 @@ pub(super) async fn verify(client: &Client, out: &mut Output) -> Result<Exit, Fa
     Ok(exit)
 }
 
-fn addresses(nodes: &[super::cluster::Node]) -> Vec<&str> {
+fn addresses(nodes: &[MetaServer]) -> Vec<&str> {
     nodes.iter().map(|node| node.grpc.as_str()).collect()
 }
 

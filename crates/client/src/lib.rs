@@ -61,6 +61,7 @@
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
 //! - [`names`]: local names that are not UTF-8
 //! - `cluster`: operations on the servers
+//! - [`view`]: the servers, their health and what `fsck` advises, as plain data
 //! - `users`: users, their rights and keys
 //! - [`files`]: reading and writing the content of files
 //! - `endpoints`: the addresses of the MetaServers, given or read from etcd
@@ -97,6 +98,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod users;
+pub mod view;
 
 /// The messages that operations take and return.
 pub use minfs_proto as proto;

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verified, Verifier};
+use minfs_client::view::{CheckPages, FileCheck, FileReport, Verdict};
 use minfs_client::{Client, Error, Moment};
 use minfs_proto::admin::{CheckFilesRequest, FileProblem};
 use minfs_proto::v1::Target;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{CheckResult, Pages, label};
+use super::label;
 use crate::Failure;
 use crate::output::{Output, name_of, printable};
 use crate::progress::Progress;
@@ -28,9 +29,9 @@ pub(super) struct Content {
     /// All that were read, or tried.
     files: u64,
     bytes: u64,
-    pub(super) damaged: u64,
-    pub(super) unreadable: u64,
-    pub(super) with_damaged_replica: u64,
+    damaged: u64,
+    unreadable: u64,
+    with_damaged_replica: u64,
     without_checksum: u64,
     /// Deleted or replaced during the check.
     changed: u64,
@@ -71,7 +72,7 @@ impl Throttle {
 pub(super) async fn read_all(
     client: &Client,
     out: &Output,
-    (path, checked): (&str, &CheckResult),
+    (path, checked): (&str, &FileCheck),
     rate: u64,
     max_problems: u32,
 ) -> Result<Content, Failure> {
@@ -86,7 +87,7 @@ pub(super) async fn read_all(
         progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
         throttle.pay(size.max(MIN_READ_BYTES) * replicas).await;
     };
-    let mut pages = Pages::new(CheckFilesRequest {
+    let mut pages = CheckPages::new(CheckFilesRequest {
         path: path.to_owned(),
         max_problems: u32::MAX,
         describe_all: true,
@@ -100,13 +101,14 @@ pub(super) async fn read_all(
             return Err(Error::FailedPrecondition(why.to_owned()).into());
         }
         let verified = page.problems.iter().map(async |file| {
-            let (name, (target, at)) = (label(file), place_of(file));
+            let ((target, at), file) = (place_of(file), FileReport::from(file));
+            let name = label(&file);
             progress.name(&printable(&name));
             (file, verifier.verify(target, at, &name, &read).await)
         });
         let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
         while let Some((file, verified)) = verified.next().await {
-            content.add(file, verified)?;
+            content.add(&file, verified)?;
             content.problems.truncate(max_problems as usize);
         }
     }
@@ -130,7 +132,7 @@ fn place_of(file: &FileProblem) -> (Target, Moment) {
 }
 
 impl Content {
-    fn add(&mut self, file: &FileProblem, verified: Result<Verified, TransferError>) -> Result<(), Failure> {
+    fn add(&mut self, file: &FileReport, verified: Result<Verified, TransferError>) -> Result<(), Failure> {
         self.files += 1;
         self.bytes += u64::try_from(file.size).unwrap_or(0);
         let (count, state, message) = match verified {
@@ -165,18 +167,17 @@ impl Content {
             Err(error @ (TransferError::Meta(_) | TransferError::Local { .. })) => return Err(error.into()),
         };
         *count += 1;
-        let snapshot = file.kept.as_ref().map(|kept| kept.snapshot.clone());
         self.problems.push(Problem {
             path: file.path.clone(),
-            snapshot: snapshot.filter(|name| !name.is_empty()),
+            snapshot: file.snapshot.clone(),
             state,
             message,
         });
         Ok(())
     }
 
-    pub(super) fn unhealthy(&self) -> u64 {
-        self.damaged + self.unreadable + self.with_damaged_replica
+    pub(super) fn verdict(&self) -> Verdict {
+        Verdict::of_content(self.damaged, self.unreadable, self.with_damaged_replica)
     }
 
     pub(super) fn print(&self, out: &mut Output) {
@@ -206,7 +207,8 @@ impl Content {
         self.problems
             .iter()
             .for_each(|problem| out.line(printable(&problem.message)));
-        let not_described = self.unhealthy() - self.problems.len() as u64;
+        let unhealthy = self.damaged + self.unreadable + self.with_damaged_replica;
+        let not_described = unhealthy - self.problems.len() as u64;
         if not_described > 0 {
             out.line(format!("... and {not_described} more files (see --max-problems)"));
         }

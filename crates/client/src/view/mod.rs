@@ -1,0 +1,102 @@
+//! The view of a cluster as plain data, for programs that show it: the command `minfs`, a console, a monitor.
+//!
+//! | question | call | answer |
+//! |---|---|---|
+//! | Which servers are there, and are they healthy? | [`cluster`] | [`ClusterView`] |
+//! | Which MetaServers vote? | [`Statuses::of_members`], then [`Statuses::members`] | [`Member`] |
+//! | Does every file have its replicas? | [`check_files`] | [`FileCheck`], with a [`Verdict`] |
+//! | What must an operator do about repairs and deletes? | [`Client::upkeep`], then [`Advice::for_upkeep`] | [`Advice`] |
+//! | May these servers be stopped? | [`check_stop`]; first [`ServerGroup::find`] for a host or zone | [`StopRisk`] |
+//!
+//! The calls only gather answers, and change nothing. Pure functions judge the answers. All results can be serialized.
+//! Their texts come from servers and users: escape them before you show them.
+
+mod advice;
+mod data_servers;
+mod fsck;
+mod meta_servers;
+mod stop;
+#[cfg(test)]
+mod tests;
+
+use futures::future::BoxFuture;
+use minfs_proto::admin::GetUpkeepResponse;
+pub use minfs_proto::admin::Role;
+use serde::{Serialize, Serializer};
+
+pub use self::advice::Advice;
+pub use self::data_servers::{DataServer, DataServerState};
+pub use self::fsck::{CheckPages, FileCheck, FileHealth, FileReport, Verdict, check_files};
+pub use self::meta_servers::{Member, MemberState, MetaServer, NODE_TIMEOUT, Statuses};
+pub use self::stop::{FailureDomain, ServerGroup, StopRisk, check_stop};
+use crate::{Client, Error, Result};
+
+/// The servers of a cluster.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// `None`: no MetaServer that answers is in a cluster.
+    pub cluster_id: Option<String>,
+    /// The name of the leader.
+    pub leader: Option<String>,
+    /// Whether the MetaServers work.
+    pub health: Health,
+    /// By name.
+    pub meta_servers: Vec<MetaServer>,
+    /// By id. `None`: the leader did not tell.
+    pub data_servers: Option<Vec<DataServer>>,
+    /// The replicas that move to rebalance the DataServers.
+    pub relocations: u64,
+    /// What needs an operator.
+    pub advice: Vec<Advice>,
+}
+
+/// The health of the MetaServers together. [`Verdict`] judges the files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", content = "error", rename_all = "snake_case")]
+pub enum Health {
+    /// All answer and accept writes.
+    Healthy,
+    /// The cluster answers, but a MetaServer does not, or refuses writes.
+    Degraded,
+    /// The cluster does not answer, or refuses to.
+    Unavailable(#[serde(serialize_with = "as_text")] Error),
+}
+
+fn as_text<S: Serializer>(error: &Error, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(error)
+}
+
+/// Asks all servers. It also works without a leader, and when most MetaServers do not answer.
+pub fn cluster(client: &Client) -> BoxFuture<'_, ClusterView> {
+    Box::pin(async move {
+        let (statuses, answered) = Statuses::of_cluster(client).await;
+        let upkeep = match answered {
+            Ok(()) => client.upkeep().await.ok(),
+            Err(_) => None,
+        };
+        ClusterView::new(&statuses, answered, upkeep.as_ref())
+    })
+}
+
+impl ClusterView {
+    fn new(statuses: &Statuses, answered: Result<()>, upkeep: Option<&GetUpkeepResponse>) -> Self {
+        let (newest, meta_servers) = (statuses.newest(), statuses.meta_servers());
+        let cluster_id = newest.map(|status| status.cluster_id.clone());
+        let mut advice = upkeep.map(Advice::for_data_servers).unwrap_or_default();
+        advice.extend(Advice::for_security(statuses));
+        ClusterView {
+            cluster_id: cluster_id.filter(|id| !id.is_empty()),
+            leader: newest.and_then(|status| status.leader.clone()),
+            health: match answered {
+                Err(error) => Health::Unavailable(error),
+                Ok(()) if meta_servers.iter().all(MetaServer::is_healthy) => Health::Healthy,
+                Ok(()) => Health::Degraded,
+            },
+            meta_servers,
+            data_servers: upkeep.map(DataServer::all),
+            relocations: upkeep.map_or(0, |upkeep| upkeep.relocations),
+            advice,
+        }
+    }
+}

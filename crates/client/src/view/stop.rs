@@ -1,0 +1,194 @@
+//! Whether servers may be stopped: one, several, or all of a host or zone.
+//!
+//! Servers that stop together are judged together: each of two may be safe to stop while both are not.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use futures::future::{BoxFuture, join_all};
+use minfs_proto::address::HostPort;
+use minfs_proto::admin::{CheckStopRequest, DataServerUpkeep};
+use serde::Serialize;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::{NODE_TIMEOUT, Statuses};
+use crate::{Client, Error, Result};
+
+/// What speaks against a stop. `Display` gives a sentence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum StopRisk {
+    /// In the words of the leader, such as a lost majority.
+    Reported { description: String },
+    /// So many blocks could not be read without so many servers.
+    Unreadable { blocks: u64, servers: usize },
+    /// So many blocks would have one replica left, and should have more.
+    SingleReplica { blocks: u64 },
+}
+
+impl fmt::Display for StopRisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StopRisk::Reported { description } => f.write_str(description),
+            StopRisk::Unreadable { blocks, servers: 1 } => {
+                write!(
+                    f,
+                    "{blocks} blocks could not be read: their only replica is there"
+                )
+            }
+            StopRisk::Unreadable { blocks, .. } => {
+                write!(
+                    f,
+                    "{blocks} blocks could not be read: all their replicas are there"
+                )
+            }
+            StopRisk::SingleReplica { blocks } => {
+                write!(f, "{blocks} blocks would have a single replica left")
+            }
+        }
+    }
+}
+
+/// What would follow if these servers stopped together. Empty: they can be stopped. `names` are names of MetaServers, and
+/// ids or addresses of DataServers.
+///
+/// # Errors
+/// Those of [`Client::check_stop`].
+pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, Result<Vec<StopRisk>>> {
+    Box::pin(async move {
+        let (mut risks, mut blocks, mut single, mut from) = (Vec::new(), 0, 0, 0);
+        loop {
+            let node = names.join(",");
+            let page = client.check_stop(CheckStopRequest { node, from }).await?;
+            let reported = page.problems.into_iter();
+            risks.extend(reported.map(|description| StopRisk::Reported { description }));
+            blocks += page.last_replicas;
+            single += page.single_replicas;
+            from = page.next;
+            if from == 0 {
+                break;
+            }
+        }
+        let servers = names.len();
+        risks.extend((blocks > 0).then_some(StopRisk::Unreadable { blocks, servers }));
+        risks.extend((single > 0).then_some(StopRisk::SingleReplica { blocks: single }));
+        Ok(risks)
+    })
+}
+
+/// Something that takes several servers with it when it stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureDomain {
+    /// All servers on a host.
+    Host,
+    /// The DataServers of a zone, and the MetaServers on its hosts.
+    Zone,
+}
+
+/// The servers of some hosts or zones.
+#[derive(Debug, Clone, Default, Serialize)]
+#[non_exhaustive]
+pub struct ServerGroup {
+    /// Their names.
+    pub meta_servers: BTreeSet<String>,
+    /// By id.
+    pub data_servers: Vec<DataServerUpkeep>,
+}
+
+/// A host's name and its IP addresses: servers of one host may name it in different ways.
+pub(super) struct Host(pub(super) BTreeSet<String>);
+
+impl Host {
+    async fn of(address: &str) -> Host {
+        Host::named(HostPort::split(address).map_or(address, |address| address.host)).await
+    }
+
+    async fn named(name: &str) -> Host {
+        let name = name.trim_matches(['[', ']']);
+        let found = timeout(NODE_TIMEOUT, lookup_host((name, 0))).await;
+        let addresses = found.into_iter().flatten().flatten();
+        let addresses = addresses.map(|address| address.ip().to_canonical().to_string());
+        Host(addresses.chain([name.to_ascii_lowercase()]).collect())
+    }
+
+    fn is(&self, other: &Host) -> bool {
+        !self.0.is_disjoint(&other.0)
+    }
+}
+
+impl ServerGroup {
+    /// The servers of the hosts or zones with these `names`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] when one of them has no server, [`Error::Unavailable`].
+    pub fn find<'a>(
+        client: &'a Client,
+        domain: FailureDomain,
+        names: &'a [String],
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let servers = client.upkeep().await?.data_servers;
+            let hosts = join_all(servers.iter().map(|server| Host::of(&server.addr))).await;
+            let servers: Vec<_> = servers.into_iter().zip(hosts).collect();
+            let mut members = Vec::new();
+            for member in Statuses::of_members(client, None).await.members()? {
+                for address in [&member.grpc, &member.raft] {
+                    members.push((member.name.clone(), Host::of(address).await));
+                }
+            }
+            match domain {
+                FailureDomain::Zone => ServerGroup::select(&members, &servers, &[], names),
+                FailureDomain::Host => {
+                    let hosts = join_all(names.iter().map(|name| Host::named(name))).await;
+                    let hosts: Vec<_> = names.iter().cloned().zip(hosts).collect();
+                    ServerGroup::select(&members, &servers, &hosts, &[])
+                }
+            }
+        })
+    }
+
+    /// Those of `members` and `servers` that are on one of the `hosts` or in one of the `zones`.
+    pub(super) fn select(
+        members: &[(String, Host)],
+        servers: &[(DataServerUpkeep, Host)],
+        hosts: &[(String, Host)],
+        zones: &[String],
+    ) -> Result<Self> {
+        let on = |host| servers.iter().filter(move |(_, other)| other.is(host));
+        if let Some(name) = zones
+            .iter()
+            .find(|zone| servers.iter().all(|(it, _)| it.zone != **zone))
+        {
+            return Err(Error::NotFound(format!("no DataServer is in the zone {name:?}")));
+        }
+        for (name, host) in hosts {
+            if on(host).count() == 0 && !members.iter().any(|(_, other)| other.is(host)) {
+                return Err(Error::NotFound(format!("no server is on the host {name:?}")));
+            }
+        }
+        let is_wanted = |host| hosts.iter().any(|(_, wanted)| wanted.is(host));
+        let mut group = ServerGroup::default();
+        for (name, host) in members {
+            // A MetaServer names no zone. Its host is in one if all DataServers there are.
+            if is_wanted(host) || on(host).count() > 0 && on(host).all(|(it, _)| zones.contains(&it.zone)) {
+                group.meta_servers.insert(name.clone());
+            }
+        }
+        let selected = servers
+            .iter()
+            .filter(|(it, host)| is_wanted(host) || zones.contains(&it.zone));
+        group.data_servers = selected.map(|(server, _)| server.clone()).collect();
+        group.data_servers.sort_by(|a, b| a.id.cmp(&b.id));
+        Ok(group)
+    }
+
+    /// The names of all, for [`check_stop`].
+    pub fn names(&self) -> Vec<String> {
+        let data_servers = self.data_servers.iter().map(|server| &server.id);
+        self.meta_servers.iter().chain(data_servers).cloned().collect()
+    }
+}
