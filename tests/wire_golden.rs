@@ -606,14 +606,18 @@ fn check_what_clients_exchange_with_dataservers(goldens: &mut Goldens) {
         ReadBlockRequest {
             block_id: 300,
             ticket: ticket.clone(),
+            offset: 5,
+            length: 6,
         },
-        &[b"\x08\xac\x02", b"\x12\x02\x00\xff"],
+        &[b"\x08\xac\x02", b"\x12\x02\x00\xff", b"\x18\x05", b"\x20\x06"],
     );
     goldens.check(
         ReadBlockResponse {
             chunk_data: (&b"\x00\xff"[..]).into(),
+            offset: Some(5),
+            crc32c: Some(7),
         },
-        &[b"\x0a\x02\x00\xff"], // 1 chunk_data
+        &[b"\x0a\x02\x00\xff", b"\x10\x05", b"\x1d\x07\x00\x00\x00"], // 1 chunk_data, 2 offset, 3 crc32c
     );
     goldens.check(
         DeleteBlockRequest {

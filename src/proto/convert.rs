@@ -1,5 +1,7 @@
 //! Short ways to write the messages of `minfs.proto` and `blocks.proto`.
 
+use std::ops::Range;
+
 use tonic::Status;
 
 use crate::{blocks, dfs, v1};
@@ -27,19 +29,29 @@ impl From<Status> for blocks::ReadResult {
 }
 
 /// A path from the root.
-impl From<&str> for v1::Target {
-    fn from(path: &str) -> Self {
+impl<T: AsRef<str> + ?Sized> From<&T> for v1::Target {
+    fn from(path: &T) -> Self {
         v1::Target {
             directory: 0,
-            path: path.to_owned(),
+            path: path.as_ref().to_owned(),
         }
     }
 }
 
-/// A path from the root.
-impl From<&String> for v1::Target {
-    fn from(path: &String) -> Self {
-        path.as_str().into()
+impl v1::ByteRange {
+    /// The bytes that it names in a file of `size` bytes.
+    pub fn within(&self, size: u64) -> Range<u64> {
+        let start = self.offset.unwrap_or(size.saturating_sub(self.length)).min(size);
+        start..start.saturating_add(self.length).min(size)
+    }
+}
+
+impl From<Range<u64>> for v1::ByteRange {
+    fn from(range: Range<u64>) -> Self {
+        v1::ByteRange {
+            offset: Some(range.start),
+            length: range.end.saturating_sub(range.start),
+        }
     }
 }
 

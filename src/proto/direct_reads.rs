@@ -1,15 +1,24 @@
-//! Reads of large blocks without gRPC, on the same port. The content goes from the disk to the socket without a copy, and the
+//! Reads of blocks without gRPC, on the same port. The content goes from the disk to the socket without a copy, and the
 //! reader checks it.
 //!
 //! A client begins a connection with [`PREFACE`]. Then it sends requests, each after the answer to the one before:
 //!
 //! ```text
 //! request   block id u64 · length of the ticket u16 · ticket
-//! answer    length u64 · checksums u32 · data
+//!     or    block id u64 · length of the ticket + RANGED u16 · start u64 · end u64 · ticket
+//! answer    length of the block u64 · checksums u32 · data
 //! ```
 //!
-//! All numbers are big-endian. There is a CRC-32C for each [`CHUNK`](crate::blocks::CHUNK) of the data. The last chunk may be shorter. The length [`REFUSED`] ends an answer: gRPC says why. A server that does not know this closes the
-//! connection, or answers with a frame of HTTP/2, which is no length of a block.
+//! All numbers are big-endian. There is a CRC-32C for each [`CHUNK`](crate::blocks::CHUNK) of the data that are sent. The last
+//! chunk may be shorter. The length [`REFUSED`] ends an answer: gRPC says why.
+//!
+//! A range of up to [`MAX_EXACT`] bytes may begin and end anywhere in the block. The server verifies the chunks that cover it, and
+//! sends only the range. A longer range must consist of whole chunks.
+//!
+//! A server that does not know direct reads closes the connection, or answers with a frame of HTTP/2, which is no length of a
+//! block. A server that knows no ranges closes the connection, because the ticket seems too long.
+
+use std::ops::Range;
 
 /// The first bytes of a connection. There are as many as in the preface of HTTP/2.
 pub const PREFACE: [u8; 24] = *b"MinFS direct reads 1\r\n\r\n";
@@ -23,7 +32,22 @@ pub const HEAD: usize = 10;
 /// The longest ticket, in bytes.
 pub const MAX_TICKET: usize = 4 << 10;
 
-/// Encodes a request. `None`: the ticket is too long.
+/// Added to the length of the ticket: the request has a range.
+pub const RANGED: usize = 1 << 15;
+
+/// The longest range that need not consist of whole chunks, in bytes.
+pub const MAX_EXACT: u64 = 256 << 10;
+
+/// Encodes a request for the bytes `range` of a block. `None`: the ticket is too long.
+pub fn range_request(block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option<Vec<u8>> {
+    let length = u16::try_from(RANGED + ticket.len())
+        .ok()
+        .filter(|_| ticket.len() <= MAX_TICKET)?;
+    let [id, start, end] = [block_id, range.start, range.end].map(u64::to_be_bytes);
+    Some([&id[..], &length.to_be_bytes(), &start, &end, ticket].concat())
+}
+
+/// Encodes a request for a whole block. `None`: the ticket is too long.
 pub fn request(block_id: u64, ticket: &[u8]) -> Option<Vec<u8>> {
     let length = u16::try_from(ticket.len())
         .ok()

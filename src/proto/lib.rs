@@ -73,6 +73,15 @@ pub mod blocks {
     pub const MAX_INLINE_BYTES: usize = 16 << 10;
     /// The blocks in a page of a file's locations. Only the last page has fewer.
     pub const PAGE_BLOCKS: usize = 1024;
+
+    /// The bytes of the chunks that cover `range`, in a block of `length` bytes. It is empty if the block has none of `range`.
+    pub fn chunks_of(range: &std::ops::Range<u64>, length: u64) -> std::ops::Range<u64> {
+        let (chunk, end) = (CHUNK as u64, range.end.min(length));
+        match range.start < end {
+            true => range.start / chunk * chunk..end.div_ceil(chunk).saturating_mul(chunk).min(length),
+            false => 0..0,
+        }
+    }
 }
 
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]

@@ -462,6 +462,7 @@ async fn a_watch_sees_every_change_below_its_directory_also_at_another_node() {
     let request = |after| WatchRequest {
         target: target("/w"),
         after,
+        ..WatchRequest::default()
     };
     let mut at_one = FileSystemClient::new(cluster.channel(others[0]));
     let mut watch = at_one.watch(request(0)).await.unwrap().into_inner();

@@ -273,6 +273,7 @@ async fn dataservers_refuse(admin: &Client, tls: &Tls, addr: &str) {
         let request = ReadBlockRequest {
             block_id: secret.id,
             ticket: ticket.clone(),
+            ..ReadBlockRequest::default()
         };
         assert_eq!(code(server.read_block(request).await), read, "{ticket:?}");
         let request = DeleteBlockRequest {

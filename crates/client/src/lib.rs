@@ -59,6 +59,7 @@
 //! - `client`: [`Client`], its options and connections
 //! - `namespace`, `changes`: reads and changes of files and directories
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
+//! - `watch`: the changes below a directory, as they happen
 //! - [`names`]: local names that are not UTF-8
 //! - `cluster`: operations on the servers
 //! - [`view`]: the servers, their health and what `fsck` advises, as plain data
@@ -99,12 +100,15 @@ pub mod testing;
 mod tests;
 mod users;
 pub mod view;
+mod watch;
 
 /// The messages that operations take and return.
 pub use minfs_proto as proto;
 pub use minfs_proto::v1::operation::Operation;
 pub use minfs_proto::v1::operation_result::Result as Outcome;
-pub use minfs_proto::v1::{AttributeChange, Kind, Node, Quota, Reason, Replace, Target, Version};
+pub use minfs_proto::v1::{
+    AttributeChange, ByteRange, ChangedPath, Kind, Node, Quota, Reason, Replace, Target, Version,
+};
 /// Proves who the user is, see [`Options::token`].
 pub use minfs_security::{Token, TokenLimit};
 
@@ -116,6 +120,7 @@ pub use self::error::Error;
 pub use self::moment::Moment;
 pub use self::namespace::Pages;
 pub use self::users::NewKey;
+pub use self::watch::Watch;
 
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

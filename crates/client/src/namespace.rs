@@ -5,10 +5,10 @@
 
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
-    Block, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage, ListRequest,
-    ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest, LocateEachResponse,
-    LocatePageRequest, LocatePageResponse, LocateRequest, LocateResponse, Node, ObjectVersion, StatRequest,
-    StatVersionRequest, Target, Version, WatchRequest, locate_result,
+    Block, ByteRange, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage,
+    ListRequest, ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest,
+    LocateEachResponse, LocatePageRequest, LocatePageResponse, LocateRequest, LocateResponse, Node,
+    ObjectVersion, StatRequest, StatVersionRequest, Target, Version, locate_result,
 };
 use minfs_proto::{metadata, refusals};
 use tokio::time::timeout;
@@ -19,13 +19,16 @@ use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
 use super::servers::Server;
-use super::{Error, MAX_OPERATIONS, Moment, Result, legacy_server};
+use super::{Error, MAX_OPERATIONS, Result, legacy_server};
 
 /// The name of the call among those that a MetaServer may not know.
 const LOCATE_EACH: &str = "LocateEach";
 
 /// How often a stream may break without progress.
 const MAX_BREAKS: u32 = 3;
+
+/// A file to locate, and the bytes whose blocks are wanted if not all are.
+pub(crate) type Wanted = (Target, Option<ByteRange>);
 
 /// Which blocks of a file are asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,10 +124,10 @@ impl Client {
     /// [`Error::NotFound`], [`Error::FailedPrecondition`] (a directory, or the moment has expired), [`Error::Unavailable`]
     /// (also: it has too many blocks for one answer; [`Files`](crate::files::Files) reads such a file).
     pub async fn locate(&self, target: impl Into<Target>) -> Result<LocateResponse> {
-        self.locate_one(target.into(), Extent::All).await
+        self.locate_one((target.into(), None), Extent::All).await
     }
 
-    async fn locate_one(&self, target: Target, extent: Extent) -> Result<LocateResponse> {
+    async fn locate_one(&self, (target, range): Wanted, extent: Extent) -> Result<LocateResponse> {
         let target = checked(target)?;
         if self.options().legacy_server {
             return legacy_server::locate(self, &target.path).await;
@@ -133,6 +136,7 @@ impl Client {
             target: Some(target),
             at: self.moment().number(),
             contents: true,
+            range,
         };
         let file = request.target.clone();
         let located = self.call(OperationKind::Read, request, |server, request| {
@@ -222,12 +226,13 @@ impl Client {
     /// # Errors
     /// A request as a whole failed, see [the crate documentation](crate#errors).
     pub async fn locate_each(&self, targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
-        self.locate_all(targets, Extent::All).await
+        let wanted = targets.into_iter().map(|target| (target, None));
+        self.locate_all(wanted.collect(), Extent::All).await
     }
 
     pub(crate) async fn locate_all(
         &self,
-        mut targets: Vec<Target>,
+        mut targets: Vec<Wanted>,
         extent: Extent,
     ) -> Result<Vec<Result<LocateResponse>>> {
         let mut located = Vec::with_capacity(targets.len());
@@ -256,12 +261,17 @@ impl Client {
     }
 
     /// Locates the first of these files, as many as fit into an answer.
-    async fn locate_some(&self, targets: &[Target], extent: Extent) -> Result<Vec<Result<LocateResponse>>> {
-        let files = targets.iter().take(MAX_OPERATIONS).map(|target| LocateRequest {
-            target: Some(target.clone()),
-            at: self.moment().number(),
-            contents: true,
-        });
+    async fn locate_some(&self, targets: &[Wanted], extent: Extent) -> Result<Vec<Result<LocateResponse>>> {
+        let files = targets
+            .iter()
+            .take(MAX_OPERATIONS)
+            .cloned()
+            .map(|(target, range)| LocateRequest {
+                target: Some(target),
+                at: self.moment().number(),
+                contents: true,
+                range,
+            });
         let request = LocateEachRequest {
             files: files.collect(),
         };
@@ -276,7 +286,7 @@ impl Client {
         let results = results
             .into_iter()
             .zip(targets)
-            .map(|(result, file)| match result.result {
+            .map(|(result, (file, _))| match result.result {
                 Some(locate_result::Result::Located(located)) => {
                     Ok(self.with_file(located, Some(file.clone())))
                 }
@@ -337,25 +347,6 @@ impl Client {
         .await
     }
 
-    /// The moment of the last change in the cluster. Unlike a time, it does not depend on this machine's clock. The user needs
-    /// the right to read `directory`.
-    ///
-    /// # Errors
-    /// Those of [`Self::list`].
-    pub async fn last_change(&self, directory: impl Into<Target>) -> Result<Moment> {
-        let request = WatchRequest {
-            target: Some(checked(directory)?),
-            after: 0,
-        };
-        let mut answers = Answers::new(self, request, |server, request| {
-            Box::pin(async move { server.files().watch(request).await })
-        });
-        match answers.first().await? {
-            Answer::Page(page) => Ok(Moment::of_change(page.stamp)),
-            Answer::Broken | Answer::End => Err(missing_content("Watch")),
-        }
-    }
-
     /// A page of the versions and delete markers in a bucket, by key and the newest first.
     ///
     /// # Errors
@@ -372,7 +363,7 @@ impl Client {
     }
 
     /// One version or delete marker of the object `key` in `bucket`. An empty `id` means the newest. To read its content, use
-    /// [`Moment::of_version`].
+    /// [`Moment::of_version`](crate::Moment::of_version).
     ///
     /// # Errors
     /// [`Error::NotFound`]: there is no such bucket or version.

@@ -1,25 +1,30 @@
-//! Reads of large blocks without gRPC: [`minfs_proto::direct_reads`] has the format.
+//! Reads of blocks without gRPC: [`minfs_proto::direct_reads`] has the format.
 //!
-//! The kernel moves the data from the file to the socket, so this server does not check them. The reader does. If a
+//! The kernel moves whole chunks from the file to the socket, so this server does not check them. The reader does. If a
 //! checksum is wrong, the reader asks again through gRPC. Then this server verifies the block, and quarantines it.
+//!
+//! A short range is read and verified here, because the reader does not get the rest of its chunks.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, IoSliceMut};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
+use bytes::{Buf, BufMut};
 use minfs_daemon::calls::Calls;
-use minfs_proto::blocks::CHUNK;
-use minfs_proto::direct_reads::{HEAD, MAX_TICKET, REFUSED, head};
+use minfs_proto::blocks::{CHUNK, chunks_of};
+use minfs_proto::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, head};
+use minfs_proto::ids::BlockId;
 use minfs_security::tickets::Operation;
 use minfs_security::{Caller, Stream};
 use rustix::fs::sendfile;
-use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::block_store::{BlockReader, WHOLE, read_cached};
 use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking};
 use super::shares::{Party, Share, Shares};
 
@@ -40,12 +45,23 @@ pub(super) struct DirectReads {
     calls: Calls,
 }
 
-/// A block that is sent.
-struct Block {
+/// What a client asks for. No range: the whole block.
+struct Request {
+    id: u64,
+    range: Option<Range<u64>>,
+    ticket: Vec<u8>,
+}
+
+/// What it gets: `bytes`, and then `chunks`.
+struct Answer {
+    bytes: Vec<u8>,
+    chunks: Option<Chunks>,
+}
+
+/// Chunks that are sent from the file of a block.
+struct Chunks {
     file: File,
-    length: u64,
-    checksums: Vec<u32>,
-    _permit: Share,
+    range: Range<u64>,
 }
 
 impl DirectReads {
@@ -62,78 +78,134 @@ impl DirectReads {
     pub async fn serve(&self, mut stream: Stream, caller: &Caller) -> io::Result<()> {
         let limit = self.service.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         loop {
-            let mut request = [0; HEAD];
-            timeout(IDLE, stream.read_exact(&mut request)).await??;
-            let (id, length) = head(request);
-            if length > MAX_TICKET {
-                return Err(io::Error::new(ErrorKind::InvalidData, "the ticket is too long"));
-            }
-            let mut ticket = vec![0; length];
-            timeout(limit, stream.read_exact(&mut ticket)).await??;
+            let request = receive(&mut stream, limit).await?;
             let began = Instant::now();
-            let Some(block) = self.open(caller, id, &ticket).await else {
+            let Some((answer, _permits)) = self.answer(caller, request).await else {
                 timeout(limit, stream.write_all(&REFUSED.to_be_bytes())).await??;
                 timeout(limit, stream.flush()).await??;
                 continue;
             };
-            let mut answer = block.length.to_be_bytes().to_vec();
-            answer.extend(block.checksums.iter().flat_map(|checksum| checksum.to_be_bytes()));
-            timeout(limit, stream.write_all(&answer)).await??;
+            timeout(limit, stream.write_all(&answer.bytes)).await??;
             self.calls.succeeded(METHOD, began);
-            stream = match stream {
-                Stream::Plain(socket) => Stream::Plain(send(socket, block, limit).await?),
-                mut encrypted @ Stream::Tls(_) => {
-                    encrypt(&mut encrypted, block, limit).await?;
-                    encrypted
+            stream = match (stream, answer.chunks) {
+                (Stream::Plain(socket), Some(chunks)) => Stream::Plain(send(socket, chunks, limit).await?),
+                (mut stream, chunks) => {
+                    if let Some(chunks) = chunks {
+                        encrypt(&mut stream, chunks, limit).await?;
+                    }
+                    timeout(limit, stream.flush()).await??;
+                    stream
                 }
             };
         }
     }
 
-    /// Opens a block that may be read. `None`: gRPC says why not, or it is in a pack.
-    async fn open(&self, caller: &Caller, id: u64, ticket: &[u8]) -> Option<Block> {
-        let block = self
-            .service
+    /// The answer to a request that is allowed, and what it takes of the limits. `None`: gRPC says why not, or sends the whole
+    /// block from its pack.
+    async fn answer(&self, caller: &Caller, request: Request) -> Option<(Answer, [Option<Share>; 2])> {
+        let (service, party) = (&self.service, || Party::of(Some(caller)));
+        let block = service
             .guard
-            .check(Some(caller), ticket, Operation::Read, id)
-            .ok()?;
-        let _permit = self.service.reads.take(Party::of(Some(caller)), 1).ok()?;
+            .check(Some(caller), &request.ticket, Operation::Read, request.id);
+        let (block, read) = (block.ok()?, service.reads.take(party(), 1).ok()?);
+        let length = |range: &Range<u64>| range.end.saturating_sub(range.start);
+        match request.range {
+            Some(range) if length(&range) <= MAX_EXACT => {
+                // It is in memory twice: with its chunks, and as the answer.
+                let memory = service
+                    .memory
+                    .take(party(), 2 * (length(&range) as usize + CHUNK));
+                let permits = [Some(read), Some(memory.ok()?)];
+                Some((self.exactly(block, range).await?, permits))
+            }
+            range => Some((self.chunks(block, range).await?, [Some(read), None])),
+        }
+    }
+
+    /// Reads a short range.
+    async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<Answer> {
+        let store = &self.service.store;
+        if let Some(reader) = store.read_cached(block, &range) {
+            return in_memory(reader, &range);
+        }
+        let store = store.clone();
+        let read = move || in_memory(store.read_range(block, &range).ok()?, &range);
+        blocking(read).await.ok()?
+    }
+
+    /// Opens the file of a block, for all its chunks or for those that are `range`.
+    async fn chunks(&self, block: BlockId, range: Option<Range<u64>>) -> Option<Answer> {
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
         let length = reader.length();
         let (file, checksums) = reader.into_file()?;
-        Some(Block {
-            file,
-            length,
-            checksums,
-            _permit,
-        })
+        let sent = chunks_of(range.as_ref().unwrap_or(&WHOLE), length);
+        if range.is_some_and(|range| range != sent) {
+            return None;
+        }
+        let checksums = &checksums[sent.start as usize / CHUNK..(sent.end as usize).div_ceil(CHUNK)];
+        let mut bytes = length.to_be_bytes().to_vec();
+        bytes.extend(checksums.iter().flat_map(|checksum| checksum.to_be_bytes()));
+        let chunks = Some(Chunks { file, range: sent });
+        Some(Answer { bytes, chunks })
     }
 }
 
-/// Sends a block as it is on the disk. Fails if the client takes nothing for `limit`.
-async fn send(mut socket: TcpStream, mut block: Block, limit: Duration) -> io::Result<TcpStream> {
-    let mut at = 0;
-    while at < block.length {
+/// Waits for the next request. All but its head must come within `limit`.
+async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
+    let mut begun = [0; HEAD];
+    timeout(IDLE, stream.read_exact(&mut begun)).await??;
+    let (id, length) = head(begun);
+    let (is_ranged, length) = (length & RANGED != 0, length & !RANGED);
+    if length > MAX_TICKET {
+        return Err(io::Error::new(ErrorKind::InvalidData, "the ticket is too long"));
+    }
+    let mut rest = vec![0; usize::from(is_ranged) * 2 * size_of::<u64>() + length];
+    timeout(limit, stream.read_exact(&mut rest)).await??;
+    let mut rest = &rest[..];
+    let range = is_ranged.then(|| rest.get_u64()..rest.get_u64());
+    let ticket = rest.to_vec();
+    Ok(Request { id, range, ticket })
+}
+
+/// The whole answer for a short range. `None`: the block is damaged, or does not have all of it.
+fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<Answer> {
+    let length = range
+        .end
+        .checked_sub(range.start)
+        .filter(|_| range.end <= reader.length())? as usize;
+    let data_at = size_of::<u64>() + length.div_ceil(CHUNK) * size_of::<u32>();
+    let mut bytes = Vec::with_capacity(data_at + length);
+    bytes.resize(data_at, 0);
+    for piece in reader.next(usize::MAX).ok()? {
+        bytes.extend_from_slice(&piece);
+    }
+    let (mut head, data) = bytes.split_at_mut(data_at);
+    head.put_u64(reader.length());
+    data.chunks(CHUNK)
+        .for_each(|chunk| head.put_u32(crc32c::crc32c(chunk)));
+    Some(Answer { bytes, chunks: None })
+}
+
+/// Sends chunks as they are on the disk. Fails if the client takes nothing for `limit`.
+async fn send(mut socket: TcpStream, mut chunks: Chunks, limit: Duration) -> io::Result<TcpStream> {
+    while !chunks.range.is_empty() {
         timeout(limit, socket.writable()).await??;
         let sent;
         // On a thread that may wait for the disk. It does not wait for the client.
-        (sent, socket, block) = spawn_blocking(move || {
-            let sent = send_some(&socket, &block, &mut at).map(|()| at);
-            (sent, socket, block)
-        })
-        .await?;
-        at = sent?;
+        (sent, socket, chunks) =
+            spawn_blocking(move || (send_some(&socket, &mut chunks), socket, chunks)).await?;
+        sent?;
     }
     Ok(socket)
 }
 
-/// Sends from position `at` on until the socket is full.
-fn send_some(socket: &TcpStream, block: &Block, at: &mut u64) -> io::Result<()> {
-    while *at < block.length {
-        let left = usize::try_from(block.length - *at).unwrap_or(usize::MAX);
+/// Sends until the socket is full.
+fn send_some(socket: &TcpStream, Chunks { file, range }: &mut Chunks) -> io::Result<()> {
+    while !range.is_empty() {
+        let left = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let sent = socket.try_io(Interest::WRITABLE, || {
-            Ok(sendfile(socket, &block.file, Some(&mut *at), left)?)
+            Ok(sendfile(socket, &*file, Some(&mut range.start), left)?)
         });
         match sent {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -146,22 +218,18 @@ fn send_some(socket: &TcpStream, block: &Block, at: &mut u64) -> io::Result<()> 
 }
 
 /// The same over TLS, for which the data must be read.
-async fn encrypt(
-    socket: &mut (impl AsyncWriteExt + Unpin),
-    mut block: Block,
-    limit: Duration,
-) -> io::Result<()> {
-    let (mut at, mut data) = (0, vec![0; OFFSET + CHUNK]);
-    while at < block.length {
-        let left = usize::try_from(block.length - at).unwrap_or(usize::MAX);
+async fn encrypt(socket: &mut Stream, Chunks { mut file, range }: Chunks, limit: Duration) -> io::Result<()> {
+    let (mut at, mut data) = (range.start, vec![0; OFFSET + CHUNK]);
+    while at < range.end {
+        let left = usize::try_from(range.end - at).unwrap_or(usize::MAX);
         data.truncate(OFFSET.saturating_add(left));
         // What the system has in memory is read here, so that this processor's cache has it for the encryption. The rest is
         // read on a thread that may wait for the disk.
-        if !read_cached(&block.file, &mut data[OFFSET..], at) {
+        if !read_cached(&file, &mut data[OFFSET..], at) {
             let read;
-            (read, data, block) = spawn_blocking(move || {
-                let read = block.file.read_exact_at(&mut data[OFFSET..], at);
-                (read, data, block)
+            (read, data, file) = spawn_blocking(move || {
+                let read = file.read_exact_at(&mut data[OFFSET..], at);
+                (read, data, file)
             })
             .await?;
             read?;
@@ -170,12 +238,5 @@ async fn encrypt(
         // Each piece that the client takes is progress.
         timeout(limit, socket.write_all(&data[OFFSET..])).await??;
     }
-    timeout(limit, socket.flush()).await?
-}
-
-/// Fills `data` from position `at` on if that needs no disk. Returns whether it did.
-fn read_cached(file: &File, data: &mut [u8], at: u64) -> bool {
-    let length = data.len();
-    let read = preadv2(file, &mut [IoSliceMut::new(data)], at, ReadWriteFlags::NOWAIT);
-    read.is_ok_and(|read| read == length)
+    Ok(())
 }

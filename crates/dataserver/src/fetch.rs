@@ -69,6 +69,7 @@ pub(super) async fn copy(
     let request = ReadBlockRequest {
         block_id: block.0,
         ticket,
+        ..ReadBlockRequest::default()
     };
 
     let disk = |source| CopyError::Disk { block, source };

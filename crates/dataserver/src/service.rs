@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{
@@ -25,7 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
 use super::blank::Blank;
-use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError};
+use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError, WHOLE};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
 use super::guard::{Guard, WriteOnce};
 use super::liveness::Liveness;
@@ -234,18 +234,31 @@ impl DataServerService for Service {
         request: Request<ReadBlockRequest>,
     ) -> Result<Response<Self::ReadBlockStream>, Status> {
         let charge = Charge::of(&request);
-        let (caller, ReadBlockRequest { block_id: id, ticket }) = split(request);
+        let (
+            caller,
+            ReadBlockRequest {
+                block_id: id,
+                ticket,
+                offset,
+                length,
+            },
+        ) = split(request);
         let block = self.guard.check(caller.as_ref(), &ticket, Operation::Read, id)?;
         let permit = self.reads.take(Party::of(caller.as_ref()), 1)?;
+        let range = match length {
+            0 => offset..WHOLE.end,
+            length => offset..offset.saturating_add(length),
+        };
+        let offset = (offset > 0 || length > 0).then_some(offset);
         let store = self.store.clone();
-        let reader = blocking(move || store.read(block)).await?;
+        let reader = blocking(move || store.read_range(block, &range)).await?;
         let reader = reader.map_err(|e| read_status(&e))?;
         // A small block is in memory twice: as it was read, and as messages.
         charge.add(
             usize::try_from(2 * reader.length()).map_or(BLOCK_BUFFERS, |bytes| bytes.min(BLOCK_BUFFERS)),
         )?;
         let limit = self.stall_timeout * CLIENT_TIMEOUT_FACTOR;
-        Ok(Response::new(block_messages(reader, permit, limit)))
+        Ok(Response::new(block_messages(reader, offset, permit, limit)))
     }
 
     async fn delete_block(
@@ -431,9 +444,11 @@ enum ReadAhead {
 }
 
 /// The data of a block as messages. One batch is read ahead. A client that takes no data for `limit` receives
-/// an error, so that it cannot mistake the end of the stream for the end of the block.
+/// an error, so that it cannot mistake the end of the stream for the end of the block. `offset`: where the range begins, if the
+/// client has asked for one.
 fn block_messages(
     reader: BlockReader,
+    mut offset: Option<u64>,
     permit: Share,
     limit: Duration,
 ) -> BoxStream<'static, Result<ReadBlockResponse, Status>> {
@@ -451,11 +466,17 @@ fn block_messages(
             }
         }
     });
-    let messages = batches.flat_map(|batch| match batch {
-        Ok(pieces) => futures::stream::iter(pieces)
-            .map(|chunk_data| Ok(ReadBlockResponse { chunk_data }))
-            .left_stream(),
+    let pieces = batches.flat_map(|batch| match batch {
+        Ok(pieces) => futures::stream::iter(pieces).map(Ok).left_stream(),
         Err(status) => futures::stream::iter([Err(status)]).right_stream(),
+    });
+    let messages = pieces.map_ok(move |chunk_data: Bytes| {
+        let end = offset.map(|offset| offset + chunk_data.len() as u64);
+        ReadBlockResponse {
+            crc32c: offset.map(|_| crc32c::crc32c(&chunk_data)),
+            offset: std::mem::replace(&mut offset, end),
+            chunk_data,
+        }
     });
     messages.boxed()
 }

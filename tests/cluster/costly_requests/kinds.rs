@@ -139,8 +139,8 @@ fn paged<T>(mut request: Request<T>) -> Request<T> {
 fn locate(path: &str) -> v1::LocateRequest {
     v1::LocateRequest {
         target: Some(path.into()),
-        at: 0,
         contents: true,
+        ..v1::LocateRequest::default()
     }
 }
 

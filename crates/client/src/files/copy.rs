@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use minfs_proto::v1::{AttributeChange, Condition};
 
-use super::located::Located;
-use super::{Content, Destination, Files, Progress, Stored, TransferError};
+use super::{Content, Destination, Files, Opened, Progress, Stored, TransferError};
 use crate::Error;
 
 impl Files {
@@ -38,9 +37,8 @@ impl Files {
         to: &Destination,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
-        let located = source.locate_first(from).await?;
-        self.copy_located(source, from, &located, to, None, progress)
-            .await
+        let opened = source.open_to_copy(from).await?;
+        self.copy_opened(from, &opened, to, None, progress).await
     }
 
     /// Writes the file at `path` anew, in blocks of one size and in one piece, if the servers say that it needs that. Its
@@ -49,28 +47,33 @@ impl Files {
     /// # Errors
     /// Those of [`Self::copy`], also if somebody else changed the file meanwhile.
     pub async fn rewrite(&self, path: &str) -> Result<bool, TransferError> {
-        let located = self.locate_first(path).await?;
-        if !located.needs_rewrite {
+        let opened = self.open_to_copy(path).await?;
+        if !opened.needs_rewrite() {
             return Ok(false);
         }
-        let version = located.node.version;
+        let version = opened.node().version;
         let condition = Some(Condition { version });
-        self.copy_located(self, path, &located, &Destination::path(path), condition, &|_| ())
+        self.copy_opened(path, &opened, &Destination::path(path), condition, &|_| ())
             .await?;
         Ok(true)
     }
 
-    async fn copy_located(
+    /// The reader needs permits of its own: with shared ones, blocks that wait to be written could block the reads that they
+    /// wait for.
+    async fn open_to_copy(&self, path: &str) -> Result<Opened, TransferError> {
+        self.with_own_permits().open_paged(path).await
+    }
+
+    async fn copy_opened(
         &self,
-        source: &Files,
         from: &str,
-        located: &Located,
+        opened: &Opened,
         to: &Destination,
         condition: Option<Condition>,
         progress: Progress<'_>,
     ) -> Result<Stored, TransferError> {
         let name = PathBuf::from(from);
-        let node = &located.node;
+        let node = opened.node();
         let (reader, writer) = io::pipe().map_err(TransferError::local(&name))?;
         let mut content = Content::new(Box::new(reader), Some(node.size), name);
         content.condition = condition;
@@ -80,10 +83,7 @@ impl Files {
             mtime_ms: Some(node.mtime_ms),
             ..AttributeChange::default()
         };
-        // The reader needs permits of its own: with shared ones, blocks that wait to be written could block
-        // the reads that they wait for.
-        let source = source.with_own_permits();
-        let reading = source.read(from, located, writer, Path::new("pipe"), &|_| ());
+        let reading = opened.write_to(Box::new(writer), Path::new("pipe"), &|_| ());
         let (read, stored) = futures::join!(reading, self.put_to(content, to, progress));
         match (read, stored) {
             (Err(error), Err(_)) if !error.is_broken_pipe() => Err(error),

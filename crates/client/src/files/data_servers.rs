@@ -8,13 +8,13 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::stream;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock};
 use minfs_proto::channel;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::dfs::write_block_request::Content;
-use minfs_proto::dfs::{ReadBlockRequest, WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
+use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
@@ -23,9 +23,8 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use super::blocks::DirectReads;
 use super::cutter::Payload;
-use super::direct_reads::{DirectRead, DirectReads, NotRead};
-use super::hash::BlockData;
 use super::small_blocks::SmallBlocks;
 use crate::Client;
 use crate::hangs::{self, HangDetector};
@@ -40,16 +39,26 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 
 /// Why one DataServer did not deliver a block.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReadFailure {
     /// The DataServer does not have the block.
+    #[error("the DataServer does not have it")]
     NotFound,
     /// The DataServer has a damaged block.
+    #[error("{0}")]
     Corrupt(String),
     /// The ticket has expired.
+    #[error("{0}")]
     Expired(String),
     /// The DataServer cannot be reached, or stopped sending.
+    #[error("{0}")]
     Unavailable(String),
+}
+
+impl ReadFailure {
+    pub(super) fn unavailable(error: impl ToString) -> Self {
+        ReadFailure::Unavailable(error.to_string())
+    }
 }
 
 #[derive(Debug)]
@@ -65,16 +74,14 @@ struct Connection {
 pub(super) struct DataServers {
     connections: Mutex<HashMap<String, Connection>>,
     /// These take one block a call.
-    old: OldServers,
+    pub(super) old: OldServers,
     /// Limits the calls with one small block each. Small files have no other limit.
     single_calls: Semaphore,
-    /// These know no direct reads.
-    without_direct_reads: OldServers,
     /// Asks only whether the process answers. A DataServer whose disk hangs forwards the block all the same.
     pub(super) hangs: HangDetector,
     /// Secures the connections, and renews tickets.
-    client: Client,
-    stall: Duration,
+    pub(super) client: Client,
+    pub(super) stall: Duration,
 }
 
 impl DataServers {
@@ -83,7 +90,6 @@ impl DataServers {
             single_calls: Semaphore::new(jobs),
             connections: Mutex::default(),
             old: OldServers::default(),
-            without_direct_reads: OldServers::default(),
             hangs: HangDetector::new(client.options().tls.clone(), hangs::PROCESS),
             client,
             stall,
@@ -94,14 +100,14 @@ impl DataServers {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn connected(&self, addr: &str) -> Result<DataServerServiceClient<Channel>, InvalidAddress> {
+    pub(super) fn connected(&self, addr: &str) -> Result<DataServerServiceClient<Channel>, InvalidAddress> {
         self.with_connection(addr, |connection| {
             DataServerServiceClient::new(connection.channel.clone())
         })
     }
 
     /// The calls with several small blocks. `None`: `addr` does not know them.
-    fn small_blocks(&self, addr: &str) -> Result<Option<SmallBlocks>, InvalidAddress> {
+    pub(super) fn small_blocks(&self, addr: &str) -> Result<Option<SmallBlocks>, InvalidAddress> {
         if self.old.contains(addr) {
             return Ok(None);
         }
@@ -109,7 +115,7 @@ impl DataServers {
     }
 
     /// Waits until a block of `length` bytes may have a call of its own.
-    async fn single_call(&self, length: u64) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn single_call(&self, length: u64) -> Option<SemaphorePermit<'_>> {
         match length <= MAX_BLOCK_BYTES as u64 {
             true => self.single_calls.acquire().await.ok(),
             false => None,
@@ -245,97 +251,12 @@ impl DataServers {
         }
     }
 
-    /// Reads a block.
-    pub(super) async fn read(&self, addr: &str, block: &Block) -> Result<BlockData, ReadFailure> {
-        self.client
-            .options()
-            .tls
-            .allow_old_data_servers(&block.old_locations);
-        match self.read_once(addr, block).await {
-            Err(ReadFailure::Expired(_)) if !block.ticket.is_empty() => {
-                let renewed = self.client.renew_ticket(block).await;
-                let renewed = renewed.map_err(|error| ReadFailure::Expired(error.to_string()))?;
-                let size = block.size;
-                self.read_once(addr, &Block { size, ..renewed }).await
-            }
-            read => read,
-        }
+    /// The direct reads from `addr`.
+    pub(super) fn direct_reads(&self, addr: &str) -> Result<Arc<DirectReads>, InvalidAddress> {
+        self.with_connection(addr, |connection| connection.direct_reads.clone())
     }
 
-    async fn read_once(&self, addr: &str, block: &Block) -> Result<BlockData, ReadFailure> {
-        let (block_id, length, ticket) = (block.id, block.size, block.ticket.clone());
-        let invalid = |error: InvalidAddress| ReadFailure::Unavailable(error.to_string());
-        if length <= MAX_BLOCK_BYTES as u64
-            && let Some(small_blocks) = self.small_blocks(addr).map_err(invalid)?
-        {
-            match small_blocks.read(block, self.stall).await {
-                Some(answer) => return answer,
-                None => self.old.add(addr),
-            }
-        }
-        let _permit = self.single_call(length).await;
-        if let Some(data) = self.read_directly(addr, block).await? {
-            return Ok(data);
-        }
-        let mut server = self.connected(addr).map_err(invalid)?;
-        let reading = async {
-            let still = |_| ReadFailure::Unavailable(self.stalled());
-            let request = ReadBlockRequest { block_id, ticket };
-            let answer = timeout(self.stall, server.read_block(request))
-                .await
-                .map_err(still)?;
-            let mut stream = answer.map_err(|status| read_failure(&status))?.into_inner();
-            let mut data = BlockData::default();
-            while let Some(chunk) = timeout(self.stall, stream.next()).await.map_err(still)? {
-                let chunk = chunk.map_err(|status| read_failure(&status))?.chunk_data;
-                data.push(chunk);
-                if data.length > length {
-                    return Err(wrong_length(block_id, "more than ", length));
-                }
-            }
-            if data.length < length {
-                let got = format!("{} bytes instead of ", data.length);
-                return Err(wrong_length(block_id, &got, length));
-            }
-            Ok(data)
-        };
-        within_limit(self.stall, length, reading)
-            .await
-            .unwrap_or_else(|late| Err(ReadFailure::Unavailable(late)))
-    }
-
-    /// Reads a large block without gRPC. `None`: gRPC must be asked.
-    async fn read_directly(&self, addr: &str, block: &Block) -> Result<Option<BlockData>, ReadFailure> {
-        let reading = async { self.begin_directly(addr, block).await?.whole().await };
-        let read = within_limit(self.stall, block.size, reading).await;
-        match read.unwrap_or_else(|late| Err(NotRead::Unavailable(late))) {
-            Ok(data) => Ok(Some(data)),
-            Err(NotRead::Unavailable(why)) => Err(ReadFailure::Unavailable(why)),
-            Err(NotRead::AskAgain | NotRead::Unknown) => Ok(None),
-        }
-    }
-
-    /// Asks for a large block without gRPC.
-    pub(super) async fn begin_directly(&self, addr: &str, block: &Block) -> Result<DirectRead, NotRead> {
-        if block.size <= MAX_BLOCK_BYTES as u64
-            || self.without_direct_reads.contains(addr)
-            || block.old_locations.iter().any(|old| old == addr)
-        {
-            return Err(NotRead::Unknown);
-        }
-        let direct_reads = self
-            .with_connection(addr, |connection| connection.direct_reads.clone())
-            .map_err(|error| NotRead::Unavailable(error.to_string()))?;
-        let begun = direct_reads
-            .begin(&self.client.options().tls, addr, block, self.stall)
-            .await;
-        if let Err(NotRead::Unknown) = begun {
-            self.without_direct_reads.add(addr);
-        }
-        begun
-    }
-
-    fn stalled(&self) -> String {
+    pub(super) fn stalled(&self) -> String {
         format!("no data was transferred for {:?}", self.stall)
     }
 
@@ -374,10 +295,15 @@ pub(super) async fn within_limit<T>(
     length: u64,
     attempt: impl Future<Output = T>,
 ) -> Result<T, String> {
-    let limit = stall * 2 + Duration::from_secs(length / MIN_BYTES_PER_SECOND);
+    let limit = time_limit(stall, length);
     timeout(limit, attempt)
         .await
         .map_err(|_| format!("not complete within {limit:?}"))
+}
+
+/// How long an attempt to transfer `length` bytes may take.
+pub(super) fn time_limit(stall: Duration, length: u64) -> Duration {
+    stall * 2 + Duration::from_secs(length / MIN_BYTES_PER_SECOND)
 }
 
 pub(super) fn wrong_length(block_id: u64, got: &str, length: u64) -> ReadFailure {

@@ -7,9 +7,8 @@ use std::ops::Range;
 use minfs_proto::v1::{Block, Compose, Condition, FilePart, Part, Target, part};
 
 use super::content::{Content, Source};
-use super::get::read_block;
-use super::located::Located;
 use super::open_writes::settled;
+use super::read::{Listing, Opened};
 use super::write::Written;
 use super::{Files, Progress, TransferError};
 use crate::{Error, Reason};
@@ -26,9 +25,9 @@ impl Files {
         path: &str,
         progress: Progress<'_>,
     ) -> Result<u64, TransferError> {
-        match self.locate(path).await {
+        match self.open_with(path.into(), Listing::UpTo(u64::MAX)).await {
             Ok(located) => {
-                let end = located.node.size;
+                let end = located.node().size;
                 self.splice(path, &located, end..end, content, progress).await
             }
             Err(TransferError::Meta(Error::NotFound(_))) => {
@@ -53,8 +52,8 @@ impl Files {
         offset: u64,
         progress: Progress<'_>,
     ) -> Result<u64, TransferError> {
-        let located = self.locate(path).await?;
-        let size = located.node.size;
+        let located = self.open_with(path.into(), Listing::UpTo(u64::MAX)).await?;
+        let size = located.node().size;
         let invalid = |why: String| TransferError::from(Error::InvalidArgument(format!("{why}: {path}")));
         if offset > size {
             return Err(invalid(format!(
@@ -72,8 +71,8 @@ impl Files {
     /// # Errors
     /// Those of [`Self::append`], and [`Error::InvalidArgument`] if the file is shorter.
     pub async fn truncate(&self, path: &str, size: u64) -> Result<(), TransferError> {
-        let located = self.locate(path).await?;
-        let has = located.node.size;
+        let located = self.open_with(path.into(), Listing::UpTo(u64::MAX)).await?;
+        let has = located.node().size;
         if size > has {
             let why = format!("the file has {has} bytes, not {size} or more: {path}");
             return Err(Error::InvalidArgument(why).into());
@@ -94,8 +93,8 @@ impl Files {
         new_size: impl FnOnce(u64) -> u64,
         progress: Progress<'_>,
     ) -> Result<u64, TransferError> {
-        let located = self.locate(path).await?;
-        let has = located.node.size;
+        let located = self.open_with(path.into(), Listing::UpTo(u64::MAX)).await?;
+        let has = located.node().size;
         let size = new_size(has);
         if i64::try_from(size).is_err() {
             return Err(Error::InvalidArgument(format!("no file can have {size} bytes: {path}")).into());
@@ -110,7 +109,7 @@ impl Files {
     async fn splice(
         &self,
         path: &str,
-        located: &Located,
+        located: &Opened,
         replaced: Range<u64>,
         content: Content,
         progress: Progress<'_>,
@@ -125,24 +124,19 @@ impl Files {
     async fn write_and_compose(
         &self,
         path: &str,
-        located: &Located,
+        located: &Opened,
         replaced: Range<u64>,
         content: Content,
         progress: Progress<'_>,
     ) -> Result<u64, TransferError> {
-        let Located {
-            node,
-            blocks,
-            block_size,
-            ..
-        } = located;
-        let seam = Seam::of(blocks, *block_size, &replaced);
-        let head = self
-            .read_part(path, blocks.get(seam.blocks.start), seam.head)
+        let (node, blocks) = (located.node(), located.blocks());
+        let seam = Seam::of(blocks, located.block_size(), &replaced);
+        let head = located
+            .read_at(replaced.start - seam.head.end, seam.head.end as usize)
             .await?;
-        let last = seam.blocks.end.checked_sub(1);
-        let tail = last.and_then(|last| blocks.get(last));
-        let tail = self.read_part(path, tail, seam.tail).await?;
+        let tail = located
+            .read_at(replaced.end, (seam.tail.end - seam.tail.start) as usize)
+            .await?;
         let kept = (head.len() + tail.len()) as u64;
         let size = content.size.map(|size| size + kept);
         let source: Source = Box::new(Cursor::new(head).chain(content.source).chain(Cursor::new(tail)));
@@ -182,24 +176,6 @@ impl Files {
             )),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Some bytes of a block.
-    async fn read_part(
-        &self,
-        path: &str,
-        block: Option<&Block>,
-        part: Range<u64>,
-    ) -> Result<Vec<u8>, TransferError> {
-        let Some(block) = block.filter(|_| !part.is_empty()) else {
-            return Ok(Vec::new());
-        };
-        let _permit = self.permit(block.size).await?;
-        let whole = read_block(&self.data_servers, block, 0, self.options.pause).await;
-        let whole = whole.map_err(|error| error.of_file(path))?.chunks.concat();
-        let [start, end] = [part.start, part.end].map(|byte| usize::try_from(byte).unwrap_or(usize::MAX));
-        let part = whole.get(start..end).map(<[u8]>::to_vec);
-        part.ok_or_else(|| TransferError::Damaged(format!("{path}: block {} is too short", block.id)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The checksums of a file's content, computed while the content passes by.
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -12,15 +13,16 @@ pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
     /// chunk.
     static BEFORE_A_CHUNK: LazyLock<[u32; 32]> =
         LazyLock::new(|| std::array::from_fn(|bit| crc32c::crc32c_combine(1 << bit, 0, CHUNK)));
-    if before == 0 || length != CHUNK {
-        return match before {
-            0 => next,
-            before => crc32c::crc32c_combine(before, next, length),
-        };
+    let behind_a_chunk = |before: u32, _| {
+        let bits = BEFORE_A_CHUNK.iter().enumerate();
+        let set = bits.filter(|(bit, _)| before >> bit & 1 == 1);
+        set.fold(0, |crc32c, (_, becomes)| crc32c ^ becomes)
+    };
+    match (before, length / CHUNK, length % CHUNK) {
+        (0, _, _) => next,
+        (_, chunks @ 1..=64, 0) => (0..chunks).fold(before, behind_a_chunk) ^ next,
+        _ => crc32c::crc32c_combine(before, next, length),
     }
-    let bits = BEFORE_A_CHUNK.iter().enumerate();
-    let set = bits.filter(|(bit, _)| before >> bit & 1 == 1);
-    set.fold(next, |crc32c, (_, becomes)| crc32c ^ becomes)
 }
 
 /// A block that was read, in the chunks in which it arrived.
@@ -40,18 +42,30 @@ impl BlockData {
         self.chunks.push(chunk);
     }
 
-    /// The same without its first `bytes`.
-    pub(super) fn skip(self, mut bytes: u64) -> Self {
-        if bytes == 0 {
+    /// Adds the next bytes.
+    pub(super) fn append(&mut self, next: BlockData) {
+        if next.length > 0 {
+            self.crc32c = combined(self.crc32c, next.crc32c, next.length as usize);
+            self.length += next.length;
+            self.chunks.extend(next.chunks);
+        }
+    }
+
+    /// What it has of the bytes `wanted` of a block, in which it begins at `at`.
+    pub(super) fn part(self, mut at: u64, wanted: &Range<u64>) -> Self {
+        if wanted.start <= at && at + self.length <= wanted.end {
             return self;
         }
-        let mut rest = BlockData::default();
+        let mut part = BlockData::default();
         for chunk in self.chunks {
-            let skipped = bytes.min(chunk.len() as u64);
-            bytes -= skipped;
-            rest.push(chunk.slice(skipped as usize..));
+            let inside = |byte: u64| byte.saturating_sub(at).min(chunk.len() as u64) as usize;
+            let kept = inside(wanted.start)..inside(wanted.end);
+            if !kept.is_empty() {
+                part.push(chunk.slice(kept));
+            }
+            at += chunk.len() as u64;
         }
-        rest
+        part
     }
 }
 
@@ -111,7 +125,7 @@ mod tests {
     #[test]
     fn checksums_are_combined() {
         let data: Vec<u8> = (0..400_000_u32).map(|n| (n.wrapping_mul(n) >> 7) as u8).collect();
-        for length in [33_333, CHUNK] {
+        for length in [33_333, CHUNK, 2 * CHUNK] {
             let mut hash = ContentHash::with_md5();
             let (first, rest) = data.split_at(100_000);
             hash.add(first, crc32c::crc32c(first));

@@ -11,33 +11,31 @@
 //! - `content`: what a file will contain
 //! - `unchanged`: notices that a local file changes while it is read
 //! - `destination`: where a new file goes. `local_path`: local paths that stay inside a directory
-//! - `located`: the blocks of a file, page by page
-//! - `put`, `get`: whole files, with retries on other replicas
-//! - `verify`: reads all replicas of a file
+//! - `read`: the one reader, [`Opened`]
+//! - `blocks`: chooses the transport of a block, and retries on other replicas
+//! - `put`: whole files
 //! - `hash`: the checksums of content
 //! - `write`: new blocks. `cutter`: cuts content into them
 //! - `edit`: changes of a part of a file
 //! - `copy`: from a file in one cluster to another cluster
-//! - `stream`: content that arrives piece by piece. `range`: content that is read piece by piece
+//! - `stream`: content that arrives piece by piece.
 //! - `open_writes`: gives up what does not become a file
 //! - `temporary`: a local file that appears only when it is complete
 //! - `error`: the errors of a transfer
 
+mod blocks;
 mod content;
 mod copy;
 mod cutter;
 mod data_servers;
 mod destination;
-mod direct_reads;
 mod edit;
 mod error;
-mod get;
 mod hash;
 mod local_path;
-mod located;
 mod open_writes;
 mod put;
-mod range;
+mod read;
 mod requests;
 mod rounds;
 mod small_blocks;
@@ -46,7 +44,6 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod unchanged;
-mod verify;
 mod write;
 
 use std::io;
@@ -59,15 +56,13 @@ pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, ti
 use self::data_servers::DataServers;
 pub use self::destination::Destination;
 pub use self::error::TransferError;
-pub use self::get::Fetched;
 pub use self::local_path::{LocalPath, set_attributes};
 pub use self::open_writes::writes_given_up;
 pub use self::put::Stored;
-pub use self::range::Opened;
+pub use self::read::{Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::stream::Begun;
 pub use self::temporary::Preserve;
-pub use self::verify::{Verified, Verifier};
 pub use self::write::Written;
 use super::Client;
 

@@ -1,18 +1,16 @@
 //! Writes whole files: first the blocks; then the file appears in one step.
 
 use std::io;
-use std::path::Path;
 
 use futures::future::join;
 use md5::{Digest, Md5};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
-use minfs_proto::v1::{AttributeChange, Block, Compose, Condition, Finalize, Put};
+use minfs_proto::v1::{AttributeChange, Compose, Condition, Finalize, Put};
 use tokio::task::spawn_blocking;
 
 use super::content::Content;
 use super::cutter::{ContentReader, Payload};
 use super::destination::Destination;
-use super::hash::ContentHash;
 use super::open_writes::settled;
 use super::write::Written;
 use super::{Files, Progress, TransferError, hex, joined};
@@ -254,22 +252,8 @@ impl Files {
 
     /// Reads the written blocks back and compares them, before the file becomes visible.
     async fn read_back(&self, path: &str, written: &Written) -> Result<(), TransferError> {
-        let blocks: Vec<Block> = written.blocks().cloned().collect();
-        let blocks = Box::pin(futures::stream::iter(
-            super::located::placed(blocks, 0, 0).map(Ok),
-        ));
-        let name = Path::new(path);
-        let hash = ContentHash::crc32c_only();
-        let (_, read) = self
-            .read_in_order(path, blocks, (io::sink(), hash), name, &|_| ())
-            .await?;
-        let (read, expected) = (read.crc32c(), written.crc32c);
-        match read == expected {
-            true => Ok(()),
-            false => Err(TransferError::Damaged(format!(
-                "{path}: damaged while it was written: CRC-32C {read:08x} instead of {expected:08x}"
-            ))),
-        }
+        let blocks = written.blocks().cloned().collect();
+        self.check_blocks(path, blocks, written.crc32c).await
     }
 }
 

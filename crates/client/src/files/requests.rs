@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use minfs_proto::v1::{Allocated, LocateResponse, Target};
+use minfs_proto::v1::{Allocated, ByteRange, LocateResponse, Target};
 use tokio::time::{Duration, Instant};
 
 use super::open_writes::OpenWrite;
@@ -15,7 +15,7 @@ use super::rounds::Rounds;
 use crate::changes::{allocated, allocation, checked};
 use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
-use crate::namespace::Extent;
+use crate::namespace::{Extent, Wanted};
 use crate::{Client, Error, Operation, Outcome, Result};
 
 /// A request may have 1 MiB. Larger ones delay each other.
@@ -39,7 +39,7 @@ pub(super) struct Requests {
     /// When the servers refused content that DataServers took then.
     contents_refused: Mutex<Option<Instant>>,
     changes: Gather<Timed<Vec<Operation>>, Result<Outcome>>,
-    locations: Gather<Timed<Target>, Result<LocateResponse>>,
+    locations: Gather<Timed<Wanted>, Result<LocateResponse>>,
 }
 
 impl Requests {
@@ -90,10 +90,22 @@ impl Requests {
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
-    /// [`Client::locate`], but of a large file only the first page of blocks.
-    pub(super) async fn locate(&self, client: &Client, path: &str) -> Result<LocateResponse> {
-        let target = checked(path)?;
-        let answer = ask(&self.locations, client, target, path.len(), locate_each).await;
+    /// [`Client::locate`], but of a large file only the first page of blocks, or of those that have `range`.
+    pub(super) async fn locate(
+        &self,
+        client: &Client,
+        target: Target,
+        range: Option<ByteRange>,
+    ) -> Result<LocateResponse> {
+        let bytes = target.path.len();
+        let answer = ask(
+            &self.locations,
+            client,
+            (checked(target)?, range),
+            bytes,
+            locate_each,
+        )
+        .await;
         answer.unwrap_or_else(|| Err(Error::Unavailable("the request was given up".to_owned())))
     }
 }
@@ -130,7 +142,7 @@ fn change_each(
 
 fn locate_each(
     client: Client,
-    targets: Vec<Target>,
+    targets: Vec<Wanted>,
 ) -> BoxFuture<'static, Result<Vec<Result<LocateResponse>>>> {
     async move { client.locate_all(targets, Extent::FirstPage).await }.boxed()
 }

@@ -339,9 +339,12 @@ impl DataServerService for DataHandler {
         let fault = self.fault(|held| &mut held.reads);
         let data = self.content(id, &fault)?;
         let chunks: Vec<_> = data.chunks(CHUNK).map(|chunk| data.slice_ref(chunk)).collect();
-        let sent = chunks
-            .into_iter()
-            .map(|chunk_data| Ok(ReadBlockResponse { chunk_data }));
+        let sent = chunks.into_iter().map(|chunk_data| {
+            Ok(ReadBlockResponse {
+                chunk_data,
+                ..Default::default()
+            })
+        });
         let sent = match fault {
             Some(DataFault::Hang) => stream::iter(sent.take(1)).chain(stream::pending()).boxed(),
             _ => stream::iter(sent).boxed(),

@@ -84,7 +84,7 @@ impl Handler {
             blocks: entry.blocks,
             block_size: state.block_size as u64,
             replication: state.replication as u32,
-            needs_rewrite: false,
+            ..LocateResponse::default()
         })
     }
 }

@@ -14,13 +14,15 @@
 //! every byte of the footer match. Each chunk is then verified separately.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
+use std::ops::Range;
 
 use bytes::Bytes;
 pub use minfs_proto::blocks::CHUNK;
+use minfs_proto::blocks::chunks_of;
 use minfs_proto::ids::BlockId;
 use rustix::buffer::spare_capacity;
-use rustix::io::Errno;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 /// The maximum block size in bytes, equal to the maximum of the MetaServer's `scheduler.block_size`.
 pub const MAX_BLOCK: u64 = 1 << 30;
@@ -139,7 +141,7 @@ impl Footer {
     }
 
     /// Reads and verifies the footer of the file of `block`.
-    pub fn read(file: &File, block: BlockId) -> Result<Footer, Fault> {
+    pub fn read(file: &File, block: BlockId, read_part: ReadPart) -> Result<Footer, Fault> {
         let size = file.metadata()?.len();
         let Some(trailer_at) = size.checked_sub(TRAILER as u64) else {
             return Err(Damage::NoFooter(size).into());
@@ -185,6 +187,13 @@ impl Footer {
             checksums,
         })
     }
+
+    /// Reads the chunks of `file` that cover `range`, verifies them, and returns the bytes of `range`.
+    pub fn data(&self, file: &File, range: &Range<u64>, read_part: ReadPart) -> Result<Vec<Bytes>, Fault> {
+        let Range { start, end } = chunks_of(range, self.length);
+        let data = read_part(file, start, (end - start) as usize, file_size(self.length))?;
+        Ok(verified(data.into(), range, &self.checksums)?)
+    }
 }
 
 /// Computes one checksum per [`CHUNK`] of the data that are added.
@@ -223,22 +232,23 @@ impl Checksums {
     }
 }
 
-/// Cuts data that begin with chunk `first` into chunks, and verifies each one.
-pub(super) fn verified(mut data: Bytes, first: usize, checksums: &[u32]) -> Result<Vec<Bytes>, Damage> {
+/// Verifies the chunks that cover `range`, which are `data`. Returns what each of them has of `range`.
+pub(super) fn verified(mut data: Bytes, range: &Range<u64>, checksums: &[u32]) -> Result<Vec<Bytes>, Damage> {
     let mut pieces = Vec::with_capacity(data.len().div_ceil(CHUNK));
     while !data.is_empty() {
         let piece = data.split_to(data.len().min(CHUNK));
-        let chunk = first + pieces.len();
+        let chunk = (range.start / CHUNK as u64) as usize + pieces.len();
+        let offset = (chunk * CHUNK) as u64;
         let (found, expected) = (crc32c::crc32c(&piece), checksums[chunk]);
         if found != expected {
-            let offset = (chunk * CHUNK) as u64;
             return Err(Damage::Data {
                 offset,
                 found,
                 expected,
             });
         }
-        pieces.push(piece);
+        let inside = |byte: u64| byte.saturating_sub(offset).min(piece.len() as u64) as usize;
+        pieces.push(piece.slice(inside(range.start)..inside(range.end)));
     }
     Ok(pieces)
 }
@@ -252,6 +262,25 @@ pub(super) fn chunks(length: u64) -> usize {
 /// The file size for `length` bytes of data.
 pub(super) fn file_size(length: u64) -> u64 {
     length + (chunks(length) * 4 + TRAILER) as u64
+}
+
+/// [`read_part`] or [`read_cached_part`].
+pub(super) type ReadPart = fn(&File, u64, usize, u64) -> Result<Vec<u8>, Fault>;
+
+/// Like [`read_part`], but it fails unless the bytes are in the page cache.
+pub(super) fn read_cached_part(file: &File, at: u64, length: usize, _size: u64) -> Result<Vec<u8>, Fault> {
+    let mut bytes = vec![0; length];
+    match read_cached(file, &mut bytes, at) {
+        true => Ok(bytes),
+        false => Err(Fault::Io(io::ErrorKind::WouldBlock.into())),
+    }
+}
+
+/// Fills `data` from position `at` on if that needs no disk. Returns whether it did.
+pub(crate) fn read_cached(file: &File, data: &mut [u8], at: u64) -> bool {
+    let length = data.len();
+    let read = preadv2(file, &mut [IoSliceMut::new(data)], at, ReadWriteFlags::NOWAIT);
+    read.is_ok_and(|read| read == length)
 }
 
 /// Reads `length` bytes from position `at`. A file that ends earlier is damaged: it had `size` bytes.

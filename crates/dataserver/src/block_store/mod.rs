@@ -12,7 +12,7 @@
 //! - `space`: the free disk space
 //! - `disk`: whether the disk works
 //!
-//! Functions that are not `async` block, except for [`BlockStore::write`] and those that only ask the index.
+//! Functions that are not `async` block, except for [`BlockStore::write`], [`BlockStore::read_cached`] and those that only ask the index.
 //! Asynchronous callers use `spawn_blocking` for them. The service, the orders, the scrubber and the heartbeats use this
 //! module.
 //!
@@ -40,6 +40,7 @@ mod write;
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -51,6 +52,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 pub(crate) use self::disk::{Disk, DiskFailure};
+pub(crate) use self::footer::read_cached;
 pub use self::footer::{CHUNK, Damage, MAX_BLOCK};
 pub use self::index::Inventory;
 use self::index::{Blocks, Index, State};
@@ -59,7 +61,7 @@ pub use self::packs::Compaction;
 use self::packs::Packs;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::packs::fuzzing::fuzz_pack;
-pub use self::read::{BlockReader, ReadError};
+pub use self::read::{BlockReader, ReadError, WHOLE};
 pub use self::rescan::Rescanned;
 pub use self::space::{Space, space};
 pub use self::write::BlockWriter;
@@ -249,7 +251,21 @@ impl BlockStore {
     /// # Errors
     /// See [`ReadError`].
     pub fn read(&self, block: BlockId) -> Result<BlockReader, ReadError> {
-        BlockReader::open(&self.inner, block)
+        self.read_range(block, &WHOLE)
+    }
+
+    /// The same for the bytes `range`, as far as the block has them. Only the chunks that cover them are read.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn read_range(&self, block: BlockId, range: &Range<u64>) -> Result<BlockReader, ReadError> {
+        BlockReader::open(&self.inner, block, range)
+    }
+
+    /// Reads a short range into memory if the page cache has it, and does not block. That takes less time than a change of
+    /// threads. `None`: ask [`Self::read_range`].
+    pub fn read_cached(&self, block: BlockId, range: &Range<u64>) -> Option<BlockReader> {
+        BlockReader::cached(&self.inner, block, range)
     }
 
     /// Compares the directories with the index. See [`Rescanned`].

@@ -1,19 +1,24 @@
-//! Reads a block and verifies all data before it returns them.
+//! Reads a block, or a range of it, and verifies all data before it returns them.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use super::Inner;
-use super::footer::{CHUNK, Damage, Fault, Footer, file_size, read_part, verified};
+use super::footer::{CHUNK, Damage, Fault, Footer, read_cached_part, read_part};
 use super::index::{Stamp, State};
 use super::layout::Kind;
 use super::packs::{Content, PackFile, Place};
+
+/// The range of all bytes of any block.
+pub const WHOLE: Range<u64> = 0..u64::MAX;
 
 /// Why a block cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -51,21 +56,28 @@ pub struct BlockReader {
 
 #[derive(Debug)]
 enum Source {
-    /// The rest of a packed block. It was read and verified at once.
+    /// The rest of what was read and verified at once: from a pack, or from the page cache.
     Memory(VecDeque<Bytes>),
-    File(FileReader),
+    /// The file, and the bytes that were not read yet.
+    File(FileReader, Range<u64>),
 }
 
 impl BlockReader {
-    pub(super) fn open(store: &Arc<Inner>, block: BlockId) -> Result<BlockReader, ReadError> {
-        match Self::open_once(store, block) {
+    pub(super) fn open(
+        store: &Arc<Inner>,
+        block: BlockId,
+        range: &Range<u64>,
+    ) -> Result<BlockReader, ReadError> {
+        match Self::open_once(store, block, range) {
             // It was written again, and moved from its file into a pack or back.
-            Err(ReadError::Missing(_)) if store.index().get(block).is_some() => Self::open_once(store, block),
+            Err(ReadError::Missing(_)) if store.index().get(block).is_some() => {
+                Self::open_once(store, block, range)
+            }
             opened => opened,
         }
     }
 
-    fn open_once(store: &Arc<Inner>, block: BlockId) -> Result<BlockReader, ReadError> {
+    fn open_once(store: &Arc<Inner>, block: BlockId, range: &Range<u64>) -> Result<BlockReader, ReadError> {
         if store.is_closed() {
             let source = io::Error::other("the DataServer is stopping");
             return Err(ReadError::Io { block, source });
@@ -73,22 +85,48 @@ impl BlockReader {
         let known = store.index().get(block);
         match known {
             Some(State::Packed(_)) => {
-                let content = store.read_whole(block)?;
-                Ok(BlockReader {
-                    length: content.length.into(),
-                    source: Source::Memory(content.pieces.into()),
-                })
+                let (place, pack) = store.packed(block)?;
+                let content = read_packed(store, block, place, &pack, range)?;
+                Ok(Self::in_memory(content.length.into(), content.pieces))
             }
             Some(State::File(_)) => {
                 let file = FileReader::open(store.clone(), block)?;
                 Ok(BlockReader {
                     length: file.footer.length,
-                    source: Source::File(file),
+                    source: Source::File(file, range.clone()),
                 })
             }
             Some(State::Corrupt) => Err(ReadError::Corrupt(block)),
             None => Err(ReadError::Missing(block)),
         }
+    }
+
+    /// Reads `range` if that needs no disk and nothing is wrong. Otherwise [`Self::open`] waits, or says what is wrong.
+    pub(super) fn cached(store: &Inner, block: BlockId, range: &Range<u64>) -> Option<BlockReader> {
+        let known = store.index().get(block).filter(|_| !store.is_closed())?;
+        match known {
+            State::Packed(_) => {
+                let (place, pack) = store.packed(block).ok()?;
+                let content = pack.read(block, place, range, read_cached_part).ok()?;
+                Some(Self::in_memory(content.length.into(), content.pieces))
+            }
+            State::File(_) => {
+                let (path, flags) = (
+                    store.layout.file(block, Kind::Good),
+                    OFlags::RDONLY | OFlags::CLOEXEC,
+                );
+                let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?);
+                let footer = Footer::read(&file, block, read_cached_part).ok()?;
+                let pieces = footer.data(&file, range, read_cached_part).ok()?;
+                Some(Self::in_memory(footer.length, pieces))
+            }
+            State::Corrupt => None,
+        }
+    }
+
+    fn in_memory(length: u64, pieces: Vec<Bytes>) -> BlockReader {
+        let source = Source::Memory(pieces.into());
+        BlockReader { length, source }
     }
 
     /// The length of the block in bytes.
@@ -100,7 +138,7 @@ impl BlockReader {
     pub fn into_file(self) -> Option<(File, Vec<u32>)> {
         match self.source {
             Source::Memory(_) => None,
-            Source::File(reader) => Some((reader.file, reader.footer.checksums)),
+            Source::File(reader, _) => Some((reader.file, reader.footer.checksums)),
         }
     }
 
@@ -109,8 +147,8 @@ impl BlockReader {
         matches!(self.source, Source::Memory(_))
     }
 
-    /// Returns the next pieces of the block: [`CHUNK`] bytes each, except for the last one, and at most
-    /// `limit` bytes in total, but at least one piece. An empty result means the end of the block.
+    /// Returns the next pieces of the range, one for each [`CHUNK`] of the block: at most `limit` bytes in total, but at least
+    /// one piece. An empty result means the end.
     ///
     /// # Errors
     /// [`ReadError::Damaged`]: none of these pieces is returned, and the block is quarantined.
@@ -121,7 +159,7 @@ impl BlockReader {
                 let count = (limit.max(CHUNK) / CHUNK).min(pieces.len());
                 Ok(pieces.drain(..count).collect())
             }
-            Source::File(file) => file.next(limit),
+            Source::File(file, rest) => file.next(rest, limit),
         }
     }
 }
@@ -132,8 +170,6 @@ pub(super) struct FileReader {
     store: Arc<Inner>,
     file: File,
     footer: Footer,
-    /// The index of the next chunk.
-    next: usize,
 }
 
 impl FileReader {
@@ -157,32 +193,21 @@ impl FileReader {
                 return Err(ReadError::Io { block, source });
             }
         };
-        match Footer::read(&file, block) {
-            Ok(footer) => Ok(FileReader {
-                store,
-                file,
-                footer,
-                next: 0,
-            }),
+        match Footer::read(&file, block, read_part) {
+            Ok(footer) => Ok(FileReader { store, file, footer }),
             Err(fault) => Err(handle_fault(&store, block, &file, fault)),
         }
     }
 
-    fn next(&mut self, limit: usize) -> Result<Vec<Bytes>, ReadError> {
-        let begin = (self.next * CHUNK) as u64;
-        // After a partial last chunk, `begin` is beyond the end.
-        let left = self.footer.length.saturating_sub(begin);
-        let wanted = left.min((limit.max(CHUNK) / CHUNK * CHUNK) as u64);
-        let pieces = self.read(begin, wanted as usize);
+    /// Reads the beginning of `rest`, and removes it there.
+    fn next(&self, rest: &mut Range<u64>, limit: usize) -> Result<Vec<Bytes>, ReadError> {
+        let (chunk, chunks) = (CHUNK as u64, (limit / CHUNK).max(1) as u64);
+        let end = (rest.start / chunk + chunks).saturating_mul(chunk).min(rest.end);
+        let pieces = self.footer.data(&self.file, &(rest.start..end), read_part);
         let pieces =
             pieces.map_err(|fault| handle_fault(&self.store, self.footer.block, &self.file, fault))?;
-        self.next += pieces.len();
+        rest.start = end;
         Ok(pieces)
-    }
-
-    fn read(&self, begin: u64, wanted: usize) -> Result<Vec<Bytes>, Fault> {
-        let data = read_part(&self.file, begin, wanted, file_size(self.footer.length))?;
-        Ok(verified(data.into(), self.next, &self.footer.checksums)?)
     }
 
     /// Marks the block as good.
@@ -214,14 +239,18 @@ fn handle_fault(store: &Inner, block: BlockId, file: &File, fault: Fault) -> Rea
     }
 }
 
-/// Reads a whole block from a pack. Quarantines it if it is damaged.
+/// Reads the bytes `range` of a block from a pack. Quarantines it if it is damaged.
 pub(super) fn read_packed(
     store: &Inner,
     block: BlockId,
     place: Place,
     pack: &PackFile,
+    range: &Range<u64>,
 ) -> Result<Content, ReadError> {
-    match pack.read(block, place).map_err(|fault| blame(store, fault)) {
+    match pack
+        .read(block, place, range, read_part)
+        .map_err(|fault| blame(store, fault))
+    {
         Ok(content) => Ok(content),
         Err(Fault::Damaged(damage)) => {
             store.quarantine_packed(block, place, pack, &damage);
@@ -234,16 +263,17 @@ pub(super) fn read_packed(
 impl Inner {
     /// Reads a whole packed block.
     pub(super) fn read_whole(&self, block: BlockId) -> Result<Content, ReadError> {
-        let (place, pack) = {
-            let index = self.index();
-            let Some(State::Packed(place)) = index.get(block) else {
-                return Err(ReadError::Missing(block));
-            };
-            let Some(pack) = index.packs.get(&place.pack) else {
-                return Err(ReadError::Missing(block));
-            };
-            (place, pack.file.clone())
+        let (place, pack) = self.packed(block)?;
+        read_packed(self, block, place, &pack, &WHOLE)
+    }
+
+    /// Where a packed block is.
+    fn packed(&self, block: BlockId) -> Result<(Place, Arc<PackFile>), ReadError> {
+        let index = self.index();
+        let Some(State::Packed(place)) = index.get(block) else {
+            return Err(ReadError::Missing(block));
         };
-        read_packed(self, block, place, &pack)
+        let pack = index.packs.get(&place.pack).ok_or(ReadError::Missing(block))?;
+        Ok((place, pack.file.clone()))
     }
 }

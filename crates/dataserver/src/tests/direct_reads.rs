@@ -1,7 +1,7 @@
 //! Reads of large blocks without gRPC.
 
 use minfs_proto::blocks::CHUNK;
-use minfs_proto::direct_reads::{PREFACE, REFUSED, request};
+use minfs_proto::direct_reads::{PREFACE, REFUSED, range_request, request};
 use minfs_security::{Authority, Identity, Settings as Security, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -53,6 +53,30 @@ async fn reads_blocks_of_every_size(tls: &Tls, node: &Node) {
         read_directly(&mut stream, 1).await.is_some(),
         "it can still be used"
     );
+    // Outside the block, backwards, long but not of whole chunks, and of a block that is missing.
+    let end = 5 << 20;
+    for (id, start, end) in [
+        (3, end - 1, end + 1),
+        (3, 0, u64::MAX),
+        (3, u64::MAX, 0),
+        (3, 1, end),
+        (4, 0, 6),
+        (5, 0, 1),
+    ] {
+        stream
+            .write_all(&range_request(id, &(start..end), b"").unwrap())
+            .await
+            .unwrap();
+        assert_eq!(stream.read_u64().await.unwrap(), REFUSED, "{id}: {start}..{end}");
+    }
+    stream
+        .write_all(&range_request(4, &(1..4), b"").unwrap())
+        .await
+        .unwrap();
+    let mut answer = [0; 15];
+    stream.read_exact(&mut answer).await.unwrap();
+    let checksum = crc32c::crc32c(b"mal").to_be_bytes();
+    assert_eq!(answer[..], [&5_u64.to_be_bytes()[..], &checksum, b"mal"].concat());
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Conditions and ranges, as RFC 9110 has them in sections 13 and 14.
 
 use http::HeaderMap;
+use minfs_client::ByteRange;
 use s3s::dto::{Range, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
@@ -119,6 +120,19 @@ pub(crate) fn range_of(headers: &HeaderMap, object: &Object) -> Option<Range> {
     text_of(headers, "if-range")
         .is_none_or(is_this_version)
         .then_some(range)
+}
+
+/// The bytes that a request will get, if that is known before the object is found.
+pub(crate) fn expected_range(headers: &HeaderMap) -> Option<ByteRange> {
+    let range = text_of(headers, "range").filter(|_| !headers.contains_key("if-range"))?;
+    let (offset, length) = match range_in(&range)? {
+        Range::Suffix { length } => (None, length),
+        Range::Int { first, last } => (
+            Some(first),
+            last.unwrap_or(u64::MAX).saturating_sub(first).saturating_add(1),
+        ),
+    };
+    Some(ByteRange { offset, length })
 }
 
 fn range_in(header: &str) -> Option<Range> {

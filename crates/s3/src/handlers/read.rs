@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::Stream;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use minfs_client::files::TransferError;
 use s3s::dto::*;
@@ -16,7 +16,7 @@ use sync_wrapper::SyncWrapper;
 
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_attribute, checksum_fields, checksum_headers};
-use crate::handlers::conditions::{is_modified, range_of};
+use crate::handlers::conditions::{expected_range, is_modified, range_of};
 use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{last_modified, limit, parameters_of};
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
@@ -163,7 +163,7 @@ pub(crate) async fn get_object(
         bucket,
         key,
         input.version_id.as_deref(),
-        Find::Content,
+        expected_range(&request.headers).map_or(Find::Content, Find::Range),
     )
     .await?;
     let mut headers = wanted_headers(&object, &request.uri)?;
@@ -294,21 +294,19 @@ fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetOb
 /// The bytes `part` of an object.
 async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
     let length = part.end - part.start;
-    let mut stream = object.read(part);
     if length > SMALL {
         return Ok(StreamingBlob::new(Outgoing {
-            stream: SyncWrapper::new(stream),
+            stream: SyncWrapper::new(object.read(part)),
             left: length,
             _memory: call.memory.clone(),
         }));
     }
-    let mut chunks = Vec::new();
-    while let Some(chunk) = stream.next().await {
-        chunks.push(chunk.map_err(StoreError::from)?);
-    }
-    let content = match chunks.len() {
-        1 => chunks.remove(0),
-        _ => chunks.concat().into(),
+    let content = match &object.opened {
+        Some(opened) => opened
+            .read_at(part.start, length as usize)
+            .await
+            .map_err(StoreError::from)?,
+        None => Bytes::new(),
     };
     Ok(s3s::Body::from(content).into())
 }

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use minfs_client::files::{Files, Opened, TransferError};
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
-use minfs_client::{Error, Kind, Moment, Node, Reason};
+use minfs_client::{ByteRange, Error, Kind, Moment, Node, Reason};
 
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::checksums::StoredChecksum;
@@ -45,11 +45,11 @@ impl Object {
         stored.or_else(|| self.node.crc32c.map(StoredChecksum::of_crc32c))
     }
 
-    /// Some bytes of an object that was found with [`Find::Content`].
+    /// Some bytes of an object that was found with its content.
     pub(crate) fn read(&self, part: Range<u64>) -> BoxStream<'static, Result<Bytes, TransferError>> {
         match &self.opened {
-            Some(opened) if !part.is_empty() => self.files.stream(opened, part),
-            Some(_) | None => stream::empty().boxed(),
+            Some(opened) => opened.stream(part),
+            None => stream::empty().boxed(),
         }
     }
 
@@ -91,6 +91,8 @@ pub(crate) fn size_of_object(node: &Node) -> u64 {
 pub(crate) enum Find {
     Attributes,
     Content,
+    /// The content, of which these bytes will be read.
+    Range(ByteRange),
 }
 
 /// Finds the present version of an object. `None`: there is none.
@@ -129,13 +131,17 @@ async fn file_at(files: &Files, path: &str, what: Find) -> Result<(Node, Option<
     if what == Find::Attributes {
         return Ok((files.stat_file(path).await?, None));
     }
-    let opened = open(files, path).await?;
+    let opened = open(files, path, what).await?;
     Ok((opened.node().clone(), Some(opened)))
 }
 
 /// Finds the content of a file.
-pub(crate) async fn open(files: &Files, path: &str) -> Result<Opened, Error> {
-    files.open_paged(path).await.map_err(|failure| match failure {
+pub(crate) async fn open(files: &Files, path: &str, what: Find) -> Result<Opened, Error> {
+    let opened = match what {
+        Find::Range(range) => files.open_range(path, range).await,
+        Find::Attributes | Find::Content => files.open_paged(path).await,
+    };
+    opened.map_err(|failure| match failure {
         TransferError::Meta(failure) => failure,
         other => Error::Unavailable(other.to_string()),
     })

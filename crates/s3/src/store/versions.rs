@@ -80,8 +80,8 @@ async fn find_version(
             .files
             .with_client(session.client().at(Moment::of_version(stored)));
         let path = session.path(bucket, key);
-        let opened = match what == Find::Content && node.kind() == Kind::File && node.size > 0 {
-            true => match objects::open(&files, &path).await {
+        let opened = match what != Find::Attributes && node.kind() == Kind::File && node.size > 0 {
+            true => match objects::open(&files, &path, what).await {
                 Err(Error::NotFound(_)) => continue,
                 opened => Some(opened?),
             },

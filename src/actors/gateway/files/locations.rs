@@ -1,6 +1,6 @@
 //! Locate, LocateEach and LocatePage: the blocks of files, and where they are.
 //!
-//! Invariant: only a client that has asked for pages gets less than all blocks of a file.
+//! Invariant: only a client that has asked for pages or for a range gets less than all blocks of a file.
 
 use std::time::Instant;
 
@@ -105,7 +105,7 @@ async fn locate_now(
         backend.settings.tickets.clone(),
         backend.answer(call),
     );
-    let most = if call.takes_pages() {
+    let most = if call.takes_pages() || request.range.is_some() {
         PAGE_BLOCKS as u64
     } else {
         u64::MAX
@@ -118,27 +118,40 @@ async fn locate_now(
             return Err(refusals::is_a_directory(&target).into());
         }
         let mut answer = empty.sibling();
-        expect_blocks(
-            view,
-            &answer,
-            entry.pieces().iter().map(|piece| piece.blocks()),
-            most,
-        )?;
+        let range = request.range.map(|range| range.within(entry.size));
+        if range.is_none() {
+            let blocks = entry.pieces().iter().map(|piece| piece.blocks());
+            expect_blocks(view, &answer, blocks, most)?;
+        }
         let mut located = v1::LocateResponse {
             needs_rewrite: entry.needs_rewrite(),
             ..v1::LocateResponse::default()
         };
         let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
-        let (mut room, mut count) = (room, 0);
+        let (mut room, mut count, mut bytes) = (room, 0, 0_u64);
         for used in runs_of(view, &entry) {
             let used = used?;
-            for id in used.run.blocks().take(at_most(most - count)) {
+            let skipped = match &range {
+                Some(range) if count == 0 => {
+                    skip_to(range.start, &used, &mut located.offset, &mut located.index)
+                }
+                Some(_) | None => 0,
+            };
+            let is_complete = |sent: u64| {
+                let end = located.offset.saturating_add(sent);
+                range.as_ref().is_some_and(|range| end >= range.end)
+            };
+            let first = used.run.first.0;
+            for id in (first + skipped..first + used.run.count).map(BlockId) {
+                if count == most || is_complete(bytes) {
+                    break;
+                }
                 answer.push(BLOCKS, &readable(view, &mut locator, &used, id, &mut room)?)?;
-                count += 1;
+                (count, bytes) = (count + 1, bytes.saturating_add(used.bytes_of(id)));
             }
             located.replication = located.replication.max(used.run.replication);
             located.block_size = used.run.block_size;
-            if count == most {
+            if count == most || is_complete(bytes) {
                 break;
             }
         }
@@ -147,6 +160,20 @@ async fn locate_now(
         Ok((answer, count))
     });
     scan.await
+}
+
+/// How many blocks of a run end before the byte `wanted` of the file. The run begins at `offset`, with the block number `index`.
+/// Both are moved behind these blocks.
+fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u64 {
+    let (first, count) = (used.run.first.0, used.run.count);
+    let inside = wanted.saturating_sub(*offset);
+    let skipped = match inside < used.bytes_in(first..first + count) {
+        true => inside / used.run.block_size.max(1),
+        false => count,
+    };
+    *index = index.saturating_add(skipped);
+    *offset = offset.saturating_add(used.bytes_in(first..first + skipped));
+    skipped
 }
 
 fn at_most(count: u64) -> usize {
@@ -169,16 +196,10 @@ pub(super) async fn locate_page(
         for used in runs_of(view, &entry) {
             let used = used?;
             let (first, count) = (used.run.first.0, used.run.count);
-            let mut skipped = 0;
-            if page.blocks.is_empty() {
-                let inside = request.offset.saturating_sub(page.offset);
-                skipped = match inside < used.bytes_in(first..first + count) {
-                    true => inside / used.run.block_size.max(1),
-                    false => count,
-                };
-                page.index = page.index.saturating_add(skipped);
-                page.offset = page.offset.saturating_add(used.bytes_in(first..first + skipped));
-            }
+            let skipped = match page.blocks.is_empty() {
+                true => skip_to(request.offset, &used, &mut page.offset, &mut page.index),
+                false => 0,
+            };
             for id in first + skipped..first + count {
                 if page.blocks.len() == PAGE_BLOCKS {
                     return Ok(page);

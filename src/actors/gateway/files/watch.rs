@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use minfs_proto::ids::InodeId;
@@ -12,6 +13,7 @@ use minfs_proto::refusals;
 use minfs_proto::v1;
 use prost::Message;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tonic::codegen::BoxStream;
 
 use super::pages::count_page;
@@ -35,6 +37,9 @@ const PAGE_NAMES: usize = 1000;
 
 /// A page ends when it has so many bytes. A watch keeps a buffer of this size.
 const PAGE_BYTES: usize = 256 << 10;
+
+/// How long a new stamp waits for a change to go with it, if the client has asked for progress.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 
 /// Starts to follow the changes below a directory.
 pub(super) async fn watch(
@@ -65,6 +70,7 @@ pub(super) async fn watch(
         watched: Arc::new(watched),
         position: Position { after, names: 0 },
         changes: backend.scanner.state.changes(),
+        reports_progress: request.progress,
     };
     // The first page answers at once whether the watch can begin there.
     let first = follower.read().await?.unwrap_or(v1::WatchPage {
@@ -108,19 +114,33 @@ struct Follower {
     watched: Arc<Watched>,
     position: Position,
     changes: watch::Receiver<RecentChanges>,
+    reports_progress: bool,
 }
 
 impl Follower {
-    /// Waits for the next page with changes. `None`: the store has stopped.
+    /// Waits for the next page with changes, or with progress. `None`: the store has stopped.
     async fn next(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
-        loop {
-            match self.read().await? {
-                Some(page) if !page.changes.is_empty() => return Ok(Some(page)),
-                Some(_) => {}
-                None if self.changes.changed().await.is_err() => return Ok(None),
-                None => {}
+        let mut progress_due = None;
+        while progress_due.is_none_or(|due| Instant::now() < due) {
+            match (self.read().await?, progress_due) {
+                (Some(page), _) if !page.changes.is_empty() => return Ok(Some(page)),
+                (Some(_), None) if self.reports_progress => {
+                    progress_due = Some(Instant::now() + PROGRESS_AFTER);
+                }
+                (Some(_), _) => {}
+                (None, None) if self.changes.changed().await.is_err() => return Ok(None),
+                (None, None) => {}
+                (None, Some(due)) => {
+                    if let Ok(Err(_)) = timeout_at(due, self.changes.changed()).await {
+                        return Ok(None);
+                    }
+                }
             }
         }
+        Ok(Some(v1::WatchPage {
+            stamp: self.position.after.0,
+            changes: Vec::new(),
+        }))
     }
 
     /// Looks at the next changed names. `None`: there are none.

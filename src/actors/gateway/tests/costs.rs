@@ -38,7 +38,7 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
     let target = || Some("/".into());
     let watch = v1::WatchRequest {
         target: target(),
-        after: 0,
+        ..v1::WatchRequest::default()
     };
     let mut watch = files.watch(watch).await.unwrap().into_inner();
     let names: Vec<String> = (100..250).map(|n| n.to_string()).collect();

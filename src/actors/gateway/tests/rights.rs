@@ -210,7 +210,10 @@ impl Secured {
                 deleted: false
             })),
             Rpc::ListSnapshots => ask!(files.list_snapshots(v1::ListSnapshotsRequest {})),
-            Rpc::Watch => ask_for_stream!(files.watch(v1::WatchRequest { target, after: 0 })),
+            Rpc::Watch => ask_for_stream!(files.watch(v1::WatchRequest {
+                target,
+                ..Default::default()
+            })),
             Rpc::GetNodeStatus => ask!(admin.get_node_status(GetNodeStatusRequest {})),
             Rpc::VerifyState => ask!(admin.verify_state(VerifyStateRequest { begin: true })),
             Rpc::ReadState => ask!(admin.read_state(ReadStateRequest {})),
@@ -481,7 +484,13 @@ async fn who_loses_a_right_loses_it_on_open_connections() {
         directory: 0,
         path: "/a/b".into(),
     });
-    let asked = secured.request(&bert, v1::WatchRequest { target, after: 0 });
+    let asked = secured.request(
+        &bert,
+        v1::WatchRequest {
+            target,
+            ..Default::default()
+        },
+    );
     let mut watch = secured.files().watch(asked).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
     secured.apply(crate::actors::testing::mkdir("/a/b/seen")).await;

@@ -203,3 +203,44 @@ async fn a_local_write_error_leaves_no_file() {
     assert_eq!(kind(error), io::ErrorKind::StorageFull);
     assert_eq!(test.names(), [""; 0]);
 }
+
+#[tokio::test]
+async fn a_range_is_cut_from_the_whole_block_that_an_old_data_server_sends() {
+    let test = TestCluster::new(MIB).await;
+    let content = bytes(2 * MIB + 100 * KIB);
+    test.put(&content, "/f").await.unwrap();
+    test.data.iter().for_each(DataServer::becomes_old);
+    // These MetaServers ignore the range, too.
+    let opened = test
+        .files
+        .open_range("/f", (2 << 20..3 << 20).into())
+        .await
+        .unwrap();
+    test.data[0].fail_reads([DataFault::Short]);
+    for (offset, length) in [
+        (0, 10),
+        (70_000, 4096),
+        (MIB - 1, 2),
+        (5, 2 * MIB),
+        (2 * MIB + 9, 70_000),
+    ] {
+        let read = opened.read_at(offset as u64, length).await.unwrap();
+        assert!(read == content[offset..offset + length], "{offset}, {length}");
+    }
+}
+
+#[tokio::test]
+async fn each_way_to_read_a_whole_file_compares_its_checksum() {
+    let test = TestCluster::with_short_timeouts().await;
+    test.put(&bytes(64 * KIB * 3), "/f").await.unwrap();
+    test.data
+        .iter()
+        .for_each(|server| server.fail_always(DataFault::Altered));
+    let mut opened = test.files.open("/f").await.unwrap();
+    let error = opened.read_at(0, usize::MAX).await.unwrap_err();
+    assert!(matches!(error, TransferError::Damaged(_)), "{error}");
+    let error = tokio::io::copy(&mut opened, &mut tokio::io::sink())
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+}

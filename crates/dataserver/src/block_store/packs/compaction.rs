@@ -13,7 +13,7 @@ use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
 use super::super::index::{Index, State};
-use super::super::read::read_packed;
+use super::super::read::{WHOLE, read_packed};
 use super::super::{Inner, ReadError, is_closed_error};
 use super::file::PackFile;
 use super::format::Head;
@@ -120,7 +120,7 @@ impl Compaction {
         if let Some(from) = head.place(pack)
             && state == Some(State::Packed(from))
         {
-            return match read_packed(&self.store, head.block, from, &self.pack) {
+            return match read_packed(&self.store, head.block, from, &self.pack, &WHOLE) {
                 Ok(content) => Ok(Some(Change::Move {
                     from,
                     content,

@@ -2,15 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use minfs_daemon::durable;
+use minfs_proto::blocks::chunks_of;
 use minfs_proto::ids::BlockId;
 
 use super::super::disk::drop_cache;
-use super::super::footer::{Damage, Fault, chunks, read_part, verified};
+use super::super::footer::{Damage, Fault, ReadPart, chunks, verified};
 use super::format::{self, HEAD, HEADER, Head, Place};
 
 /// The bytes that are read at once when a pack without a footer is searched for records.
@@ -28,8 +30,9 @@ pub(in super::super) struct PackFile {
 /// The data of a small block and their checksums.
 #[derive(Debug)]
 pub(in super::super) struct Content {
+    /// The bytes that were asked for.
     pub pieces: Vec<Bytes>,
-    /// The length in bytes.
+    /// The length of the block in bytes.
     pub length: u32,
     /// One checksum per [`super::super::CHUNK`].
     pub checksums: Vec<u32>,
@@ -125,12 +128,21 @@ impl PackFile {
         head.encode(self.nonce)
     }
 
-    /// Reads and verifies a block.
-    pub fn read(&self, block: BlockId, place: Place) -> Result<Content, Fault> {
-        let data_at = HEAD + 4 * chunks(place.length.into());
-        let length = data_at + place.length as usize;
-        let end = u64::from(place.offset) + length as u64;
-        let bytes = read_part(&self.file, place.offset.into(), length, end)?;
+    /// Reads and verifies the bytes `range` of a block.
+    pub fn read(
+        &self,
+        block: BlockId,
+        place: Place,
+        range: &Range<u64>,
+        read_part: ReadPart,
+    ) -> Result<Content, Fault> {
+        let (at, data_at) = (u64::from(place.offset), HEAD + 4 * chunks(place.length.into()));
+        let end = at + data_at as u64 + u64::from(place.length);
+        let wanted = chunks_of(range, place.length.into());
+        let length = (wanted.end - wanted.start) as usize;
+        // The first chunks follow the checksums, so one read gets both.
+        let adjoining = if wanted.start == 0 { length } else { 0 };
+        let bytes = read_part(&self.file, at, data_at + adjoining, end)?;
         let checksums = &bytes[HEAD..data_at];
         let head = Head::decode(&bytes[..HEAD], self.number, self.nonce).filter(|head| {
             (head.block, head.place(self.number)) == (block, Some(place))
@@ -144,9 +156,12 @@ impl PackFile {
             .chunks_exact(4)
             .map(|bytes| format::u32_at(bytes, 0))
             .collect();
-        let data = Bytes::from(bytes).split_off(data_at);
+        let data = match wanted.start {
+            0 => Bytes::from(bytes).split_off(data_at),
+            start => read_part(&self.file, at + data_at as u64 + start, length, end)?.into(),
+        };
         Ok(Content {
-            pieces: verified(data, 0, &checksums)?,
+            pieces: verified(data, range, &checksums)?,
             length: place.length,
             checksums,
         })

@@ -125,7 +125,12 @@ pub fn fuzz_pack(data: &[u8]) {
         let Some(State::Packed(place)) = index.get(block) else {
             continue;
         };
-        match pack.read(block, place) {
+        match pack.read(
+            block,
+            place,
+            &super::super::WHOLE,
+            super::super::footer::read_part,
+        ) {
             Ok(content) => assert!(content.pieces.concat() == data_of(block, place.length)),
             Err(_) => assert!(draft.is_damaged && pack.read_damaged(place).len() <= draft.bytes.len()),
         }

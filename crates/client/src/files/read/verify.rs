@@ -3,17 +3,18 @@
 //! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
-use minfs_proto::v1::{Block, Node, Target};
+use minfs_proto::v1::{Block, Target};
 
-use super::data_servers::ReadFailure;
-use super::get::{hash_for, read_block, verified};
-use super::hash::BlockData;
-use super::located::{Placed, changed, located, placed};
-use super::{Files, TransferError};
+use super::get::{hash_for, verified};
+use super::located::{Located, changed};
 use crate::Moment;
+use crate::files::blocks::BlockRead;
+use crate::files::data_servers::ReadFailure;
+use crate::files::hash::BlockData;
+use crate::files::{Files, TransferError};
 
 /// A file whose content can be read, and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub struct Verified {
 /// Verifies files. It does not wait again for a DataServer that has not answered, unless no other has the block.
 #[derive(Debug)]
 pub struct Verifier {
-    files: Files,
+    files: Arc<Files>,
     unavailable: Mutex<HashSet<String>>,
 }
 
@@ -38,7 +39,7 @@ impl Verifier {
     /// A verifier with the connections of `files`.
     pub fn new(files: Files) -> Self {
         Verifier {
-            files,
+            files: Arc::new(files),
             unavailable: Mutex::default(),
         }
     }
@@ -57,23 +58,19 @@ impl Verifier {
         read: impl AsyncFn(u64, u64),
     ) -> Result<Verified, TransferError> {
         let client = self.files.client.at(at);
-        let file = located(name, client.locate(target.clone()).await?)?;
-        match self.compare(name, &file.node, file.blocks, read).await {
+        let file = Located::new(name.to_owned(), client.locate(target.clone()).await?, None)?;
+        match self.compare(&file, read).await {
             Err(_) if client.locate(target).await?.node != Some(file.node) => Err(changed(name)),
             compared => compared,
         }
     }
 
-    async fn compare(
-        &self,
-        name: &str,
-        node: &Node,
-        blocks: Vec<Block>,
-        read: impl AsyncFn(u64, u64),
-    ) -> Result<Verified, TransferError> {
-        let (mut found, mut hash, mut length) = (Verified::default(), hash_for(node), 0);
-        for Placed { block, index, .. } in placed(blocks, 0, 0) {
-            let mut replicas = self.replicas(&block, &mut found).await;
+    async fn compare(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
+        let (name, size, length) = (&file.name, file.node.size, file.first.end());
+        let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
+        // The write of an empty file has a block without content.
+        for (index, block) in (0..).zip(&file.first.blocks).filter(|(_, block)| block.size > 0) {
+            let mut replicas = self.replicas(block, &mut found).await;
             let count = replicas.len().max(1) as u64;
             if replicas
                 .windows(2)
@@ -88,10 +85,8 @@ impl Verifier {
             }
             let data = match replicas.pop() {
                 Some((_, data)) => data,
-                None => match read_block(&self.files.data_servers, &block, index, self.files.options.pause)
-                    .await
-                {
-                    Ok(data) => data,
+                None => match self.read(block, index).rest().await {
+                    Ok(piece) => piece.data,
                     Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
                         return Err(TransferError::Damaged(format!("{name}: damaged: {error}")));
                     }
@@ -99,11 +94,13 @@ impl Verifier {
                 },
             };
             hash.add_block(&data);
-            length += data.length;
             drop((data, replicas));
             read(block.size, count).await;
         }
-        found.has_checksum = verified(name, node, length, hash)?.verified;
+        if length != size {
+            return Err(file.damaged(&format!("{length} bytes instead of {size}")));
+        }
+        found.has_checksum = verified(file, hash)?.verified;
         Ok(found)
     }
 
@@ -117,7 +114,7 @@ impl Verifier {
             let is_unavailable = self.unavailable().contains(addr);
             match is_unavailable {
                 true => Err(ReadFailure::NotFound),
-                false => self.files.data_servers.read(addr, block).await,
+                false => self.read(block, 0).rest_from(addr).await,
             }
         });
         let mut replicas = Vec::new();
@@ -133,6 +130,10 @@ impl Verifier {
             }
         }
         replicas
+    }
+
+    fn read(&self, block: &Block, index: u64) -> BlockRead {
+        BlockRead::new(self.files.clone(), block.clone(), index, 0..block.size)
     }
 
     fn unavailable(&self) -> MutexGuard<'_, HashSet<String>> {

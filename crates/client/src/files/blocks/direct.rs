@@ -1,22 +1,24 @@
-//! Reads large blocks without gRPC. That takes half of the time. [`minfs_proto::direct_reads`] has the format.
+//! Reads blocks and ranges of them without gRPC. That takes half of the time. [`minfs_proto::direct_reads`] has the format.
 //!
 //! If something goes wrong here, the client reads the block through gRPC. So the errors are those of gRPC, and the DataServer
 //! notices that a block is damaged.
 
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use minfs_proto::blocks::CHUNK;
-use minfs_proto::direct_reads::{PREFACE, REFUSED, request};
+use minfs_proto::blocks::{CHUNK, chunks_of};
+use minfs_proto::direct_reads::{MAX_EXACT, PREFACE, REFUSED, range_request, request};
+use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::{Role, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::data_servers::CONNECT_TIMEOUT;
-use super::hash::{BlockData, combined};
+use crate::files::data_servers::{CONNECT_TIMEOUT, time_limit};
+use crate::files::hash::{BlockData, combined};
 
 /// How much is read at a time, in bytes: so much stays in the processor's cache until it is checked.
 const PART: usize = 4 * CHUNK;
@@ -24,14 +26,17 @@ const PART: usize = 4 * CHUNK;
 /// Connections without requests are used again for this long. The server keeps them longer.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The connections to one DataServer that wait for the next request.
+/// The direct reads from one DataServer.
 #[derive(Debug, Default)]
-pub(super) struct DirectReads(Mutex<Vec<(Stream, Instant)>>);
+pub(in crate::files) struct DirectReads {
+    /// The connections that wait for the next request.
+    idle: Mutex<Vec<(Stream, Instant)>>,
+    /// The kinds of requests that it did not know a moment ago.
+    unknown: OldServers,
+}
 
 /// Why a block was not read.
 pub(super) enum NotRead {
-    /// The DataServer does not know direct reads.
-    Unknown,
     /// gRPC will say why, or succeed.
     AskAgain,
     /// The DataServer cannot be reached, or stopped sending. gRPC would fail, too.
@@ -46,18 +51,28 @@ impl From<io::Error> for NotRead {
 
 impl DirectReads {
     fn idle(&self) -> MutexGuard<'_, Vec<(Stream, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for a block. Each step fails if no data come for the time `stall`.
+    /// Asks for the bytes `wanted` of a block, or for their chunks. Each step fails if no data come for the time `stall`.
     pub(super) async fn begin(
         self: Arc<Self>,
         tls: &Tls,
         addr: &str,
         block: &Block,
+        wanted: &Range<u64>,
         stall: Duration,
     ) -> Result<DirectRead, NotRead> {
-        let request = request(block.id, &block.ticket).ok_or(NotRead::AskAgain)?;
+        let range = match wanted.end - wanted.start {
+            ..=MAX_EXACT => wanted.clone(),
+            _ => chunks_of(wanted, block.size),
+        };
+        let (kind, request) = match range == (0..block.size) {
+            true => ("block", request(block.id, &block.ticket)),
+            false => ("range", range_request(block.id, &range, &block.ticket)),
+        };
+        let request = request.filter(|_| !self.unknown.contains(kind));
+        let request = request.ok_or(NotRead::AskAgain)?;
         let waiting = {
             let mut idle = self.idle();
             idle.retain(|(_, since)| since.elapsed() < IDLE);
@@ -70,22 +85,19 @@ impl DirectReads {
         stream.write_all(&request).await?;
         stream.flush().await?;
         let stalled = |_| stalled(stall);
-        let length = match timeout(stall, stream.read_u64()).await.map_err(stalled)? {
-            Ok(length) => length,
-            Err(_) if is_new => return Err(NotRead::Unknown),
-            Err(error) => return Err(error.into()),
-        };
-        if length != block.size {
-            if length == REFUSED {
-                self.idle().push((stream, Instant::now()));
+        match timeout(stall, stream.read_u64()).await.map_err(stalled)? {
+            Ok(length) if length == block.size => (),
+            answer => {
+                match answer {
+                    Ok(REFUSED) => self.idle().push((stream, Instant::now())),
+                    _ if is_new => self.unknown.add(kind),
+                    _ => (),
+                }
+                return Err(NotRead::AskAgain);
             }
-            return Err(match is_new && length != REFUSED {
-                true => NotRead::Unknown,
-                false => NotRead::AskAgain,
-            });
         }
-        let left = usize::try_from(length).map_err(io::Error::other)?;
-        let mut checksums = vec![0; left.div_ceil(CHUNK) * 4];
+        let length = range.end - range.start;
+        let mut checksums = vec![0; (length as usize).div_ceil(CHUNK) * 4];
         timeout(stall, stream.read_exact(&mut checksums))
             .await
             .map_err(stalled)??;
@@ -93,8 +105,9 @@ impl DirectReads {
             connections: self,
             stream: Some(stream),
             checksums: checksums.into(),
-            left,
+            range,
             stall,
+            time_left: time_limit(stall, length),
         })
     }
 }
@@ -106,18 +119,23 @@ pub(super) struct DirectRead {
     stream: Option<Stream>,
     /// Those of the chunks that are left.
     checksums: Bytes,
-    left: usize,
+    /// The bytes of the block that are left.
+    range: Range<u64>,
     stall: Duration,
+    /// How long it may still wait for the DataServer. The pauses of the caller do not count.
+    time_left: Duration,
 }
 
 impl DirectRead {
-    /// The next part, verified, and its CRC-32C continued from `crc32c`. `None`: that was the whole block.
-    pub(super) async fn next(&mut self, mut crc32c: u32) -> Result<Option<(Bytes, u32)>, NotRead> {
-        let Some(stream) = &mut self.stream else {
-            return Ok(None);
-        };
-        let mut part = BytesMut::with_capacity(self.left.min(PART));
-        let mut room = (&mut part).limit(self.left.min(PART));
+    /// Where the next part begins in the block, and the part, verified.
+    pub(super) async fn next(&mut self) -> Result<(u64, BlockData), NotRead> {
+        let stream = self.stream.as_mut().ok_or(NotRead::AskAgain)?;
+        let (at, length) = (
+            self.range.start,
+            (self.range.end - self.range.start).min(PART as u64),
+        );
+        let mut part = BytesMut::with_capacity(length as usize);
+        let mut room = (&mut part).limit(length as usize);
         let filled = async {
             while room.has_remaining_mut() {
                 if stream.read_buf(&mut room).await? == 0 {
@@ -126,9 +144,10 @@ impl DirectRead {
             }
             Ok(())
         };
-        timeout(self.stall, filled)
-            .await
-            .map_err(|_| stalled(self.stall))??;
+        let (began, limit) = (Instant::now(), self.stall.min(self.time_left));
+        timeout(limit, filled).await.map_err(|_| stalled(limit))??;
+        self.time_left = self.time_left.saturating_sub(began.elapsed());
+        let mut crc32c = 0;
         for chunk in part.chunks(CHUNK) {
             let expected = self.checksums.get_u32();
             if crc32c::crc32c(chunk) != expected {
@@ -136,22 +155,19 @@ impl DirectRead {
             }
             crc32c = combined(crc32c, expected, chunk.len());
         }
-        self.left -= part.len();
-        if let Some(stream) = self.stream.take_if(|_| self.left == 0) {
+        self.range.start += length;
+        if let Some(stream) = self.stream.take_if(|_| self.range.is_empty()) {
             self.connections.idle().push((stream, Instant::now()));
         }
-        Ok(Some((part.freeze(), crc32c)))
-    }
-
-    /// The whole block.
-    pub(super) async fn whole(mut self) -> Result<BlockData, NotRead> {
-        let mut data = BlockData::default();
-        while let Some((part, crc32c)) = self.next(data.crc32c).await? {
-            data.crc32c = crc32c;
-            data.length += part.len() as u64;
-            data.chunks.push(part);
-        }
-        Ok(data)
+        let chunks = vec![part.freeze()];
+        Ok((
+            at,
+            BlockData {
+                chunks,
+                length,
+                crc32c,
+            },
+        ))
     }
 }
 

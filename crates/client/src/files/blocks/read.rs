@@ -1,0 +1,311 @@
+//! Reads a range of one block: chooses the transport, and goes on at another replica when one fails.
+//!
+//! | what is read | transport |
+//! |---|---|
+//! | a block whose content a MetaServer has sent | none |
+//! | a whole small block, or a block of one chunk | a call that several blocks share |
+//! | anything else | a direct read, piece by piece |
+//! | what these cannot deliver | the gRPC stream, into memory |
+//!
+//! Invariant: each byte is delivered once and in order, whichever replicas and transports it comes from.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
+use minfs_proto::dfs::ReadBlockRequest;
+use minfs_proto::v1::Block;
+use tokio::time::timeout;
+
+use super::direct::{DirectRead, NotRead};
+use crate::files::data_servers::{ReadFailure, read_failure, within_limit, wrong_length};
+use crate::files::hash::BlockData;
+use crate::files::{Files, Permit, TransferError};
+
+/// The number of attempts with all replicas of a block.
+const ROUNDS: u32 = 3;
+
+/// Bytes of a block in memory.
+#[derive(Default)]
+pub(in crate::files) struct Piece {
+    pub(in crate::files) data: BlockData,
+    /// Up to [`MAX_BLOCK_BYTES`] need none.
+    pub(in crate::files) permit: Option<Permit>,
+}
+
+/// A range of a block that is being read.
+pub(in crate::files) struct BlockRead {
+    files: Arc<Files>,
+    pub(in crate::files) block: Block,
+    /// The number of the block in its file.
+    index: u64,
+    /// The bytes that were not delivered yet.
+    wanted: Range<u64>,
+    /// For all of `wanted`.
+    permit: Option<Permit>,
+    /// What the first of `replicas` is sending.
+    direct: Option<DirectRead>,
+    /// Those that have not failed in this round, and what the others said.
+    replicas: VecDeque<String>,
+    failures: Vec<(String, ReadFailure)>,
+    round: u32,
+}
+
+impl BlockRead {
+    /// Sends nothing yet. `wanted` is inside the block, and not empty.
+    pub(in crate::files) fn new(files: Arc<Files>, block: Block, index: u64, wanted: Range<u64>) -> Self {
+        Self {
+            replicas: files.data_servers.replicas_to_read(&block, index).into(),
+            files,
+            block,
+            index,
+            wanted,
+            permit: None,
+            direct: None,
+            failures: Vec::new(),
+            round: 1,
+        }
+    }
+
+    /// The number of bytes that were not delivered yet.
+    pub(in crate::files) fn left(&self) -> u64 {
+        self.wanted.end - self.wanted.start
+    }
+
+    /// Waits until the rest may be in memory.
+    pub(in crate::files) async fn reserve(&mut self) -> Result<(), TransferError> {
+        if self.permit.is_none() {
+            self.permit = Some(self.files.permit(self.left()).await?);
+        }
+        Ok(())
+    }
+
+    /// Sends the request of a direct read, so that the DataServer reads its disk. That takes no memory here.
+    pub(in crate::files) async fn request(&mut self) {
+        if let Some(addr) = self.replicas.front().cloned()
+            && self.block.content.is_empty()
+            && let Err(failure) = self.begin_directly(&addr).await
+        {
+            self.replica_failed(failure);
+        }
+    }
+
+    /// The next bytes, from any replica.
+    pub(in crate::files) async fn next(&mut self) -> Result<Piece, TransferError> {
+        if !self.block.content.is_empty() {
+            let mut data = BlockData::default();
+            data.push(self.block.content.clone());
+            let data = data.part(0, &self.wanted);
+            self.wanted.start = self.wanted.end;
+            return Ok(self.piece(data));
+        }
+        loop {
+            let addr = self.replica().await?;
+            match self.next_from(&addr).await {
+                Ok(data) => return Ok(self.piece(data)),
+                Err(failure) => self.replica_failed(failure),
+            }
+        }
+    }
+
+    /// All bytes that are left, from any replica.
+    pub(in crate::files) async fn rest(&mut self) -> Result<Piece, TransferError> {
+        let mut rest = Piece::default();
+        while self.left() > 0 {
+            let Piece { data, permit } = self.next().await?;
+            rest.data.append(data);
+            rest.permit = permit;
+        }
+        Ok(rest)
+    }
+
+    /// The same from only this replica.
+    pub(in crate::files) async fn rest_from(mut self, addr: &str) -> Result<BlockData, ReadFailure> {
+        let mut rest = BlockData::default();
+        while self.left() > 0 {
+            rest.append(self.next_from(addr).await?);
+        }
+        Ok(rest)
+    }
+
+    /// The last piece takes the permit with it.
+    fn piece(&mut self, data: BlockData) -> Piece {
+        let permit = self.permit.take_if(|_| self.wanted.is_empty());
+        Piece { data, permit }
+    }
+
+    /// The replica to ask. When all have failed, another round begins after a pause, if one of them may come back.
+    async fn replica(&mut self) -> Result<String, TransferError> {
+        let may_pass = |(_, failure): &(_, _)| matches!(failure, ReadFailure::Unavailable(_));
+        if self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass) {
+            tokio::time::sleep(self.files.options.pause * self.round).await;
+            self.replicas = self
+                .files
+                .data_servers
+                .replicas_to_read(&self.block, self.index)
+                .into();
+            self.failures.clear();
+            self.round += 1;
+        }
+        self.replicas.front().cloned().ok_or_else(|| {
+            let each = self
+                .failures
+                .iter()
+                .map(|(addr, failure)| format!("{addr}: {failure}"));
+            let why = match self.failures.is_empty() {
+                true => "no DataServer has it".to_owned(),
+                false => each.collect::<Vec<_>>().join("; "),
+            };
+            TransferError::DataServers(format!("block {} cannot be read: {why}", self.block.id))
+        })
+    }
+
+    fn replica_failed(&mut self, failure: ReadFailure) {
+        let addr = self.replicas.pop_front().unwrap_or_default();
+        if let ReadFailure::Unavailable(_) = failure {
+            self.files.data_servers.mark_failed(&addr);
+        }
+        log::debug!("block {} from {addr}: {failure}", self.block.id);
+        self.failures.push((addr, failure));
+    }
+
+    /// The next bytes from one replica. Renews a ticket that has expired.
+    fn next_from<'r>(&'r mut self, addr: &'r str) -> BoxFuture<'r, Result<BlockData, ReadFailure>> {
+        Box::pin(async move {
+            let mut read = self.transfer(addr).await;
+            if matches!(read, Err(ReadFailure::Expired(_))) && !self.block.ticket.is_empty() {
+                let renewed = self.files.data_servers.client.renew_ticket(&self.block).await;
+                self.block.ticket = renewed
+                    .map_err(|error| ReadFailure::Expired(error.to_string()))?
+                    .ticket;
+                read = self.transfer(addr).await;
+            }
+            read.inspect(|data| self.wanted.start += data.length)
+        })
+    }
+
+    /// Chooses the transport.
+    async fn transfer(&mut self, addr: &str) -> Result<BlockData, ReadFailure> {
+        let servers = self.files.data_servers.clone();
+        servers
+            .client
+            .options()
+            .tls
+            .allow_old_data_servers(&self.block.old_locations);
+        if self.is_small()
+            && let Some(small_blocks) = servers.small_blocks(addr).map_err(ReadFailure::unavailable)?
+        {
+            match small_blocks.read(&self.block, servers.stall).await {
+                Some(answer) => return Ok(answer?.part(0, &self.wanted)),
+                None => servers.old.add(addr),
+            }
+        }
+        let _call = servers.single_call(self.left()).await;
+        if let Some(data) = self.read_directly(addr).await? {
+            return Ok(data);
+        }
+        if self.left() > MAX_BLOCK_BYTES as u64 {
+            self.reserve().await.map_err(ReadFailure::unavailable)?;
+        }
+        let read = within_limit(servers.stall, self.block.size, self.read_with_grpc(addr)).await;
+        read.map_err(ReadFailure::Unavailable)?
+    }
+
+    /// Whether the whole block is read, in a call that it shares with others.
+    fn is_small(&self) -> bool {
+        let size = self.block.size;
+        size <= CHUNK as u64 || size <= MAX_BLOCK_BYTES as u64 && self.left() == size
+    }
+
+    /// The next piece of a direct read. `None`: gRPC must be asked.
+    async fn read_directly(&mut self, addr: &str) -> Result<Option<BlockData>, ReadFailure> {
+        loop {
+            // A DataServer closes the connection when the caller pauses for long. Then it is asked again.
+            let has_waited = self.direct.is_some();
+            if !has_waited {
+                self.begin_directly(addr).await?;
+            }
+            let Some(mut direct) = self.direct.take() else {
+                return Ok(None);
+            };
+            match direct.next().await {
+                Ok((at, data)) => {
+                    self.direct = Some(direct);
+                    return Ok(Some(data.part(at, &self.wanted)));
+                }
+                Err(NotRead::Unavailable(why)) => return Err(ReadFailure::Unavailable(why)),
+                Err(NotRead::AskAgain) if has_waited => (),
+                Err(NotRead::AskAgain) => return Ok(None),
+            }
+        }
+    }
+
+    /// Sets `direct`, if this replica can send the bytes so.
+    async fn begin_directly(&mut self, addr: &str) -> Result<(), ReadFailure> {
+        let (servers, block) = (&self.files.data_servers, &self.block);
+        if self.is_small() || block.old_locations.iter().any(|old| old == addr) {
+            return Ok(());
+        }
+        let reads = servers.direct_reads(addr).map_err(ReadFailure::unavailable)?;
+        let tls = &servers.client.options().tls;
+        match reads.begin(tls, addr, block, &self.wanted, servers.stall).await {
+            Ok(direct) => self.direct = Some(direct),
+            Err(NotRead::AskAgain) => (),
+            Err(NotRead::Unavailable(why)) => return Err(ReadFailure::Unavailable(why)),
+        }
+        Ok(())
+    }
+
+    /// All bytes that are left. An old DataServer ignores the range: its messages name no offset, and have the whole block.
+    async fn read_with_grpc(&self, addr: &str) -> Result<BlockData, ReadFailure> {
+        let (servers, Block { id, size, .. }) = (&self.files.data_servers, &self.block);
+        let request = ReadBlockRequest {
+            block_id: *id,
+            ticket: self.block.ticket.clone(),
+            offset: self.wanted.start,
+            length: if self.left() < *size { self.left() } else { 0 },
+        };
+        let mut server = servers.connected(addr).map_err(ReadFailure::unavailable)?;
+        let stalled = |_| ReadFailure::Unavailable(servers.stalled());
+        let refused = |status| read_failure(&status);
+        let answer = timeout(servers.stall, server.read_block(request)).await;
+        let mut messages = answer.map_err(stalled)?.map_err(refused)?.into_inner();
+        // `due`: what the DataServer has not sent yet.
+        let (mut data, mut due) = (BlockData::default(), 0..*size);
+        while let Some(message) = timeout(servers.stall, messages.message())
+            .await
+            .map_err(stalled)?
+            .map_err(refused)?
+        {
+            if message.offset.is_some() && due.start == 0 {
+                due = self.wanted.clone();
+            }
+            let mut chunk = BlockData::default();
+            chunk.push(message.chunk_data);
+            let at = due.start;
+            if message
+                .offset
+                .is_some_and(|offset| (offset, message.crc32c) != (at, Some(chunk.crc32c)))
+            {
+                return Err(ReadFailure::Corrupt(format!(
+                    "block {id} was damaged on its way, at byte {at}"
+                )));
+            }
+            due.start += chunk.length;
+            if due.start > due.end {
+                return Err(wrong_length(*id, "more than ", *size));
+            }
+            data.append(chunk.part(at, &self.wanted));
+        }
+        match due.is_empty() {
+            true => Ok(data),
+            false => Err(wrong_length(
+                *id,
+                &format!("{} bytes instead of ", due.start),
+                *size,
+            )),
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Downloads a whole file: into a local file, or into any sink.
+//!
+//! The content must match the CRC-32C of the file; its MD5, if the cluster has no CRC-32C.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use minfs_proto::refusals;
+use minfs_proto::v1::{Block, Kind, LocateResponse, Node};
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::Opened;
+use super::located::{Located, changed};
+use super::pieces::{ReadAhead, pieces};
+use crate::Error;
+use crate::files::blocks::Piece;
+use crate::files::hash::ContentHash;
+use crate::files::temporary::TemporaryFile;
+use crate::files::{Files, LocalPath, Preserve, Progress, TransferError, joined};
+
+type Fetching<'f> = BoxFuture<'f, Result<Fetched, TransferError>>;
+
+/// A file that was read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fetched {
+    /// The size in bytes.
+    pub size: u64,
+    /// The MD5 digest of the content, in hex.
+    pub md5: String,
+    /// Whether the content was compared with a checksum. False when the cluster has none for the file.
+    pub verified: bool,
+}
+
+impl Files {
+    /// Downloads the file at `path`, as it is at the moment of the client, to `local`. `local` appears, or is
+    /// replaced, when the file is complete. A new local file gets the permissions of the file; its modification time
+    /// is always kept. If another client replaces the remote file during the download, the download starts again
+    /// once.
+    ///
+    /// # Errors
+    /// `local` is unchanged then. [`TransferError::Local`], [`TransferError::DataServers`] (no replica of a
+    /// block can be read), [`TransferError::Changed`], [`TransferError::Damaged`], [`Error::NotFound`],
+    /// [`Error::FailedPrecondition`] (`path` is a directory).
+    pub async fn get(
+        &self,
+        path: &str,
+        local: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Fetched, TransferError> {
+        self.get_to(path, &LocalPath::new(local), Preserve::Time, progress)
+            .await
+    }
+
+    /// The same for a file in a tree: a symbolic link below the root of `local` is replaced, never followed.
+    ///
+    /// # Errors
+    /// Those of [`Self::get`]. If only the owner cannot be set, the file is there.
+    pub async fn get_to(
+        &self,
+        path: &str,
+        local: &LocalPath,
+        preserve: Preserve,
+        progress: Progress<'_>,
+    ) -> Result<Fetched, TransferError> {
+        self.download(path, local, preserve, progress).await
+    }
+
+    fn download<'f>(
+        &'f self,
+        path: &'f str,
+        local: &'f LocalPath,
+        preserve: Preserve,
+        progress: Progress<'f>,
+    ) -> Fetching<'f> {
+        Box::pin(async move {
+            let mut opened = self.open_paged(path).await?;
+            let mut restarted = false;
+            loop {
+                let moved = AtomicI64::new(0);
+                let counted = |bytes| {
+                    moved.fetch_add(bytes, Ordering::Relaxed);
+                    progress(bytes);
+                };
+                let error = match opened.save(local, preserve, &counted).await {
+                    Ok(fetched) => return Ok(fetched),
+                    Err(error @ (TransferError::Local { .. } | TransferError::Meta(_))) => return Err(error),
+                    Err(error) => error,
+                };
+                let now = self.open_paged(path).await?;
+                if now.node() == opened.node() {
+                    return Err(error);
+                }
+                if restarted {
+                    return Err(changed(path));
+                }
+                progress(-moved.into_inner());
+                (opened, restarted) = (now, true);
+            }
+        })
+    }
+
+    /// Writes the content of the file at `path` to `sink`, in order. Error messages call the sink `name`.
+    ///
+    /// # Errors
+    /// Those of [`Self::get`]. `sink` may have received a part of the content, or all of it in the case of
+    /// [`TransferError::Damaged`].
+    pub async fn read_to(
+        &self,
+        path: &str,
+        sink: impl Write + Send + 'static,
+        name: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Fetched, TransferError> {
+        let opened = self.open_paged(path).await?;
+        match opened.write_to(Box::new(sink), name, progress).await {
+            Err(TransferError::DataServers(_) | TransferError::Damaged(_))
+                if self.open_paged(path).await?.node() != opened.node() =>
+            {
+                Err(changed(path))
+            }
+            fetched => fetched,
+        }
+    }
+
+    /// The attributes of a file.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (`path` is a directory).
+    pub async fn stat_file(&self, path: &str) -> Result<Node, Error> {
+        let node = self.client.stat(path).await?;
+        match node.kind() {
+            Kind::File | Kind::Symlink => Ok(node),
+            Kind::Directory => Err(refusals::is_a_directory(path).into()),
+        }
+    }
+
+    /// Reads blocks that are not a file yet, and compares them with their CRC-32C. Error messages call them `name`.
+    pub(in crate::files) async fn check_blocks(
+        &self,
+        name: &str,
+        blocks: Vec<Block>,
+        crc32c: u32,
+    ) -> Result<(), TransferError> {
+        let node = Node {
+            size: blocks.iter().map(|block| block.size).sum(),
+            crc32c: Some(crc32c),
+            ..Node::default()
+        };
+        let answer = LocateResponse {
+            node: Some(node),
+            blocks,
+            ..LocateResponse::default()
+        };
+        let mut blocks = self.opened(name.to_owned(), answer, None)?.whole();
+        while blocks.try_next().await?.is_some() {}
+        Ok(())
+    }
+}
+
+impl Opened {
+    fn whole(&self) -> BoxStream<'static, Result<Piece, TransferError>> {
+        pieces(
+            self.files.clone(),
+            self.file.clone(),
+            0..u64::MAX,
+            ReadAhead::Blocks,
+        )
+    }
+
+    /// Whether it is one small block. Then all that may block is done in one step, because each change of threads takes longer.
+    fn is_small(&self) -> bool {
+        matches!(self.blocks(), [block] if block.size == self.node().size && block.size <= MAX_BLOCK_BYTES as u64)
+    }
+
+    /// The temporary file belongs to this future, so it is removed when the download is interrupted.
+    async fn save(
+        &self,
+        local: &LocalPath,
+        preserve: Preserve,
+        progress: Progress<'_>,
+    ) -> Result<Fetched, TransferError> {
+        let (name, local, file) = (local.path(), local.clone(), self.file.clone());
+        if self.is_small() {
+            let pieces: Vec<Piece> = self.whole().try_collect().await?;
+            let saved = spawn_blocking(move || {
+                let temporary = TemporaryFile::beside(&local)?;
+                let hash = write_all(&mut temporary.file()?, &file.node, &mut pieces.into_iter())?;
+                let fetched = verified(&file, hash);
+                if fetched.is_ok() {
+                    temporary.persist(&file.node, preserve)?;
+                }
+                Ok(fetched)
+            });
+            let saved = joined(saved.await);
+            progress(self.node().size.cast_signed());
+            return saved.map_err(TransferError::local(&name))?;
+        }
+        let made = spawn_blocking(move || {
+            let temporary = TemporaryFile::beside(&local)?;
+            Ok((temporary.file()?, temporary))
+        });
+        let (sink, temporary) = joined(made.await).map_err(TransferError::local(&name))?;
+        let fetched = self.write_to(Box::new(sink), &name, progress).await?;
+        let persisted = spawn_blocking(move || temporary.persist(&file.node, preserve)).await;
+        joined(persisted).map_err(TransferError::local(&name))?;
+        Ok(fetched)
+    }
+
+    /// Writes the content to `sink`, on another thread. Error messages call the sink `name`.
+    pub(in crate::files) fn write_to<'f>(
+        &'f self,
+        mut sink: Box<dyn Write + Send>,
+        name: &'f Path,
+        progress: Progress<'f>,
+    ) -> Fetching<'f> {
+        Box::pin(async move {
+            let (mut blocks, file) = (self.whole(), self.file.clone());
+            // No thread waits for the first block, so many small files take few threads.
+            let first = blocks.try_next().await?;
+            let mut length = first.as_ref().map_or(0, |first| first.data.length);
+            let (sender, mut receiver) = mpsc::channel(1);
+            let writing = spawn_blocking(move || {
+                let rest = std::iter::from_fn(|| receiver.blocking_recv());
+                write_all(&mut sink, &file.node, &mut first.into_iter().chain(rest))
+            });
+            let sending = async move {
+                loop {
+                    progress(length.cast_signed());
+                    let Some(block) = blocks.try_next().await? else {
+                        break;
+                    };
+                    length = block.data.length;
+                    if sender.send(block).await.is_err() {
+                        break;
+                    }
+                }
+                Ok(())
+            };
+            let sent: Result<(), TransferError> = sending.await;
+            // Report an error of the sink first: it is the reason why no more blocks could be sent.
+            let hash = joined(writing.await).map_err(TransferError::local(name))?;
+            sent.and_then(|()| verified(&self.file, hash))
+        })
+    }
+}
+
+/// What to compute of a file's content: the MD5 only if the cluster has no CRC-32C to compare, or no MD5 to return.
+pub(super) fn hash_for(node: &Node) -> ContentHash {
+    match node.crc32c.is_some() && !node.md5.is_empty() {
+        true => ContentHash::crc32c_only(),
+        false => ContentHash::with_md5(),
+    }
+}
+
+/// Compares the checksums of the content that was read with those of the file.
+pub(super) fn verified(file: &Located, hash: ContentHash) -> Result<Fetched, TransferError> {
+    let Node {
+        size,
+        md5: expected,
+        crc32c,
+        ..
+    } = &file.node;
+    file.check(hash.crc32c())?;
+    let md5 = hash.md5().unwrap_or_else(|| expected.clone());
+    if !expected.is_empty() && !expected.eq_ignore_ascii_case(&md5) {
+        return Err(file.damaged(&format!("MD5 {md5} instead of {expected}")));
+    }
+    Ok(Fetched {
+        size: *size,
+        md5,
+        verified: !expected.is_empty() || crc32c.is_some() || *size == 0,
+    })
+}
+
+/// Writes the pieces of the file `node`. Returns their checksums.
+fn write_all(
+    sink: &mut dyn Write,
+    node: &Node,
+    pieces: &mut dyn Iterator<Item = Piece>,
+) -> io::Result<ContentHash> {
+    let mut hash = hash_for(node);
+    for piece in pieces {
+        hash.add_block(&piece.data);
+        piece
+            .data
+            .chunks
+            .iter()
+            .try_for_each(|chunk| sink.write_all(chunk))?;
+    }
+    sink.flush()?;
+    Ok(hash)
+}
