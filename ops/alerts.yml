@@ -16,6 +16,21 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations: { summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail" }
+      - alert: MinfsS3RequestsFail
+        # 501 answers a request for a feature that MinFS lacks.
+        expr: |
+          sum by (cluster, instance) (rate(minfs_s3_requests_total{status=~"5..",status!="501"}[5m]))
+            / sum by (cluster, instance) (rate(minfs_s3_requests_total[5m])) > 0.01
+        for: 5m
+        labels: { severity: page }
+        annotations: { summary: "{{ $value | humanizePercentage }} of the S3 requests to {{ $labels.instance }} fail" }
+      - alert: MinfsConnectionsAtLimit
+        expr: |
+          sum without (reason) (rate(minfs_connections_closed_total{reason=~"refused|evicted"}[5m])) > 0
+            or rate(minfs_connections_accept_failures_total[5m]) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations: { summary: "The port {{ $labels.port }} of {{ $labels.instance }} has too many connections" }
       - alert: MinfsWritesRefused
         expr: minfs_writes_refused == 1
         for: 1m

@@ -8,6 +8,10 @@ tests:
       - { series: 'minfs_raft_is_leader{instance="m1"}', values: "0x60" }
       - { series: 'minfs_requests_total{job="minfs-metaserver",status="OK"}', values: "0+90x60" }
       - { series: 'minfs_requests_total{job="minfs-metaserver",status="UNAVAILABLE"}', values: "0+10x60" }
+      - { series: 'minfs_s3_requests_total{instance="g1",status="200"}', values: "0+90x60" }
+      - { series: 'minfs_s3_requests_total{instance="g1",status="503"}', values: "0+10x60" }
+      - { series: 'minfs_connections_closed_total{port="s3",reason="evicted"}', values: "0+10x60" }
+      - { series: 'minfs_connections_accept_failures_total{port="clients"}', values: "0+10x60" }
       - { series: 'minfs_writes_refused{instance="m1"}', values: "1x60" }
       - { series: 'up{job="minfs-dataserver",instance="d1"}', values: "0x60" }
       - { series: 'minfs_raft_peer_lag_entries{peer="m2"}', values: "20000x60" }
@@ -43,6 +47,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="MinfsBlocksMissing"}', value: 1 }
           - { labels: '{alertname="MinfsCertificateExpires"}', value: 2 }
+          - { labels: '{alertname="MinfsConnectionsAtLimit"}', value: 2 }
           - { labels: '{alertname="MinfsCorruptBlocks"}', value: 1 }
           - { labels: '{alertname="MinfsDataServersNearlyFull"}', value: 1 }
           - { labels: '{alertname="MinfsDeletesHeldBack"}', value: 1 }
@@ -55,6 +60,7 @@ tests:
           - { labels: '{alertname="MinfsReplicasMissing"}', value: 1 }
           - { labels: '{alertname="MinfsReplicasUnplaceable"}', value: 1 }
           - { labels: '{alertname="MinfsRequestsFail"}', value: 1 }
+          - { labels: '{alertname="MinfsS3RequestsFail"}', value: 1 }
           - { labels: '{alertname="MinfsServerDown"}', value: 1 }
           - { labels: '{alertname="MinfsSlowLog"}', value: 1 }
           - { labels: '{alertname="MinfsStateDiskNearlyFull"}', value: 1 }
@@ -68,6 +74,14 @@ tests:
       - { series: 'minfs_requests_total{job="minfs-metaserver",status="OK"}', values: "0+1000x60" }
       - { series: 'minfs_requests_total{job="minfs-metaserver",status="NOT_FOUND"}', values: "0+500x60" }
       - { series: 'minfs_requests_total{job="minfs-metaserver",status="UNAVAILABLE"}', values: "0+1x60" }
+      - { series: 'minfs_s3_requests_total{status="200"}', values: "0+1000x60" }
+      - { series: 'minfs_s3_requests_total{status="404"}', values: "0+500x60" }
+      - { series: 'minfs_s3_requests_total{status="501"}', values: "0+500x60" }
+      - { series: 'minfs_s3_requests_total{status="503"}', values: "0+1x60" }
+      - { series: 'minfs_connections_closed_total{reason="timeout"}', values: "0+10x60" }
+      # One burst.
+      - { series: 'minfs_connections_closed_total{reason="evicted"}', values: "0x10 500x50" }
+      - { series: minfs_connections_accept_failures_total, values: "0x60" }
       - { series: minfs_writes_refused, values: "0x60" }
       - { series: 'up{job="minfs-dataserver"}', values: "1x60" }
       - { series: 'up{job="other"}', values: "0x60" }

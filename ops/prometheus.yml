@@ -18,3 +18,8 @@ scrape_configs:
     static_configs:
       - targets: ["localhost:11001", "localhost:11002", "localhost:11003", "localhost:11004"]
         labels: { cluster: main }
+  # Remove this job if the cluster has no S3 gateway.
+  - job_name: minfs-s3
+    static_configs:
+      - targets: ["localhost:12000"]
+        labels: { cluster: main }

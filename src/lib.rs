@@ -13,19 +13,18 @@
 //! 5. `background`: runs long jobs at low priority and throttles their disk writes.
 //! 6. [`storage`]: the replicated state in LMDB, and its snapshots.
 //! 7. [`space`]: measures free disk space, and decides which writes it allows.
-//! 8. [`connections`]: accepts and limits the connections of both gRPC servers.
-//! 9. [`raft`]: what openraft needs from us: the log, the state machine, the network, and the identity of a node.
-//! 10. [`actors`]: the running server. Each actor owns one part of the mutable data: `raft_node` proposes commands
-//!     and grants read permits, `store` applies the log, `data_servers` tracks the DataServers, `scheduler` runs the
-//!     upkeep, `auditor` compares the states of the nodes, `registrar` registers this node in etcd, and `gateway`
-//!     answers gRPC requests.
-//! 11. [`backups`]: makes backups on a schedule.
-//! 12. [`delivery`]: gives DataServers the contents of small files that MetaServers took.
-//! 13. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
-//! 14. [`node`]: creates, connects, starts and stops the actors.
-//! 15. [`standalone`]: all servers in one process, for `minfs server`.
-//! 16. [`convert`]: converts a stopped cluster of format 3.
-//! 17. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
+//! 8. [`raft`]: what openraft needs from us: the log, the state machine, the network, and the identity of a node.
+//! 9. [`actors`]: the running server. Each actor owns one part of the mutable data: `raft_node` proposes commands
+//!    and grants read permits, `store` applies the log, `data_servers` tracks the DataServers, `scheduler` runs the
+//!    upkeep, `auditor` compares the states of the nodes, `registrar` registers this node in etcd, and `gateway`
+//!    answers gRPC requests.
+//! 10. [`backups`]: makes backups on a schedule.
+//! 11. [`delivery`]: gives DataServers the contents of small files that MetaServers took.
+//! 12. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
+//! 13. [`node`]: creates, connects, starts and stops the actors.
+//! 14. [`standalone`]: all servers in one process, for `minfs server`.
+//! 15. [`convert`]: converts a stopped cluster of format 3.
+//! 16. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
 //!
 //! `src/bin/metaserver.rs` reads the command line and runs a [`node`].
 //!
@@ -35,7 +34,7 @@
 //!   clients. The others may grow: two releases run side by side during an upgrade (`docs/formats.md`).
 //! - `minfs-security` (`crates/security`): certificates, TLS for all connections, tickets for blocks, tokens, and the
 //!   encryption of keys.
-//! - `minfs-daemon` (`crates/daemon`): logging, the record of who did what, monitoring, durable files and the parsing of
+//! - `minfs-daemon` (`crates/daemon`): [`connections`], logging, the record of who did what, monitoring, durable files and the parsing of
 //!   settings, for all servers.
 //! - `minfs-backup` (`crates/backup`): writes, reads and verifies backups.
 //! - `minfs-s3` (`crates/s3`): the gateway for programs that speak S3.
@@ -46,7 +45,7 @@ pub mod actors;
 mod background;
 pub mod backups;
 pub mod config;
-pub mod connections;
+pub use minfs_daemon::connections;
 pub mod convert;
 pub mod delivery;
 pub mod domain;

@@ -8,6 +8,7 @@
 use std::time::{Duration, Instant};
 
 use actix::{Message, Recipient};
+use futures::future::BoxFuture;
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
 use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
@@ -64,52 +65,56 @@ pub struct Monitor {
 impl Monitored for Monitor {
     /// A node can serve when it knows a leader and gets a read permit: then a majority answers, and this node has applied
     /// what the majority has.
-    async fn check_ready(&self) -> Result<(), String> {
-        if self.leadership.borrow().leader.is_none() {
-            return Err("no leader is known".to_owned());
-        }
-        let question = AwaitRead {
-            deadline: Instant::now() + ANSWER_TIMEOUT,
-        };
-        match ask(&self.await_read, question).await {
-            Some(permit) => permit.map_err(|error| error.to_string()),
-            None => Err(format!("the Raft node did not answer within {ANSWER_TIMEOUT:?}")),
-        }
+    fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            if self.leadership.borrow().leader.is_none() {
+                return Err("no leader is known".to_owned());
+            }
+            let question = AwaitRead {
+                deadline: Instant::now() + ANSWER_TIMEOUT,
+            };
+            match ask(&self.await_read, question).await {
+                Some(permit) => permit.map_err(|error| error.to_string()),
+                None => Err(format!("the Raft node did not answer within {ANSWER_TIMEOUT:?}")),
+            }
+        })
     }
 
-    async fn metrics(&self) -> Registry {
-        let mut registry = registry();
-        self.calls.register(&mut registry);
-        certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
-        registry.register_with_unit(
-            "raft_log_flush_duration",
-            "Time from a write to the Raft log until it is on the disk",
-            Unit::Seconds,
-            self.log_flushes.clone(),
-        );
-        if let Some(status) = &*self.backups.borrow() {
-            backups(&mut registry, status);
-        }
-        let (status, reports, orders, upkeep) = tokio::join!(
-            ask(&self.get_status, GetStatus),
-            ask(&self.get_reports, GetDataServerReports),
-            ask(&self.get_orders, GetOrders),
-            ask(&self.get_upkeep, GetUpkeepStatus),
-        );
-        if let Some(status) = status {
-            raft(&mut registry, &status.raft);
-            disk(&mut registry, &status);
-        }
-        // A node that does not lead has no reports.
-        let reports = reports.filter(|reports| reports.generation > 0);
-        if let (Some(reports), Some(orders), Some(upkeep)) = (reports, orders, upkeep) {
-            data_servers(&mut registry, &reports);
-            replicas(&mut registry, &orders, &upkeep);
-            if let Err(error) = self.files(&mut registry, &upkeep) {
-                log::error!("the metrics of files cannot be read: {error}");
+    fn metrics(&self) -> BoxFuture<'_, Registry> {
+        Box::pin(async {
+            let mut registry = registry();
+            self.calls.register(&mut registry);
+            certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
+            registry.register_with_unit(
+                "raft_log_flush_duration",
+                "Time from a write to the Raft log until it is on the disk",
+                Unit::Seconds,
+                self.log_flushes.clone(),
+            );
+            if let Some(status) = &*self.backups.borrow() {
+                backups(&mut registry, status);
             }
-        }
-        registry
+            let (status, reports, orders, upkeep) = tokio::join!(
+                ask(&self.get_status, GetStatus),
+                ask(&self.get_reports, GetDataServerReports),
+                ask(&self.get_orders, GetOrders),
+                ask(&self.get_upkeep, GetUpkeepStatus),
+            );
+            if let Some(status) = status {
+                raft(&mut registry, &status.raft);
+                disk(&mut registry, &status);
+            }
+            // A node that does not lead has no reports.
+            let reports = reports.filter(|reports| reports.generation > 0);
+            if let (Some(reports), Some(orders), Some(upkeep)) = (reports, orders, upkeep) {
+                data_servers(&mut registry, &reports);
+                replicas(&mut registry, &orders, &upkeep);
+                if let Err(error) = self.files(&mut registry, &upkeep) {
+                    log::error!("the metrics of files cannot be read: {error}");
+                }
+            }
+            registry
+        })
     }
 }
 

@@ -17,7 +17,6 @@ use minfs_security::{SecretsError, TlsError};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tonic::service::Routes;
 
 use crate::actors::gateway::{self, GatewayActor, MembershipClient};
 use crate::actors::proposer::Proposer;
@@ -32,8 +31,8 @@ use crate::actors::registrar::messages::Unregister;
 use crate::actors::store::{CloseStore, StoreActor};
 use crate::background;
 use crate::config::NodeSettings;
-use crate::connections::{self, Limited, Threads};
-use crate::raft::admission::{PeerAdmission, connection_limits};
+use crate::connections::{Grpc, Limited, Port, Routes};
+use crate::raft::admission::{MAX_CONNECTIONS, PeerAdmission, connection_limits};
 use crate::raft::identity::Identity;
 use crate::raft::server::{Raft, RaftServer};
 use crate::raft::snapshot_dir;
@@ -149,9 +148,10 @@ impl Node {
         );
         subscribe_to_leadership(&actors, unverified, failed.clone());
         let peer_server = serve_peers(&core, &actors.raft_node, listeners.raft, bootstrap)?;
+        let connections = core.connections.clone();
         let monitoring = actix::spawn(async move {
             if let Some(listener) = listeners.monitoring {
-                monitoring::serve(listener, actors.monitor).await;
+                monitoring::serve(listener, Box::new(actors.monitor), connections).await;
             }
         });
         let removed = watch::Sender::new(false);
@@ -334,15 +334,13 @@ fn serve_peers(
     let calls = max_waiting(&core.settings.config);
     let tls = core.channels.tls().clone();
     let admission = PeerAdmission::new(identity.clone(), tls.mode(), core.security.record.clone(), calls);
-    Ok(tokio::spawn(connections::serve(
-        listener,
-        tls,
-        Routes::new(Limited::new(raft_server.into_service(), admission.clone()))
-            .add_service(Limited::new(peer_server, admission)),
-        connection_limits(calls),
-        Threads::none(),
-        std::future::pending(),
-    )))
+    let routes = Routes::default()
+        .with(Limited::new(raft_server.into_service(), admission.clone()))
+        .with(Limited::new(peer_server, admission));
+    // Without excess connections: peers retry by themselves, and need no status that tells them why.
+    let port = Port::new("raft", listener, MAX_CONNECTIONS, &core.connections);
+    let grpc = Grpc::new(tls, routes, connection_limits(calls));
+    Ok(tokio::spawn(port.serve(grpc, Box::pin(std::future::pending()))))
 }
 
 /// Starts the tasks that use Raft: disk space, membership, snapshots and leadership.

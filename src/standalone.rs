@@ -21,7 +21,7 @@ use std::time::Duration;
 use minfs_cli::ServerArguments;
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
-use minfs_daemon::private;
+use minfs_daemon::{monitoring, private};
 use minfs_dataserver::DataServer;
 use minfs_s3::keys::VARIABLES;
 use minfs_s3::{ClusterKeys, OneKey};
@@ -183,9 +183,13 @@ async fn serve(
     let mut s3_settings = minfs_s3::Settings::default();
     s3_settings.domains.extend_from_slice(&arguments.domain);
     let (stop_gateway, stopped) = oneshot::channel::<()>();
-    let stopped = async { drop(stopped.await) };
-    let mut gateway = tokio::spawn(minfs_s3::serve(
+    let stopped = Box::pin(async { drop(stopped.await) });
+    // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
+    let off = settings.config.monitoring.port.filter(|port| *port == 0);
+    let monitoring = monitoring::listen(off, listener.local_addr()?).await?;
+    let mut gateway = tokio::spawn(minfs_s3::serve_monitored(
         listener,
+        monitoring,
         client.clone(),
         keys,
         s3_settings,

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 use minfs_dataserver::block_store::BlockStore;
 use minfs_dataserver::{Arguments, DataServer, Settings};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[global_allocator]
@@ -22,7 +21,8 @@ fn main() -> ExitCode {
     if arguments.unpack {
         return unpack(&arguments.data_dir);
     }
-    allow_open_files();
+    // Every pack stays open.
+    minfs_daemon::connections::allow_open_files();
     let settings = match settings(arguments) {
         Ok(settings) => settings,
         Err(error) => {
@@ -61,17 +61,6 @@ fn unpack(data_dir: &Path) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Raises the limit of open files as far as allowed, because every pack stays open.
-fn allow_open_files() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    // If this fails, the limit is as it was.
-    let _ = setrlimit(Resource::Nofile, raised);
 }
 
 /// Reads the settings and starts logging. Errors go to the terminal, because there is no log yet.

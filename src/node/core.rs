@@ -21,7 +21,7 @@ use crate::actors::raft_node::MembersWatch;
 use crate::actors::raft_node::peers::GrpcPeers;
 use crate::actors::store::{AppliedIndex, ClusterFormat, StoreActor};
 use crate::config::NodeSettings;
-use crate::connections::Threads;
+use crate::connections::{ConnectionMetrics, Threads};
 use crate::raft::channels::Channels;
 use crate::raft::config::{RaftSettings, openraft_config};
 use crate::raft::identity::{Identity, refuse_first_server};
@@ -51,6 +51,8 @@ pub(super) struct Core {
     pub confirmations: Confirmations,
     /// How long writes to the Raft log take until they are on the disk.
     pub log_flushes: Durations,
+    /// The counts of the connections to all ports.
+    pub connections: ConnectionMetrics,
     pub store: Addr<StoreActor>,
     pub applied: AppliedIndex,
     pub format: ClusterFormat,
@@ -123,6 +125,7 @@ impl Core {
             raft,
             confirmations,
             log_flushes,
+            connections: ConnectionMetrics::default(),
             store,
             applied,
             format,

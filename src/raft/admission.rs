@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use minfs_daemon::record::{Author, Recorder};
+use minfs_proto::channel::MAX_FRAME;
 use minfs_proto::grpc_timeout;
 use minfs_security::accounts::{Account, OWNER_ONLY};
 use minfs_security::{Identity as Caller, Mode, Role};
@@ -57,7 +58,7 @@ const LARGE_MESSAGES: usize = 4 * MAX_MESSAGE_BYTES;
 
 /// Connections to `raft_addr`. Each peer has one for each [`ConnectionClass`](super::channels::ConnectionClass). The
 /// others are for peers that restart, and for clients that are not verified yet.
-const MAX_CONNECTIONS: usize = 256;
+pub const MAX_CONNECTIONS: usize = 256;
 
 /// How long a client may take to send the HTTP/2 preface, and until its first call with valid metadata. Peers call at
 /// once.
@@ -70,21 +71,19 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limits of connections to `raft_addr`, where `calls` unary calls may run at once.
 pub fn connection_limits(calls: usize) -> ConnectionLimits {
     ConnectionLimits {
-        connections: MAX_CONNECTIONS,
-        // Peers retry by themselves. They need no status that tells them why.
-        excess: 0,
         excess_timeout: Duration::ZERO,
         streams: u32::try_from(calls).unwrap_or(u32::MAX).saturating_add(1024),
         stream_window: STREAM_WINDOW,
         connection_window: CONNECTION_WINDOW,
+        max_frame: MAX_FRAME,
         keepalive: (KEEP_ALIVE, KEEP_ALIVE),
         preface_timeout: PREFACE_TIMEOUT,
         verify_timeout: Some(VERIFY_TIMEOUT),
         response_timeout: RESPONSE_TIMEOUT,
-        responses: ResponseLimits {
+        responses: Some(ResponseLimits {
             per_connection: MAX_MESSAGE_BYTES,
             total: 4 * MAX_MESSAGE_BYTES,
-        },
+        }),
     }
 }
 

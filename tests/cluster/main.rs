@@ -11,6 +11,7 @@ mod before_the_cluster;
 mod big_delete;
 mod block_tickets;
 mod compatibility;
+mod connections;
 mod copies;
 mod costly_requests;
 mod crowd;

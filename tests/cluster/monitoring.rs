@@ -1,17 +1,20 @@
-//! `/metrics`, `/live` and `/ready` of both servers, the alerts and the dashboard of `ops/`, and the log of slow requests,
+//! `/metrics`, `/live` and `/ready` of all servers, the alerts and the dashboard of `ops/`, and the log of slow requests,
 //! tested with real processes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use crate::standalone::{self, Standalone};
 use crate::support::blocks::{DataServers, impatient};
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Port, Setup, shared_turn, turn};
 use crate::support::http::{get, metric};
-use crate::support::minfs::{done, put};
+use crate::support::minfs::{done, minfs, put};
 use crate::support::prometheus::{Prometheus, is_installed, ops};
+use crate::support::s3_gateway::{self, Gateway, KEY};
 use crate::support::wait::until;
 use minfs_client::Kind;
+use object_store::ObjectStoreExt;
 use serde_json::Value;
 
 /// Waits until `/ready` of a server has this status. Returns the text.
@@ -111,6 +114,85 @@ async fn a_data_server_is_ready_while_its_heartbeats_are_accepted() {
     assert_eq!(get(&addr, "/live").await, None, "it has stopped");
 }
 
+fn gateway_command(servers: &str) -> Command {
+    let mut command = minfs(servers, &["s3", "--listen", "127.0.0.1:0"]);
+    command.envs([("MINFS_ACCESS_KEY", KEY[0]), ("MINFS_SECRET_KEY", KEY[1])]);
+    command
+}
+
+#[tokio::test]
+async fn a_gateway_is_ready_while_a_meta_server_answers_and_counts_its_requests() {
+    let _turn = standalone::turn();
+    let (dir, port) = (tempfile::tempdir().unwrap(), Port::free());
+    let (s3, of_server) = (
+        format!("127.0.0.1:{}", port.number),
+        format!("127.0.0.1:{}", port.monitoring()),
+    );
+    let mut command = minfs("", &["server", "--s3", &s3, "--data"]);
+    command
+        .arg(dir.path())
+        .envs([("MINFS_ACCESS_KEY", KEY[0]), ("MINFS_SECRET_KEY", KEY[1])]);
+    let server = Standalone::ready(&mut command);
+    // The gateway of `minfs server` has the default port. On the port for S3, `metrics` is a bucket.
+    assert_eq!(readiness(&of_server, 200).await, "ready\n");
+    done(&server.server, &["mkdir", "/metrics"]);
+    let bucket = s3_gateway::client(&format!("http://{s3}"), "metrics");
+    bucket.put(&"a".into(), vec![7; 50_000].into()).await.unwrap();
+    for _ in 0..2 {
+        bucket.get(&"a".into()).await.unwrap().bytes().await.unwrap();
+    }
+    bucket.get(&"missing".into()).await.unwrap_err();
+    assert_eq!(get(&s3, "/metrics").await.unwrap().0, 403);
+    assert_eq!(get(&s3, "/?made-up").await.unwrap().0, 403);
+    for (name, expected) in [
+        (r#"requests_total{operation="PutObject",status="200"}"#, 1.0..=1.0),
+        (r#"requests_total{operation="GetObject",status="200"}"#, 2.0..=2.0),
+        (r#"requests_total{operation="GetObject",status="404"}"#, 1.0..=1.0),
+        (
+            r#"requests_total{operation="ListObjects",status="403"}"#,
+            1.0..=1.0,
+        ),
+        (
+            r#"requests_total{operation="ListBuckets",status="403"}"#,
+            1.0..=1.0,
+        ),
+        (
+            r#"request_duration_seconds_count{operation="GetObject"}"#,
+            3.0..=3.0,
+        ),
+        ("received_bytes_total", 50_000.0..=60_000.0),
+        ("sent_bytes_total", 100_000.0..=110_000.0),
+    ] {
+        let found = metric(&of_server, &format!("minfs_s3_{name}")).await;
+        assert!(
+            found.is_some_and(|found| expected.contains(&found)),
+            "{name}: {found:?}"
+        );
+    }
+
+    let mut refused = gateway_command(&server.server);
+    let refused = refused
+        .args(["--monitoring-port", &port.monitoring().to_string()])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && said.contains("--monitoring-port"),
+        "{said}"
+    );
+
+    let gateway = Gateway::spawn_monitored(gateway_command(&server.server));
+    let addr = gateway.monitoring();
+    readiness(&addr, 200).await;
+    drop(server);
+    let why = readiness(&addr, 503).await;
+    assert!(why.starts_with("not ready: "), "{why}");
+    assert_eq!(get(&addr, "/live").await.unwrap().0, 200);
+    let _again = Standalone::ready(&mut command);
+    readiness(&addr, 200).await;
+    gateway.stop();
+}
+
 #[tokio::test]
 async fn a_taken_port_stops_a_start_only_if_it_is_configured() {
     let _turn = shared_turn();
@@ -176,8 +258,9 @@ async fn an_alert_fires_until_a_lost_data_server_is_replaced() {
     data.healthy(&client, 3 * EVENTUALLY).await;
     let meta = cluster.node(0).monitoring();
     let all: Vec<_> = (0..4).map(|n| data.monitoring(n)).collect();
-    let prometheus = Prometheus::start(std::slice::from_ref(&meta), &all).await;
-    prometheus.sees(5).await;
+    let gateway = Gateway::spawn_monitored(gateway_command(&cluster.servers()));
+    let prometheus = Prometheus::start(std::slice::from_ref(&meta), &all, &[gateway.monitoring()]).await;
+    prometheus.sees(6).await;
     prometheus.alert("MinfsReplicasMissing", false).await;
     prometheus.alert("MinfsServerDown", false).await;
 
@@ -204,6 +287,7 @@ async fn an_alert_fires_until_a_lost_data_server_is_replaced() {
     // The alerts and the dashboard name only metrics that exist.
     let mut known = metrics(&meta).await;
     known.extend(metrics(&all[lost]).await);
+    known.extend(metrics(&gateway.monitoring()).await);
     for file in ["alerts.yml", "dashboard.json"] {
         let text = ops(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -44,9 +44,9 @@ pub fn is_installed() -> bool {
 
 impl Prometheus {
     /// Starts a Prometheus that watches these servers.
-    pub async fn start(metaservers: &[String], dataservers: &[String]) -> Prometheus {
+    pub async fn start(metaservers: &[String], dataservers: &[String], gateways: &[String]) -> Prometheus {
         let dir = TempDir::new().unwrap();
-        let mut targets = [metaservers, dataservers].into_iter();
+        let mut targets = [metaservers, dataservers, gateways].into_iter();
         let config: Vec<String> = ops("prometheus.yml")
             .lines()
             .map(|line| match line.split_once("- targets: ") {
@@ -54,7 +54,7 @@ impl Prometheus {
                 None => line.replace("_interval: 15s", "_interval: 200ms"),
             })
             .collect();
-        assert!(targets.next().is_none(), "ops/prometheus.yml has two jobs");
+        assert!(targets.next().is_none(), "ops/prometheus.yml has three jobs");
         fs::write(dir.path().join("prometheus.yml"), config.join("\n")).unwrap();
         let at_once = |line: &str| match line.split_once("  for: ") {
             Some((indent, _)) => format!("{indent}  for: 0s\n"),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use object_store::ClientOptions;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 
+use super::cluster::Port;
 use super::minfs::minfs;
 use super::process::Signal;
 
@@ -38,6 +39,7 @@ pub struct Gateway {
     process: Child,
     /// `http://127.0.0.1:PORT`.
     pub endpoint: String,
+    monitoring: Option<Port>,
 }
 
 impl Gateway {
@@ -72,7 +74,25 @@ impl Gateway {
             .read_line(&mut line)
             .unwrap();
         let endpoint = line.trim().strip_prefix("serving S3 on ").unwrap().to_owned();
-        Gateway { process, endpoint }
+        Gateway {
+            process,
+            endpoint,
+            monitoring: None,
+        }
+    }
+
+    /// Runs a command that ends with the arguments of `minfs s3`, and gives it a port for monitoring.
+    pub fn spawn_monitored(mut command: Command) -> Gateway {
+        let port = Port::free();
+        command.args(["--monitoring-port", &port.number.to_string()]);
+        let mut gateway = Gateway::spawn(command);
+        gateway.monitoring = Some(port);
+        gateway
+    }
+
+    /// The address for monitoring, after [`Gateway::spawn_monitored`].
+    pub fn monitoring(&self) -> String {
+        format!("127.0.0.1:{}", self.monitoring.as_ref().unwrap().number)
     }
 
     /// Gives a program the address and the key, as programs of AWS expect them.

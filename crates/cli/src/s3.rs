@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use minfs_client::Client;
+use minfs_daemon::monitoring;
 use minfs_daemon::record::{self, Recorder};
 use minfs_s3::keys::VARIABLES;
-use minfs_s3::{ClusterKeys, OneKey, Settings, serve};
+use minfs_s3::{ClusterKeys, OneKey, Settings, serve_monitored};
 use minfs_security::Mode;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -34,6 +35,9 @@ pub(super) struct S3 {
     /// Audit log: this file gets a line for each refused connection and request; it is rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
+    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: 3,000 above the port of --listen]
+    #[arg(long, value_name = "PORT")]
+    monitoring_port: Option<u16>,
 }
 
 impl S3 {
@@ -53,6 +57,14 @@ impl S3 {
         };
         let listener = TcpListener::bind(&self.listen).await.map_err(unusable)?;
         let address = listener.local_addr().map_err(unusable)?;
+        let monitoring = monitoring::listen(self.monitoring_port, address).await;
+        let monitoring = monitoring.map_err(|error| Failure::Local {
+            path: format!("{} (--monitoring-port)", error.addr).into(),
+            source: error.source,
+        })?;
+        let monitored_at = monitoring
+            .as_ref()
+            .and_then(|listener| listener.local_addr().ok());
         let record = Recorder::open(self.record.as_deref(), record::KEEP)
             .map_err(|error| Failure::Usage(format!("{error} (--record)")))?;
         if security != Mode::Required && !address.ip().is_loopback() {
@@ -69,24 +81,18 @@ impl S3 {
         settings.domains.extend(self.domain);
         // A script that has started the gateway waits for this line.
         match out.json() {
-            true => out.document(&json!({"address": address.to_string()})),
+            true => out.document(&json!({"address": address.to_string(), "monitoring": monitored_at})),
             false => out.line(format!("serving S3 on {}://{address}", security.http_scheme())),
         }
         out.finish().map_err(|source| Failure::Local {
             path: "the output".into(),
             source,
         })?;
-        let stop = async {
+        let stop = Box::pin(async {
             wait_for_signal(false).await;
-        };
-        serve(
-            listener,
-            client.clone(),
-            Arc::new(ClusterKeys::new(client, key)),
-            settings,
-            stop,
-        )
-        .await;
+        });
+        let keys = Arc::new(ClusterKeys::new(client, key));
+        serve_monitored(listener, monitoring, client.clone(), keys, settings, stop).await;
         record.flush();
         Ok(Exit::Ok)
     }

@@ -8,7 +8,7 @@ use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Connections that wait for `accept`. The kernel cuts it to `net.core.somaxconn`.
-const BACKLOG: u32 = 4096;
+pub(crate) const BACKLOG: u16 = 4096;
 
 /// Listens on `address`. `[::]` takes IPv4 connections, too, whatever `net.ipv6.bindv6only` says. On a kernel without IPv6 it
 /// takes only these.
@@ -28,5 +28,5 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     set_ipv6_v6only(&socket, false)?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    socket.listen(BACKLOG.into())
 }

@@ -1,36 +1,39 @@
 //! The HTTP server for monitoring: `/metrics` for Prometheus, `/live` and `/ready` for supervisors and load balancers.
 //!
-//! Both servers run one beside their gRPC server, on a port of its own. [`Monitored`] is what it asks.
+//! Every server runs one, on a port of its own. [`Monitored`] is what it asks.
 
-use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
+use futures::future::BoxFuture;
 use hyper::header::CONTENT_TYPE;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Response, StatusCode};
+use minfs_security::Stream;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Without a configured port, the HTTP server takes the port that is so far above the gRPC port.
+use crate::connections::{Connection, ConnectionMetrics, Port, Protocol, Stop, WhenFull, http1};
+
+/// Without a configured port, the HTTP server takes the port that is so far above the port for clients.
 pub const PORT_OFFSET: u16 = 3000;
 
-/// Connections at once. Further ones wait.
+/// Connections at once. Further ones take the place of a silent one, or wait.
 const MAX_CONNECTIONS: usize = 64;
 
 /// How long a connection may take. Each one serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause after a failed accept. The usual reason is that no file descriptor is left.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const LIMITS: http1::Limits = http1::Limits {
+    headers: CONNECTION_TIMEOUT,
+    silence: CONNECTION_TIMEOUT,
+    linger: None,
+    keep_alive: false,
+};
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -38,10 +41,10 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// What a server says about itself.
 pub trait Monitored: Send + Sync + 'static {
     /// Whether the server can serve now; otherwise why not.
-    fn check_ready(&self) -> impl Future<Output = Result<(), String>> + Send;
+    fn check_ready(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// All metrics now.
-    fn metrics(&self) -> impl Future<Output = Registry> + Send;
+    /// All metrics now, except those of connections.
+    fn metrics(&self) -> BoxFuture<'_, Registry>;
 }
 
 /// The configured port cannot be used.
@@ -54,28 +57,28 @@ pub struct ListenError {
     pub source: io::Error,
 }
 
-/// Opens the port for monitoring, on the IP address of the gRPC server at `grpc`. With port 0 there is none. `None` is
-/// [`PORT_OFFSET`] above the gRPC port; if that port is taken, the server runs without monitoring, and a log line says so.
+/// Opens the port for monitoring, on the IP address of the port for `clients`. With port 0 there is none. `None` is
+/// [`PORT_OFFSET`] above that port; if that port is taken, the server runs without monitoring, and a log line says so.
 ///
 /// # Errors
 /// The configured port cannot be used.
-pub async fn listen(port: Option<u16>, grpc: SocketAddr) -> Result<Option<TcpListener>, ListenError> {
+pub async fn listen(port: Option<u16>, clients: SocketAddr) -> Result<Option<TcpListener>, ListenError> {
     match port {
         Some(0) => Ok(None),
         Some(port) => {
-            let addr = SocketAddr::new(grpc.ip(), port);
+            let addr = SocketAddr::new(clients.ip(), port);
             let listener = crate::listener::bind(addr).await;
             listener.map(Some).map_err(|source| ListenError { addr, source })
         }
         None => {
-            let Some(port) = grpc.port().checked_add(PORT_OFFSET) else {
+            let Some(port) = clients.port().checked_add(PORT_OFFSET) else {
                 log::warn!(
                     "no /metrics: there is no port {PORT_OFFSET} above {}",
-                    grpc.port()
+                    clients.port()
                 );
                 return Ok(None);
             };
-            let addr = SocketAddr::new(grpc.ip(), port);
+            let addr = SocketAddr::new(clients.ip(), port);
             match crate::listener::bind(addr).await {
                 Ok(listener) => Ok(Some(listener)),
                 Err(error) => {
@@ -87,38 +90,46 @@ pub async fn listen(port: Option<u16>, grpc: SocketAddr) -> Result<Option<TcpLis
     }
 }
 
-/// Answers requests on `listener`. Never ends.
-pub async fn serve(listener: TcpListener, server: impl Monitored) {
-    let server = Arc::new(server);
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        if connections.len() >= MAX_CONNECTIONS {
-            connections.join_next().await;
-        }
-        match listener.accept().await {
-            Ok((socket, _)) => {
-                connections.spawn(timeout(CONNECTION_TIMEOUT, serve_one(socket, server.clone())));
-            }
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
-        }
+/// Answers requests on `listener`. Never ends. `connections` has the other ports of the server.
+pub fn serve(
+    listener: TcpListener,
+    server: Box<dyn Monitored>,
+    connections: ConnectionMetrics,
+) -> BoxFuture<'static, ()> {
+    let mut port = Port::new("monitoring", listener, MAX_CONNECTIONS, &connections);
+    port.when_full = WhenFull::Wait;
+    port.serve(Arc::new(Pages { server, connections }), Box::pin(pending()))
+}
+
+struct Pages {
+    server: Box<dyn Monitored>,
+    connections: ConnectionMetrics,
+}
+
+impl Protocol for Pages {
+    fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        connection: Arc<Connection>,
+        stop: Stop,
+    ) -> BoxFuture<'static, ()> {
+        let of_requests = connection.clone();
+        let handler: http1::Handler = Box::new(move |request| {
+            let (pages, connection) = (self.clone(), of_requests.clone());
+            Box::pin(async move {
+                // It keeps its place while it waits for this server, and not while this server waits for it.
+                connection.mark_verified();
+                let response = answer(&pages, request.uri().path()).await;
+                connection.mark_unverified();
+                response
+            })
+        });
+        let served = http1::serve(Stream::Plain(socket), connection, stop, LIMITS, handler);
+        Box::pin(async { drop(timeout(CONNECTION_TIMEOUT, served).await) })
     }
 }
 
-async fn serve_one(socket: TcpStream, server: Arc<impl Monitored>) {
-    let service = service_fn(|request: Request<Incoming>| {
-        let server = server.clone();
-        async move { Ok::<_, Infallible>(answer(&*server, request.uri().path()).await) }
-    });
-    let served = http1::Builder::new()
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(socket), service);
-    if let Err(error) = served.await {
-        log::debug!("a connection for monitoring failed: {error}");
-    }
-}
-
-async fn answer(server: &impl Monitored, path: &str) -> Response<String> {
+async fn answer(Pages { server, connections }: &Pages, path: &str) -> Response<http1::Body> {
     let (status, content_type, body) = match path {
         "/live" => (StatusCode::OK, PLAIN_TEXT, "live\n".to_owned()),
         "/ready" => match server.check_ready().await {
@@ -130,8 +141,9 @@ async fn answer(server: &impl Monitored, path: &str) -> Response<String> {
             ),
         },
         "/metrics" => {
-            let mut text = String::new();
-            match encode(&mut text, &server.metrics().await) {
+            let (mut text, mut registry) = (String::new(), server.metrics().await);
+            connections.register(&mut registry);
+            match encode(&mut text, &registry) {
                 Ok(()) => (StatusCode::OK, OPEN_METRICS, text),
                 Err(error) => (
                     StatusCode::INTERNAL_SERVER_ERROR,
@@ -146,7 +158,7 @@ async fn answer(server: &impl Monitored, path: &str) -> Response<String> {
             "there are /metrics, /live and /ready\n".to_owned(),
         ),
     };
-    let mut response = Response::new(body);
+    let mut response = Response::new(http1::boxed(body));
     *response.status_mut() = status;
     let content_type = hyper::header::HeaderValue::from_static(content_type);
     response.headers_mut().insert(CONTENT_TYPE, content_type);

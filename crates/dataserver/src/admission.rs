@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
+use minfs_daemon::connections::{self, Connection, Handler, Routes};
 use minfs_proto::blocks::MAX_BYTES;
+use minfs_proto::grpc_timeout;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{BoxFuture, Service, http};
-use tower::Layer;
+use tonic::codegen::http;
 
 use super::shares::{Party, Share, Shares};
 
@@ -81,51 +82,20 @@ impl Charge {
     }
 }
 
-/// The layer, and with `S` the service that it makes.
-#[derive(Debug, Clone)]
-pub(super) struct Admission<S = ()> {
-    inner: S,
-    memory: Shares,
-    timeout: Duration,
+/// The services of a port, behind these checks.
+pub(super) struct Admission {
+    pub routes: Routes,
+    pub memory: Shares,
+    /// How long a request without blocks may take to arrive.
+    pub timeout: Duration,
 }
 
-impl Admission {
-    /// `timeout`: how long a request without blocks may take to arrive.
-    pub fn new(memory: Shares, timeout: Duration) -> Admission {
-        Admission {
-            inner: (),
-            memory,
-            timeout,
+impl Handler for Admission {
+    fn call(&self, mut request: http::Request<Body>) -> connections::Answer {
+        let connection = request.extensions().get::<Arc<Connection>>();
+        if let Some(caller) = connection.and_then(|connection| connection.caller()).cloned() {
+            request.extensions_mut().insert(caller);
         }
-    }
-}
-
-impl<S> Layer<S> for Admission {
-    type Service = Admission<S>;
-
-    fn layer(&self, inner: S) -> Admission<S> {
-        Admission {
-            inner,
-            memory: self.memory.clone(),
-            timeout: self.timeout,
-        }
-    }
-}
-
-impl<S> Service<http::Request<Body>> for Admission<S>
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Send + 'static>,
-    S::Error: 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = BoxFuture<S::Response, S::Error>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         // The services time the calls with blocks themselves.
         let (bytes, max_message, timeout) = match request.uri().path() {
             "/dfs_project.DataServerService/WriteBlock" => (CALL, MAX_PIECE, None),
@@ -141,7 +111,8 @@ where
             Err(status) => return Box::pin(async { Ok(status.into_http()) }),
         };
         request.extensions_mut().insert(charge.clone());
-        let answer = self.inner.call(request.map(|body| {
+        let patience = grpc_timeout(request.headers()).unwrap_or(Duration::MAX);
+        let answer = self.routes.call(request.map(|body| {
             Body::new(Messages {
                 body,
                 charge: charge.clone(),
@@ -152,7 +123,13 @@ where
                 left: 0,
             })
         }));
-        Box::pin(async move { Ok(answer.await?.map(|body| Body::new(Answer { body, charge }))) })
+        Box::pin(async move {
+            match tokio::time::timeout(patience, answer).await {
+                Ok(answer) => Ok(answer?.map(|body| Body::new(Answer { body, charge }))),
+                // The status that tonic's client makes when its own timer is first.
+                Err(_) => Ok(Status::cancelled("Timeout expired").into_http()),
+            }
+        })
     }
 }
 

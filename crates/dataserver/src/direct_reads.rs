@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut};
 use minfs_daemon::calls::Calls;
+use minfs_daemon::connections::Connection;
 use minfs_proto::blocks::{CHUNK, chunks_of};
 use minfs_proto::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, head};
 use minfs_proto::ids::BlockId;
@@ -75,11 +76,17 @@ impl DirectReads {
     }
 
     /// Answers the requests of one connection. Ends when the client closes it, sends nothing for [`IDLE`], or takes no data.
-    pub async fn serve(&self, mut stream: Stream, caller: &Caller) -> io::Result<()> {
+    pub async fn serve(
+        &self,
+        mut stream: Stream,
+        caller: &Caller,
+        connection: &Connection,
+    ) -> io::Result<()> {
         let limit = self.service.stall_timeout * CLIENT_TIMEOUT_FACTOR;
         loop {
             let request = receive(&mut stream, limit).await?;
             let began = Instant::now();
+            connection.mark_used();
             let Some((answer, _permits)) = self.answer(caller, request).await else {
                 timeout(limit, stream.write_all(&REFUSED.to_be_bytes())).await??;
                 timeout(limit, stream.flush()).await??;

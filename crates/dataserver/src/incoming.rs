@@ -1,193 +1,190 @@
-//! The connections that this DataServer accepts, encrypted or not.
+//! The ports of this DataServer: the limits of their connections, and their services. The first bytes of a connection say
+//! whether it is for gRPC or for direct reads.
 //!
-//! Invariant: a client that never finishes its handshake costs one of [`MAX_HANDSHAKES`] places for [`HANDSHAKE_TIMEOUT`],
-//! and no other client waits for it. Afterwards a connection counts against the memory of its client.
+//! Invariant: after its handshake a connection counts against the memory of its client. Connections alone never take all memory.
 
-use std::collections::VecDeque;
-use std::io::{self, Cursor};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
+use bytes::Bytes;
+use futures::future::{BoxFuture, pending};
+use minfs_daemon::calls::{Calls, Measured};
+use minfs_daemon::connections::{
+    Connection, ConnectionLimits, ConnectionMetrics, Grpc, Port, Protocol, Routes, Stop, WhenFull, reflection,
+};
+use minfs_proto::DESCRIPTORS;
+use minfs_proto::blocks::blocks_server::BlocksServer;
+use minfs_proto::channel::MAX_FRAME;
+use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
 use minfs_proto::direct_reads::PREFACE;
-use minfs_security::{Caller, Tls};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::server::Connected;
-use tonic::{Request, Status};
+use minfs_security::Tls;
+use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tonic::server::NamedService;
+use tonic_health::pb::health_server::HealthServer;
 
+use super::StartError;
+use super::admission::Admission;
 use super::direct_reads::DirectReads;
-use super::shares::{Party, Share};
+use super::liveness::HealthChecks;
+use super::peers::{CONNECTION_WINDOW, OwnAddress, Peers, STREAM_WINDOW};
+use super::service::{CLIENT_TIMEOUT_FACTOR, Service};
+use super::shares::Party;
+use super::small_blocks::SmallBlocks;
 
-/// How long a client may take until the server knows who it is.
+/// How long a client may take until the server knows who it is, and then until it knows what it wants.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many clients may be in this phase at once. Then the one that has waited longest is disconnected.
+/// How many connections may be without a request at once.
 const MAX_HANDSHAKES: usize = 1024;
 
 /// What a connection is charged for its buffers, in bytes.
 const CONNECTION: usize = 192 << 10;
 
-/// Pause after a failed accept. The usual reason is that no file descriptor is left.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+/// Interval and timeout of keep-alive pings. They find clients that disappeared without closing the connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-/// A connection for gRPC whose client is known.
-pub(super) struct Connection {
-    /// The first bytes, which were read already.
-    begun: Cursor<[u8; PREFACE.len()]>,
-    stream: minfs_security::Stream,
-    caller: Caller,
-    _memory: Share,
+const LIMITS: ConnectionLimits = ConnectionLimits {
+    // Further calls wait in the client.
+    streams: 1024,
+    stream_window: STREAM_WINDOW,
+    connection_window: CONNECTION_WINDOW,
+    max_frame: MAX_FRAME,
+    keepalive: (KEEP_ALIVE, KEEP_ALIVE),
+    preface_timeout: HANDSHAKE_TIMEOUT,
+    verify_timeout: None,
+    excess_timeout: Duration::ZERO,
+    response_timeout: Duration::from_secs(30),
+    // `admission` charges them. A reader that stalls loses its call, and not the connection that it shares with others.
+    responses: None,
+};
+
+/// Serves the ports of one DataServer, and counts their calls and connections.
+pub(super) struct Ports {
+    pub calls: Calls,
+    pub connections: ConnectionMetrics,
 }
 
-type Ready = mpsc::Sender<io::Result<Connection>>;
+impl Ports {
+    pub fn new() -> Ports {
+        let services = [
+            DataServerServiceServer::<Service>::NAME,
+            BlocksServer::<SmallBlocks>::NAME,
+        ];
+        Ports {
+            calls: Calls::of(&DESCRIPTORS, &services),
+            connections: ConnectionMetrics::default(),
+        }
+    }
 
-/// The connections to `listener`, except for those that `direct_reads` answers. Accepting ends when the stream is dropped, and
-/// so do direct reads.
-pub(super) fn incoming(
-    listener: TcpListener,
-    tls: Tls,
+    /// Serves until `stop` completes, and then until every call is answered. Direct reads end at once.
+    pub fn serve(
+        &self,
+        (name, listener): (&'static str, TcpListener),
+        service: Service,
+        tls: Tls,
+        stop: BoxFuture<'static, ()>,
+    ) -> Result<BoxFuture<'static, ()>, StartError> {
+        let grpc_error = |e: tonic_reflection::server::Error| StartError::Grpc(e.to_string());
+        let shared = Arc::new(service.clone());
+        let routes = Routes::default()
+            .with(Measured::new(
+                DataServerServiceServer::from_arc(shared.clone()),
+                &self.calls,
+            ))
+            .with(Measured::new(BlocksServer::new(SmallBlocks(shared)), &self.calls))
+            .with(HealthServer::new(HealthChecks::new(service.store.disk().clone())))
+            .with(reflection().build_v1().map_err(grpc_error)?)
+            .with(reflection().build_v1alpha().map_err(grpc_error)?);
+        let admission = Admission {
+            routes,
+            memory: service.memory.clone(),
+            timeout: service.stall_timeout * CLIENT_TIMEOUT_FACTOR,
+        };
+        // A quarter of the memory is left for calls.
+        let connections = service.memory.total() / 4 * 3 / CONNECTION;
+        let mut port = Port::new(name, listener, connections, &self.connections);
+        (port.max_unverified, port.when_full) = (MAX_HANDSHAKES, WhenFull::Evict);
+        let protocols = Protocols {
+            grpc: Grpc::new(tls, admission, LIMITS),
+            direct_reads: DirectReads::new(service, self.calls.clone()),
+        };
+        Ok(port.serve(Arc::new(protocols), stop))
+    }
+
+    /// Serves the old clients of a secured cluster on a port of their own. What they write goes to the ports for old clients of
+    /// the other DataServers.
+    pub async fn serve_old_clients(
+        &self,
+        service: &Service,
+        tls: Tls,
+        advertised: &str,
+        addr: SocketAddr,
+    ) -> Result<BoxFuture<'static, ()>, StartError> {
+        let listen_error = |source| StartError::Listen { addr, source };
+        let port = port_for_old_clients(addr.port()).map_err(|why| listen_error(io::Error::other(why)))?;
+        let mut listening = addr;
+        listening.set_port(port);
+        let listener = minfs_daemon::listener::bind(listening)
+            .await
+            .map_err(listen_error)?;
+        let own_address = OwnAddress {
+            advertised: address_for_old_clients(advertised),
+            listening,
+        };
+        let members = service.peers.members.for_old_clients();
+        let service = service.for_old_clients(Peers::new(own_address, Tls::off(), members));
+        self.serve(("old_clients", listener), service, tls, Box::pin(pending()))
+    }
+}
+
+/// What a port speaks.
+struct Protocols {
+    grpc: Arc<Grpc>,
     direct_reads: DirectReads,
-) -> impl Stream<Item = io::Result<Connection>> {
-    let (ready, accepted) = mpsc::channel(1);
-    tokio::spawn(async move {
-        tokio::select! {
-            () = ready.closed() => {}
-            () = accept(&listener, &tls, &direct_reads, &ready) => {}
-        }
-    });
-    ReceiverStream::new(accepted)
 }
 
-async fn accept(listener: &TcpListener, tls: &Tls, direct_reads: &DirectReads, ready: &Ready) {
-    // Dropping one ends its handshake.
-    let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
-    loop {
-        let Ok((socket, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
-        };
-        if socket.set_nodelay(true).is_err() {
-            continue;
-        }
-        handshakes.retain(|handshake| !handshake.is_closed());
-        if handshakes.len() >= MAX_HANDSHAKES {
-            handshakes.pop_front();
-        }
-        let (place, displaced) = oneshot::channel();
-        handshakes.push_back(place);
-        let (tls, direct_reads, ready) = (tls.clone(), direct_reads.clone(), ready.clone());
-        tokio::spawn(async move {
-            let accepted = tokio::select! {
-                biased;
-                accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)) => accepted,
-                _ = displaced => return log::debug!("a connection was closed: too many handshakes are under way"),
+impl Protocol for Protocols {
+    fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        connection: Arc<Connection>,
+        stop: Stop,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Some((mut stream, caller)) = self.grpc.accept(socket, &connection, &stop).await else {
+                return;
             };
-            match accepted {
-                Ok(Ok((stream, caller))) => hand_over(stream, caller, &direct_reads, &ready).await,
-                Ok(Err(error)) => log::debug!("a connection was refused: {error}"),
-                Err(_) => log::debug!("a connection was closed: its handshake took too long"),
+            let _memory = match self
+                .direct_reads
+                .memory()
+                .take(Party::of(Some(&caller)), CONNECTION)
+            {
+                Ok(memory) => memory,
+                Err(status) => return log::debug!("a connection was closed: {}", status.message()),
+            };
+            let mut begun = [0; PREFACE.len()];
+            let read = stream.read_exact(&mut begun);
+            if connection
+                .handshake(HANDSHAKE_TIMEOUT, &stop, read)
+                .await
+                .is_none()
+            {
+                return;
             }
-        });
-    }
-}
-
-/// Finds out what a client wants from the first bytes that it sends.
-async fn hand_over(
-    mut stream: minfs_security::Stream,
-    caller: Caller,
-    direct_reads: &DirectReads,
-    ready: &Ready,
-) {
-    let _memory = match direct_reads.memory().take(Party::of(Some(&caller)), CONNECTION) {
-        Ok(memory) => memory,
-        Err(status) => return log::debug!("a connection was closed: {}", status.message()),
-    };
-    let mut begun = [0; PREFACE.len()];
-    let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut begun)).await;
-    if !matches!(read, Ok(Ok(_))) {
-        log::debug!("a connection was closed: its client sent no request");
-    } else if begun == PREFACE && !caller.is_refused() {
-        let served = tokio::select! {
-            () = ready.closed() => return,
-            served = direct_reads.serve(stream, &caller) => served,
-        };
-        if let Err(error) = served {
-            log::debug!("direct reads ended: {error}");
-        }
-    } else {
-        let begun = Cursor::new(begun);
-        // It fails when the server stops.
-        drop(
-            ready
-                .send(Ok(Connection {
-                    begun,
-                    stream,
-                    caller,
-                    _memory,
-                }))
-                .await,
-        );
-    }
-}
-
-/// Refuses requests of connections that should be encrypted. Puts the identity of the others into their extensions.
-pub(super) fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
-    if let Some(caller) = request.extensions().get::<Caller>().cloned() {
-        caller.introduce(request.extensions_mut())?;
-    }
-    Ok(request)
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Caller;
-
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let filled = buf.filled().len();
-        let begun = Pin::new(&mut self.begun).poll_read(cx, buf);
-        match buf.filled().len() > filled {
-            true => begun,
-            false => Pin::new(&mut self.stream).poll_read(cx, buf),
-        }
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+            if begun != PREFACE || caller.is_refused() {
+                let stream = (Bytes::copy_from_slice(&begun), stream);
+                return self.grpc.clone().run(stream, caller, connection, stop).await;
+            }
+            tokio::select! {
+                () = stop.requested() => {}
+                served = self.direct_reads.serve(stream, &caller, &connection) => if let Err(error) = served {
+                    log::debug!("direct reads ended: {error}");
+                },
+            }
+        })
     }
 }

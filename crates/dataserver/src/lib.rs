@@ -55,54 +55,33 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
 use minfs_client::Source;
-use minfs_daemon::calls::{Calls, Measured};
 use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::ListenError;
 use minfs_daemon::record::{self, Recorder};
-use minfs_proto::DESCRIPTORS;
-use minfs_proto::blocks::blocks_server::BlocksServer;
-use minfs_proto::channel::MAX_FRAME;
-use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
 use minfs_security::accounts::Owner;
-use minfs_security::old_clients::{OldClients, address_for_old_clients, port_for_old_clients};
+use minfs_security::old_clients::OldClients;
 use minfs_security::tickets::TicketKeys;
 use minfs_security::{Mode, Role, Tls, TlsError};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};
-use tonic::server::NamedService;
-use tonic::service::InterceptorLayer;
-use tonic::transport::Server;
-use tonic_health::pb::health_server::HealthServer;
-use tonic_reflection::server::Builder as Reflection;
 
-use self::admission::Admission;
 use self::blank::Blank;
 use self::block_store::BlockStore;
-use self::direct_reads::DirectReads;
 use self::guard::Guard;
 use self::heartbeat::{HeartbeatSchedule, HeartbeatSender};
-use self::incoming::Connection;
-use self::liveness::HealthChecks;
+use self::incoming::Ports;
 use self::members::Members;
 use self::monitoring::Monitor;
 use self::orders::Orders;
 use self::owning_cluster::OwningCluster;
-use self::peers::{CONNECTION_WINDOW, OwnAddress, Peers, STREAM_WINDOW};
+use self::peers::{OwnAddress, Peers};
 use self::registration::Registration;
 use self::rewrite::Rewriter;
 use self::scrubber::Pace;
-use self::service::{CLIENT_TIMEOUT_FACTOR, Service};
+use self::service::Service;
 pub use self::settings::{Arguments, Settings};
-use self::small_blocks::SmallBlocks;
-
-/// Interval and timeout of keep-alive pings to clients.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-
-/// The most calls at once on one connection. Further ones wait in the client.
-const MAX_CALLS: u32 = 1024;
 
 /// How often the DataServer looks for packs with deleted blocks, and how many bytes per second it moves then.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -158,7 +137,7 @@ pub struct DataServer {
     record: Recorder,
     stop_timeout: Duration,
     stop_serving: Option<oneshot::Sender<()>>,
-    serving: JoinHandle<Result<(), tonic::transport::Error>>,
+    serving: JoinHandle<()>,
     stop_reporting: watch::Sender<bool>,
     /// The heartbeat and the registration in etcd. Both sign off at a clean stop.
     reporting: Vec<JoinHandle<()>>,
@@ -259,40 +238,31 @@ impl DataServer {
         service.blank = blank.clone();
         let surplus = service.guard.surplus.clone();
         let (stop_serving, stopped) = oneshot::channel();
-        let services = [
-            DataServerServiceServer::<Service>::NAME,
-            BlocksServer::<SmallBlocks>::NAME,
-        ];
-        let calls = Calls::of(&DESCRIPTORS, &services);
+        let ports = Ports::new();
         if !settings.legacy_networks.is_empty() {
             let old_clients = OldClients {
                 networks: settings.legacy_networks.clone(),
                 ..OldClients::default()
             };
-            tasks.spawn(
-                serve_old_clients(
-                    &service,
-                    &calls,
-                    tls.for_old_clients(old_clients),
-                    &addr,
-                    local_addr,
-                )
-                .await?,
-            );
+            let tls = tls.for_old_clients(old_clients);
+            tasks.spawn(ports.serve_old_clients(&service, tls, &addr, local_addr).await?);
         }
-        let direct_reads = DirectReads::new(service.clone(), calls.clone());
-        let incoming = incoming::incoming(listener, tls.clone(), direct_reads);
-        let serving = tokio::spawn(serve(service, &calls, incoming, stopped)?);
+        let stopped = Box::pin(async { drop(stopped.await) });
+        let serving = tokio::spawn(ports.serve(("clients", listener), service, tls.clone(), stopped)?);
         let problem = watch::Sender::new(Some("no heartbeat was sent yet".to_owned()));
         if let Some(listener) = monitoring {
             let monitor = Monitor {
                 problem: problem.subscribe(),
                 store: store.clone(),
                 orders: orders.clone(),
-                calls,
+                calls: ports.calls,
                 tls: tls.clone(),
             };
-            tasks.spawn(minfs_daemon::monitoring::serve(listener, monitor));
+            tasks.spawn(minfs_daemon::monitoring::serve(
+                listener,
+                Box::new(monitor),
+                ports.connections,
+            ));
         }
         let sender = HeartbeatSender {
             id: id.clone(),
@@ -397,8 +367,7 @@ impl DataServer {
     /// Waits until the server ends on its own, and returns the reason.
     pub async fn failed(&mut self) -> String {
         match (&mut self.serving).await {
-            Ok(Ok(())) => "the gRPC server ended".to_owned(),
-            Ok(Err(e)) => format!("the gRPC server ended: {e}"),
+            Ok(()) => "the gRPC server ended".to_owned(),
             Err(e) => format!("the gRPC server ended: {e}"),
         }
     }
@@ -464,85 +433,6 @@ fn log_start(id: &str, addr: &str, store: &BlockStore, owning_cluster: &OwningCl
         store.dir().display(),
         owning_cluster.cluster().unwrap_or("unknown")
     );
-}
-
-fn serve(
-    service: Service,
-    calls: &Calls,
-    incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
-    stop: oneshot::Receiver<()>,
-) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + Send + 'static, StartError> {
-    let grpc_error = |e: tonic_reflection::server::Error| StartError::Grpc(e.to_string());
-    let health = HealthServer::new(HealthChecks::new(service.store.disk().clone()));
-    let admission = Admission::new(
-        service.memory.clone(),
-        service.stall_timeout * CLIENT_TIMEOUT_FACTOR,
-    );
-    let service = Arc::new(service);
-    let small_blocks = BlocksServer::new(SmallBlocks(service.clone()));
-    let router = Server::builder()
-        .max_frame_size(MAX_FRAME)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(MAX_CALLS)
-        // Detects clients that disappeared without closing the connection.
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .layer(InterceptorLayer::new(incoming::identify))
-        .layer(admission)
-        .add_service(Measured::new(DataServerServiceServer::from_arc(service), calls))
-        .add_service(Measured::new(small_blocks, calls))
-        .add_service(health)
-        .add_service(reflection().build_v1().map_err(grpc_error)?)
-        .add_service(reflection().build_v1alpha().map_err(grpc_error)?);
-    Ok(router.serve_with_incoming_shutdown(incoming, async {
-        // The sender was dropped: the task will be aborted.
-        if stop.await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }))
-}
-
-/// Serves the old clients of a secured cluster on a port of their own. What they write goes to the ports for old clients of
-/// the other DataServers.
-async fn serve_old_clients(
-    service: &Service,
-    calls: &Calls,
-    tls: Tls,
-    advertised: &str,
-    mut listening: SocketAddr,
-) -> Result<impl Future<Output = ()> + Send + 'static, StartError> {
-    let addr = listening;
-    let listen_error = |source| StartError::Listen { addr, source };
-    let port = port_for_old_clients(addr.port()).map_err(|why| listen_error(io::Error::other(why)))?;
-    listening.set_port(port);
-    let listener = minfs_daemon::listener::bind(listening)
-        .await
-        .map_err(listen_error)?;
-    let own_address = OwnAddress {
-        advertised: address_for_old_clients(advertised),
-        listening,
-    };
-    let members = service.peers.members.for_old_clients();
-    let service = service.for_old_clients(Peers::new(own_address, Tls::off(), members));
-    let direct_reads = DirectReads::new(service.clone(), calls.clone());
-    let incoming = incoming::incoming(listener, tls, direct_reads);
-    let (never, stopped) = oneshot::channel();
-    let served = serve(service, calls, incoming, stopped)?;
-    Ok(async move {
-        let _never = never;
-        if let Err(error) = served.await {
-            log::error!("old clients are not served any more: {error}");
-        }
-    })
-}
-
-fn reflection() -> Reflection<'static> {
-    let ours =
-        Reflection::configure().register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    DESCRIPTORS
-        .into_iter()
-        .fold(ours, Reflection::register_encoded_file_descriptor_set)
 }
 
 /// Frees the space of deleted small blocks.

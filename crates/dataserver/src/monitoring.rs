@@ -1,5 +1,6 @@
 //! What a DataServer shows for monitoring: its metrics, and whether its disk works and the cluster accepts its heartbeats.
 
+use futures::future::BoxFuture;
 use minfs_daemon::calls::Calls;
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
 use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
@@ -22,50 +23,54 @@ pub(super) struct Monitor {
 }
 
 impl Monitored for Monitor {
-    async fn check_ready(&self) -> Result<(), String> {
-        self.store.disk().check().map_err(|e| e.to_string())?;
-        match &*self.problem.borrow() {
-            None => Ok(()),
-            Some(why) => Err(why.clone()),
-        }
+    fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            self.store.disk().check().map_err(|e| e.to_string())?;
+            match &*self.problem.borrow() {
+                None => Ok(()),
+                Some(why) => Err(why.clone()),
+            }
+        })
     }
 
-    async fn metrics(&self) -> Registry {
-        let mut registry = registry();
-        self.calls.register(&mut registry);
-        certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
-        self.orders.register(&mut registry);
-        registry.register_with_unit(
-            "block_flush_duration",
-            "Time from the last byte of a block until it is on the disk",
-            Unit::Seconds,
-            self.store.flushes(),
-        );
-        let accepted = u64::from(self.problem.borrow().is_none());
-        let help = "1 if the cluster accepted the last heartbeat";
-        registry.register("heartbeat_accepted", help, ConstGauge::new(accepted));
-        let failed = u64::from(self.store.disk().failure().is_some());
-        let help = "1 if the disk takes no blocks: it has errors, is read-only, is not mounted, or hangs";
-        registry.register("disk_failed", help, ConstGauge::new(failed));
-        let (good, corrupt) = self.store.counts();
-        let help = "Blocks on this DataServer that can be read";
-        registry.register("stored_blocks", help, ConstGauge::new(good as u64));
-        let help = "Damaged blocks on this DataServer";
-        registry.register("corrupt_blocks", help, ConstGauge::new(corrupt as u64));
-        let (size, live) = self.store.packed_bytes();
-        let help = "Size of all packs, the files with small blocks";
-        registry.register_with_unit("pack_size", help, Unit::Bytes, ConstGauge::new(size));
-        let help = "What the blocks that exist need in packs";
-        registry.register_with_unit("pack_live", help, Unit::Bytes, ConstGauge::new(live));
-        match self.store.space() {
-            Ok(space) => {
-                let help = "Space for more blocks, without --reserved-space";
-                registry.register_with_unit("disk_free", help, Unit::Bytes, ConstGauge::new(space.free));
-                let help = "Size of the disk";
-                registry.register_with_unit("disk_size", help, Unit::Bytes, ConstGauge::new(space.total));
+    fn metrics(&self) -> BoxFuture<'_, Registry> {
+        Box::pin(async {
+            let mut registry = registry();
+            self.calls.register(&mut registry);
+            certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
+            self.orders.register(&mut registry);
+            registry.register_with_unit(
+                "block_flush_duration",
+                "Time from the last byte of a block until it is on the disk",
+                Unit::Seconds,
+                self.store.flushes(),
+            );
+            let accepted = u64::from(self.problem.borrow().is_none());
+            let help = "1 if the cluster accepted the last heartbeat";
+            registry.register("heartbeat_accepted", help, ConstGauge::new(accepted));
+            let failed = u64::from(self.store.disk().failure().is_some());
+            let help = "1 if the disk takes no blocks: it has errors, is read-only, is not mounted, or hangs";
+            registry.register("disk_failed", help, ConstGauge::new(failed));
+            let (good, corrupt) = self.store.counts();
+            let help = "Blocks on this DataServer that can be read";
+            registry.register("stored_blocks", help, ConstGauge::new(good as u64));
+            let help = "Damaged blocks on this DataServer";
+            registry.register("corrupt_blocks", help, ConstGauge::new(corrupt as u64));
+            let (size, live) = self.store.packed_bytes();
+            let help = "Size of all packs, the files with small blocks";
+            registry.register_with_unit("pack_size", help, Unit::Bytes, ConstGauge::new(size));
+            let help = "What the blocks that exist need in packs";
+            registry.register_with_unit("pack_live", help, Unit::Bytes, ConstGauge::new(live));
+            match self.store.space() {
+                Ok(space) => {
+                    let help = "Space for more blocks, without --reserved-space";
+                    registry.register_with_unit("disk_free", help, Unit::Bytes, ConstGauge::new(space.free));
+                    let help = "Size of the disk";
+                    registry.register_with_unit("disk_size", help, Unit::Bytes, ConstGauge::new(space.total));
+                }
+                Err(error) => log::warn!("the metrics have no disk space: {error}"),
             }
-            Err(error) => log::warn!("the metrics have no disk space: {error}"),
-        }
-        registry
+            registry
+        })
     }
 }

@@ -65,6 +65,10 @@ impl Shares {
         }))
     }
 
+    pub fn total(&self) -> usize {
+        self.0.total
+    }
+
     /// Takes `amount` until the result is dropped.
     ///
     /// # Errors

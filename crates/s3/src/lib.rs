@@ -11,7 +11,7 @@
 //! 2. `memory`: the budgets for the memory of requests
 //! 3. `store`: buckets and objects as directories and files, without a type of s3s
 //! 4. `handlers`: one function for each operation of S3, by subject
-//! 5. `http`: connections, hosts, signatures and [`keys`]
+//! 5. `http`: connections, monitoring, hosts, signatures and [`keys`]
 //! 6. `fuzzing`: the fuzz targets, which no server contains
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
@@ -27,9 +27,9 @@ mod store;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 use tokio::net::TcpListener;
@@ -52,6 +52,18 @@ pub async fn serve(
     settings: Settings,
     stop: impl Future<Output = ()> + Send,
 ) {
+    serve_monitored(listener, None, client, keys, settings, Box::pin(stop)).await;
+}
+
+/// The same. Until `stop` completes, `monitoring` serves `/metrics`, `/live` and `/ready`.
+pub fn serve_monitored(
+    listener: TcpListener,
+    monitoring: Option<TcpListener>,
+    client: Client,
+    keys: Arc<dyn Keys>,
+    settings: Settings,
+    stop: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, ()> {
     let options = TransferOptions {
         jobs: usize::try_from(settings.memory / MEMORY_UNIT).unwrap_or(usize::MAX),
         job_bytes: MEMORY_UNIT,
@@ -65,7 +77,6 @@ pub async fn serve(
         share,
         settings.root.clone(),
     ));
-    let lifecycle = tokio::spawn(store::lifecycle::run(store.own_session()));
     let gateway = Gateway {
         guard: Guard::new(settings.record.clone()),
         settings: Arc::new(settings),
@@ -74,6 +85,9 @@ pub async fn serve(
         store,
         tls,
     };
-    http::server::serve(listener, Arc::new(gateway), pin!(stop)).await;
-    lifecycle.abort();
+    Box::pin(async move {
+        let lifecycle = tokio::spawn(store::lifecycle::run(gateway.store.own_session()));
+        http::server::serve(listener, monitoring, Arc::new(gateway), stop).await;
+        lifecycle.abort();
+    })
 }

@@ -16,7 +16,7 @@ pub struct Settings {
     pub region: String,
     /// The names of this gateway below which each bucket has a name of its own: `photos.localhost`. Default: `localhost`.
     pub domains: Vec<String>,
-    /// The most connections. Default: 4,000.
+    /// The most connections, if the limit of open files allows them. Default: 4,000.
     pub connections: usize,
     /// The most memory for content on its way, in bytes. Default: 256 MiB.
     pub memory: u64,

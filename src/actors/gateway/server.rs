@@ -13,10 +13,8 @@ use minfs_proto::v1::file_system_server::FileSystemServer;
 use minfs_security::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tonic::server::NamedService;
-use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
-use tonic_reflection::server::Builder as Reflection;
 
 use super::admission::{ClientAdmission, MAX_REQUEST_BYTES};
 use super::backend::Backend;
@@ -24,7 +22,9 @@ use super::files::{self, FileService};
 use super::guard::Guarded;
 use super::operators::OperatorService;
 use super::service::MetaService;
-use crate::connections::{self, Capacity, ConnectionLimits, FairBudget, Limited, ResponseLimits, Threads};
+use crate::connections::{
+    ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
+};
 
 /// The contract's service, as tonic serves it.
 pub(super) type ContractService = MetaServerServiceServer<MetaService>;
@@ -39,6 +39,9 @@ const SPARE_STREAMS: u32 = 1024;
 /// HTTP/2 flow control: bytes on their way to this server. Only block reports are larger, and DataServers are near.
 const STREAM_WINDOW: u32 = 128 << 10;
 const CONNECTION_WINDOW: u32 = 256 << 10;
+
+/// The smallest that HTTP/2 allows, because there are many connections.
+const MAX_FRAME: u32 = 16 << 10;
 
 /// After which silence the server sends a ping, and how long the client may take to answer. This finds clients that
 /// vanished without closing their connection.
@@ -80,11 +83,11 @@ pub(super) fn serve(
     calls: Calls,
     (listener, for_old_clients): (TcpListener, Option<(TcpListener, OldClients)>),
     threads: Threads,
-    stop: impl Future<Output = ()> + Clone,
+    stop: impl Future<Output = ()> + Clone + Send + 'static,
 ) -> Result<impl Future<Output = ()>, tonic_reflection::server::Error> {
     let settings = &backend.settings;
     let tls = settings.tls.clone();
-    let limits = connection_limits(settings.connections, settings.max_in_flight);
+    let limits = connection_limits(settings.max_in_flight);
     let timeout = settings.request_timeout;
     let admission = ClientAdmission::new(settings.max_in_flight, timeout);
     let of_health = ClientAdmission::new(MAX_HEALTH_CALLS, timeout);
@@ -101,30 +104,45 @@ pub(super) fn serve(
     let operators = Guarded::new(operators, &backend);
     let described = Guarded::new(reflection().build_v1()?, &backend);
     let described_for_old = Guarded::new(reflection().build_v1alpha()?, &backend);
-    let routes = Routes::new(Measured::new(Limited::new(contract, admission.clone()), &calls))
-        .add_service(Measured::new(
+    let routes = Routes::default()
+        .with(Measured::new(Limited::new(contract, admission.clone()), &calls))
+        .with(Measured::new(
             Limited::new(file_system, admission.clone()),
             &calls,
         ))
-        .add_service(Measured::new(Limited::new(operators, admission), &calls))
-        .add_service(Limited::new(health, of_health))
-        .add_service(Limited::new(described, of_reflection.clone()))
-        .add_service(Limited::new(described_for_old, of_reflection));
+        .with(Measured::new(Limited::new(operators, admission), &calls))
+        .with(Limited::new(health, of_health))
+        .with(Limited::new(described, of_reflection.clone()))
+        .with(Limited::new(described_for_old, of_reflection));
+    let serve_on = |name, listener, tls, threads| {
+        let mut port = Port::new(
+            name,
+            listener,
+            settings.connections.served,
+            &settings.connection_metrics,
+        );
+        (port.excess, port.threads) = (settings.connections.excess, threads);
+        port.serve(
+            Grpc::new(tls, routes.clone(), limits.clone()),
+            Box::pin(stop.clone()),
+        )
+    };
     let old = for_old_clients.map(|(listener, old_clients)| {
-        let tls = tls.for_old_clients(old_clients);
-        let (routes, limits) = (routes.clone(), limits.clone());
-        connections::serve(listener, tls, routes, limits, Threads::none(), stop.clone())
+        serve_on(
+            "old_clients",
+            listener,
+            tls.for_old_clients(old_clients),
+            Threads::none(),
+        )
     });
-    let served = connections::serve(listener, tls, routes, limits, threads, stop);
+    let served = serve_on("clients", listener, tls, threads);
     Ok(async {
         join(served, OptionFuture::from(old)).await;
     })
 }
 
-fn connection_limits(connections: Capacity, max_in_flight: usize) -> ConnectionLimits {
+fn connection_limits(max_in_flight: usize) -> ConnectionLimits {
     ConnectionLimits {
-        connections: connections.served,
-        excess: connections.excess,
         excess_timeout: EXCESS_TIMEOUT,
         // One connection, such as that of an S3 gateway, may use the whole server, and still has streams for diagnostic calls.
         streams: u32::try_from(FairBudget::with_reserve(max_in_flight))
@@ -132,18 +150,11 @@ fn connection_limits(connections: Capacity, max_in_flight: usize) -> ConnectionL
             .saturating_add(SPARE_STREAMS),
         stream_window: STREAM_WINDOW,
         connection_window: CONNECTION_WINDOW,
+        max_frame: MAX_FRAME,
         keepalive: KEEPALIVE,
         preface_timeout: PREFACE_TIMEOUT,
         verify_timeout: None,
         response_timeout: RESPONSE_TIMEOUT,
-        responses: RESPONSES,
+        responses: Some(RESPONSES),
     }
-}
-
-fn reflection() -> Reflection<'static> {
-    let ours =
-        Reflection::configure().register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-    DESCRIPTORS
-        .into_iter()
-        .fold(ours, Reflection::register_encoded_file_descriptor_set)
 }

@@ -8,7 +8,7 @@ use minfs_security::old_clients::OldClients;
 use minfs_security::tickets::TicketOffice;
 use minfs_security::{Secrets, Tls};
 
-use crate::connections::Capacity;
+use crate::connections::{Capacity, ConnectionMetrics};
 
 /// The settings of the gateway.
 #[derive(Clone, Debug)]
@@ -31,6 +31,8 @@ pub struct GatewaySettings {
     pub max_in_flight: usize,
     /// How many connections are served, and how many more are refused with a status.
     pub connections: Capacity,
+    /// Where they are counted.
+    pub connection_metrics: ConnectionMetrics,
     /// Requests that take so long are logged. `None`: they are not.
     pub slow_request: Option<Duration>,
     /// The number of replicas of new blocks.

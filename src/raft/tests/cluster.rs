@@ -14,9 +14,8 @@ use openraft::{RaftMetrics, ReadPolicy};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
-use tonic::service::Routes;
 
-use crate::connections::{Limited, Threads, serve};
+use crate::connections::{Grpc, Limited, Port, Routes};
 use crate::raft::admission::{PeerAdmission, connection_limits};
 use crate::raft::channels::{Channels, ConnectionClass};
 use crate::raft::config::{RaftSettings, openraft_config};
@@ -105,15 +104,9 @@ impl TestNode {
         let stopped = async {
             stopped.await.ok();
         };
-        let service = Routes::new(service);
-        tokio::spawn(serve(
-            listener,
-            minfs_security::Tls::off(),
-            service,
-            connection_limits(100),
-            Threads::none(),
-            stopped,
-        ));
+        let routes = Routes::default().with(service);
+        let grpc = Grpc::new(minfs_security::Tls::off(), routes, connection_limits(100));
+        tokio::spawn(Port::new("raft", listener, 100, &Default::default()).serve(grpc, Box::pin(stopped)));
         raft.run();
         TestNode {
             dir,

@@ -13,12 +13,11 @@ use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::log_id;
-use crate::connections::{ConnectionLimits, Threads, serve};
-use crate::raft::admission::connection_limits;
+use super::serve_without_admission;
+use crate::connections::Routes;
 use crate::raft::channels::Channels;
 use crate::raft::identity::{ClusterId, Identity};
 use crate::raft::network::{Network, PeerClient};
@@ -104,17 +103,10 @@ async fn heartbeats_use_one_stream_until_it_closes_or_one_is_not_answered() {
     let raft_addr = listener.local_addr().unwrap().to_string();
     let follower = Follower::default();
     let streams = || follower.streams.load(Ordering::Relaxed);
-    tokio::spawn(serve(
+    serve_without_admission(
         listener,
-        minfs_security::Tls::off(),
-        Routes::new(RaftServiceServer::new(follower.clone())),
-        ConnectionLimits {
-            verify_timeout: None,
-            ..connection_limits(100)
-        },
-        Threads::none(),
-        std::future::pending(),
-    ));
+        Routes::default().with(RaftServiceServer::new(follower.clone())),
+    );
     let node = Node {
         name: "follower".into(),
         raft_addr,

@@ -16,8 +16,22 @@ mod space;
 mod stopping;
 
 use bytes::Bytes;
+use tokio::net::TcpListener;
 
+use super::admission::connection_limits;
 use super::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
+use crate::connections::{ConnectionLimits, Grpc, Port, Routes};
+
+/// Serves as a peer does, but without the admission layer that marks connections as verified.
+fn serve_without_admission(listener: TcpListener, routes: Routes) {
+    let limits = ConnectionLimits {
+        verify_timeout: None,
+        ..connection_limits(100)
+    };
+    let grpc = Grpc::new(minfs_security::Tls::off(), routes, limits);
+    let port = Port::new("raft", listener, 100, &Default::default());
+    tokio::spawn(port.serve(grpc, Box::pin(std::future::pending())));
+}
 
 fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId {

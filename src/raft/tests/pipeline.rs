@@ -16,12 +16,11 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::serve_without_admission;
 use super::{batch, log_id};
-use crate::connections::{ConnectionLimits, Threads, serve};
-use crate::raft::admission::connection_limits;
+use crate::connections::Routes;
 use crate::raft::channels::{Channels, MAX_MESSAGE_BYTES};
 use crate::raft::convert::ToProto;
 use crate::raft::identity::{ClusterId, Identity};
@@ -100,19 +99,7 @@ async fn scene() -> Scene {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let raft_addr = listener.local_addr().unwrap().to_string();
     let service = RaftServiceServer::new(follower).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    // This server has no admission layer that marks connections as verified.
-    let bounds = ConnectionLimits {
-        verify_timeout: None,
-        ..connection_limits(100)
-    };
-    tokio::spawn(serve(
-        listener,
-        minfs_security::Tls::off(),
-        Routes::new(service),
-        bounds,
-        Threads::none(),
-        std::future::pending(),
-    ));
+    serve_without_admission(listener, Routes::default().with(service));
     let node = Node {
         name: "follower".into(),
         raft_addr,

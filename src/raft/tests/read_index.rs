@@ -12,12 +12,11 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::cluster::{LONG, TestNode};
-use crate::connections::{ConnectionLimits, Threads, serve};
-use crate::raft::admission::connection_limits;
+use super::serve_without_admission;
+use crate::connections::Routes;
 use crate::raft::convert::{AppendOutcome, FromProto, Span, ToProto};
 use crate::raft::identity::ClusterId;
 use crate::raft::types::{EntryPayload, Node, TypeConfig};
@@ -40,16 +39,10 @@ impl Follower {
     async fn start(&self, name: &str) -> Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let raft_addr = listener.local_addr().unwrap().to_string();
-        let limits = ConnectionLimits {
-            verify_timeout: None,
-            ..connection_limits(100)
-        };
-        let (tls, routes) = (
-            minfs_security::Tls::off(),
-            Routes::new(RaftServiceServer::new(self.clone())),
+        serve_without_admission(
+            listener,
+            Routes::default().with(RaftServiceServer::new(self.clone())),
         );
-        let forever = std::future::pending();
-        tokio::spawn(serve(listener, tls, routes, limits, Threads::none(), forever));
         Node {
             name: name.to_owned(),
             raft_addr,

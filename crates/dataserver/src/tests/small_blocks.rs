@@ -4,7 +4,9 @@ use bytes::Bytes;
 use futures::stream;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::*;
+use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
 use minfs_security::Tls;
+use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint};
 

@@ -90,14 +90,14 @@ pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Resu
     Ok(())
 }
 
-/// The operation of a request, if the gateway understands all of its query and its headers.
-pub(crate) fn admit(
+/// The operation that a request names.
+pub(crate) fn operation_of(
     method: &Method,
     level: Level,
     uri: &Uri,
     headers: &HeaderMap,
-) -> S3Result<&'static Operation> {
-    let parameters: Vec<_> = parameters_of(uri).collect();
+) -> Option<&'static Operation> {
+    let parameters: Vec<_> = parameters_of(uri).take(MAX_PARAMETERS).collect();
     let is_there = |selector: &&str| match selector.starts_with("x-amz-") {
         true => headers.contains_key(*selector),
         false => parameters
@@ -107,7 +107,17 @@ pub(crate) fn admit(
     let mut possible = OPERATIONS
         .iter()
         .filter(|operation| operation.level == level && operation.method == method);
-    let Some(operation) = possible.find(|operation| operation.selectors.iter().all(is_there)) else {
+    possible.find(|operation| operation.selectors.iter().all(is_there))
+}
+
+/// The operation of a request, if the gateway understands all of its query and its headers.
+pub(crate) fn admit(
+    method: &Method,
+    level: Level,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> S3Result<&'static Operation> {
+    let Some(operation) = operation_of(method, level, uri, headers) else {
         let path = uri.path_and_query().map_or("", |path| path.as_str());
         return Err(match *method {
             Method::POST => s3_error!(NotImplemented, "MinFS does not implement POST {path}"),

@@ -18,7 +18,8 @@
 //! 14. `service`: the way from the signature to the handler
 //! 15. `answers`: completes errors
 //! 16. `unread`: content that is refused
-//! 17. `server`: connections within limits
+//! 17. `monitoring`: metrics, and whether the gateway can serve
+//! 18. `server`: the ports, and the limits of their connections
 
 mod admission;
 mod answers;
@@ -31,6 +32,7 @@ pub(crate) mod gateway;
 pub(crate) mod guard;
 mod host;
 pub mod keys;
+mod monitoring;
 pub(crate) mod operations;
 pub(crate) mod server;
 mod service;

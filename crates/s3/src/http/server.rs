@@ -1,240 +1,165 @@
-//! HTTP connections within limits.
+//! The ports of a gateway, and what happens to each request before and after its service.
 //!
-//! A client may be slow, silent or hostile. It must send the headers of a request in [`HEADERS_WITHIN`], and a connection on
-//! which nothing moves for [`SILENT_FOR`] ends. When there are too many connections, the one ends that has been silent for
-//! longest; first those that have not proved who they are.
+//! A connection counts as verified from its first successful request on, unless it has ever sent a wrong key or signature.
+//! Unverified connections give way first when there are too many, and their requests wait while their address guesses secrets.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::future::poll_fn;
-use std::io;
-use std::net::IpAddr;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::{BoxFuture, OptionFuture};
 use http::{HeaderValue, Method, Request};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use minfs_daemon::connections::{Connection, ConnectionMetrics, Port, Protocol, Stop, WhenFull, http1};
+use minfs_security::Tls;
 use s3s::{Body, HttpResponse};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep};
 
+use crate::http::admission::operation_of;
 use crate::http::answers;
 use crate::http::caller::Caller;
 use crate::http::cors::{CrossOrigin, preflight};
+use crate::http::form::is_form;
 use crate::http::gateway::Gateway;
-use crate::http::host::other_region;
+use crate::http::host::{level_of, other_region};
+use crate::http::monitoring::{Monitor, PORT, Requests};
 use crate::http::service::Service;
 use crate::http::unread::close_if_unread;
 
-/// The time for the headers of a request, and for the pause between two requests.
-const HEADERS_WITHIN: Duration = Duration::from_secs(60);
-
-/// The longest time without a byte in any direction. An answer may take 30 s.
-const SILENT_FOR: Duration = Duration::from_secs(120);
-
-/// How long content that was refused is read at the end of a connection, altogether and without anything new.
-const LINGER: Duration = Duration::from_secs(30);
-const SILENT_AT_END: Duration = Duration::from_secs(2);
-
-/// The most bytes of a request's headers.
-const MAX_HEADERS: usize = 64 << 10;
+const LIMITS: http1::Limits = http1::Limits {
+    headers: Duration::from_secs(60),
+    // An answer may take 30 s.
+    silence: Duration::from_secs(120),
+    linger: Some(Duration::from_secs(30)),
+    keep_alive: true,
+};
 
 /// How long requests may take when the gateway stops.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
-/// The pause after a connection that could not be accepted. The usual reason is that no file descriptor is left.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-
-/// What is known about a connection.
-#[derive(Default)]
-struct Connection {
-    /// When something moved last, in milliseconds since the start.
-    moved: AtomicU64,
-    /// It has sent a request that was answered without an error.
-    is_trusted: AtomicBool,
-    /// It has sent a wrong key or signature, and is never trusted again.
-    has_guessed: AtomicBool,
-    end: Notify,
-}
-
-/// All connections by their numbers.
-#[derive(Default)]
-struct Connections {
-    all: Mutex<BTreeMap<u64, Arc<Connection>>>,
-}
-
-impl Connections {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Connection>>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Ends the connection that is needed least.
-    fn end_one(&self) {
-        let mut all = self.lock();
-        let rank = |connection: &Connection| {
-            (
-                connection.is_trusted.load(Ordering::Relaxed),
-                connection.moved.load(Ordering::Relaxed),
-            )
-        };
-        let least = all.iter().min_by_key(|(_, connection)| rank(connection));
-        if let Some(number) = least.map(|(number, _)| *number)
-            && let Some(connection) = all.remove(&number)
-        {
-            connection.end.notify_one();
-        }
-    }
-}
-
 /// Serves connections until `stop` completes. Then lets running requests finish.
 pub(crate) async fn serve(
     listener: TcpListener,
+    monitoring: Option<TcpListener>,
     gateway: Arc<Gateway>,
-    mut stop: Pin<&mut (dyn Future<Output = ()> + Send)>,
+    stop: BoxFuture<'_, ()>,
 ) {
-    let service = Service::new(&gateway);
-    let (connections, started) = (Arc::new(Connections::default()), Instant::now());
-    let tls = gateway
-        .tls
-        .clone()
-        .on_refusal(gateway.settings.record.of_connections());
-    let (stopping, stopped) = watch::channel(false);
-    let (mut tasks, mut number) = (JoinSet::new(), 0);
-    loop {
-        let accepted = tokio::select! {
-            () = &mut stop => break,
-            Some(_) = tasks.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, address) = match accepted {
-            Ok((stream, from)) => (stream, from.ip().to_canonical()),
-            Err(failure) => {
-                log::warn!("a connection could not be accepted: {failure}");
-                connections.end_one();
-                sleep(ACCEPT_RETRY).await;
-                continue;
-            }
-        };
-        // Small answers must not wait for more.
-        let _ = stream.set_nodelay(true);
-        if connections.lock().len() >= gateway.settings.connections {
-            connections.end_one();
+    let (connections, requests) = (ConnectionMetrics::default(), Arc::<Requests>::default());
+    let mut port = Port::new(PORT, listener, gateway.settings.connections, &connections);
+    port.when_full = WhenFull::Evict;
+    let monitor = Box::new(Monitor {
+        gateway: gateway.clone(),
+        requests: requests.clone(),
+        connections: connections.clone(),
+    });
+    let monitoring =
+        monitoring.map(|listener| minfs_daemon::monitoring::serve(listener, monitor, connections));
+    let server = Server {
+        tls: gateway
+            .tls
+            .clone()
+            .on_refusal(gateway.settings.record.of_connections()),
+        service: Service::new(&gateway),
+        gateway,
+        requests,
+    };
+    let stop = stop.shared();
+    let stopping = async {
+        // Monitoring ends first, so that load balancers send no more requests.
+        tokio::select! {
+            () = stop.clone() => {}
+            Some(()) = OptionFuture::from(monitoring) => {}
         }
-        number += 1;
-        let connection = Arc::new(Connection::default());
-        connections.lock().insert(number, connection.clone());
-        let (tls, of_socket) = (tls.clone(), connection.clone());
-        let (connections, stopped) = (connections.clone(), stopped.clone());
-        let handler = Handler {
-            address,
-            service: service.clone(),
-            gateway: gateway.clone(),
-            connection,
-        };
-        tasks.spawn(async move {
-            let accepted = tokio::select! {
-                accepted = timeout(HEADERS_WITHIN, tls.accept_http(stream)) => accepted,
-                () = of_socket.end.notified() => return,
-            };
-            match accepted {
-                Ok(Ok(stream)) => {
-                    let socket = Socket::new(stream, of_socket, started);
-                    handler.serve(socket, stopped).await;
-                }
-                Ok(Err(failure)) => log::debug!("a connection was refused: {failure}"),
-                Err(_) => log::debug!("a connection was silent for {HEADERS_WITHIN:?}"),
-            }
-            connections.lock().remove(&number);
-        });
+        sleep(STOP_WITHIN).await;
+    };
+    tokio::select! {
+        () = port.serve(Arc::new(server), stop.clone().boxed()) => {}
+        () = stopping => log::warn!("some requests did not end within {STOP_WITHIN:?}"),
     }
-    drop(listener);
-    stopping.send_replace(true);
-    let finish = async { while tasks.join_next().await.is_some() {} };
-    if timeout(STOP_WITHIN, finish).await.is_err() {
-        log::warn!("some requests did not end within {STOP_WITHIN:?}");
+}
+
+/// What the connections of the port for S3 share.
+struct Server {
+    gateway: Arc<Gateway>,
+    service: Service,
+    tls: Tls,
+    requests: Arc<Requests>,
+}
+
+impl Protocol for Server {
+    fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        connection: Arc<Connection>,
+        stop: Stop,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let accepted = self.tls.accept_http(socket);
+            let Some(stream) = connection.handshake(LIMITS.headers, &stop, accepted).await else {
+                return;
+            };
+            let handler = Arc::new(Handler {
+                server: self,
+                connection: connection.clone(),
+                has_guessed: AtomicBool::new(false),
+            });
+            let answer: http1::Handler = Box::new(move |request| {
+                let handler = handler.clone();
+                Box::pin(async move {
+                    let answer = close_if_unread(request, |request| handler.count(request)).await;
+                    answer.map(http1::boxed)
+                })
+            });
+            http1::serve(stream, connection, stop, LIMITS, answer).await;
+        })
     }
 }
 
 /// Answers the requests of a connection.
-#[derive(Clone)]
 struct Handler {
-    address: IpAddr,
-    service: Service,
-    gateway: Arc<Gateway>,
+    server: Arc<Server>,
     connection: Arc<Connection>,
+    has_guessed: AtomicBool,
 }
 
 impl Handler {
-    async fn serve<S>(self, socket: Socket<S>, mut stopped: watch::Receiver<bool>)
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let answer = |request| {
-            let handler = self.clone();
-            async move { Ok::<_, Infallible>(close_if_unread(request, |request| handler.answer(request)).await) }.boxed()
+    async fn count(&self, request: Request<Body>) -> HttpResponse {
+        let (method, uri, headers) = (request.method(), request.uri(), request.headers());
+        let level = level_of(uri, headers, &self.server.gateway.settings);
+        let operation = match operation_of(method, level, uri, headers) {
+            _ if method == Method::OPTIONS => "Preflight",
+            _ if is_form(&request) => "PostObject",
+            Some(operation) => operation.name,
+            None => "Unknown",
         };
-        let mut serving = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADERS_WITHIN)
-            .max_buf_size(MAX_HEADERS)
-            .serve_connection(TokioIo::new(socket), service_fn(answer));
-        let mut is_stopping = false;
-        loop {
-            tokio::select! {
-                ended = poll_fn(|context| serving.poll_without_shutdown(context)) => match ended {
-                    Ok(()) => break,
-                    Err(failure) => {
-                        log::debug!("a connection ended early: {failure}");
-                        return;
-                    }
-                },
-                () = self.connection.end.notified() => return,
-                _ = stopped.wait_for(|stopped| *stopped), if !is_stopping => {
-                    is_stopping = true;
-                    Pin::new(&mut serving).graceful_shutdown();
-                }
-            }
-        }
-        let socket = serving.into_parts().io.into_inner();
-        tokio::select! {
-            () = linger(socket) => (),
-            () = self.connection.end.notified() => (),
-        }
+        let counted = self.server.requests.begin(operation);
+        let answer = self.answer(request).await;
+        counted.answered(answer.status());
+        answer
     }
 
     async fn answer(&self, request: Request<Body>) -> HttpResponse {
-        let (guard, connection) = (&self.gateway.guard, &self.connection);
-        if !connection.is_trusted.load(Ordering::Relaxed)
-            && let Err(failure) = guard.admit(self.address).await
+        let Server { gateway, service, .. } = &*self.server;
+        let (guard, connection, address) = (&gateway.guard, &self.connection, self.connection.address());
+        if !connection.is_verified()
+            && let Err(failure) = guard.admit(address).await
         {
             return refused(failure);
         }
         let began = Instant::now();
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let host = request.headers().get(http::header::HOST).cloned();
-        let caller = Caller::new(self.gateway.keys.clone());
+        let caller = Caller::new(gateway.keys.clone());
         let mut answer = if method == Method::OPTIONS {
-            preflight(&request, &self.gateway).await.unwrap_or_else(refused)
-        } else if let Some(corrected) = other_region(&request, &self.gateway.settings) {
+            preflight(&request, gateway).await.unwrap_or_else(refused)
+        } else if let Some(corrected) = other_region(&request, &gateway.settings) {
             corrected
         } else {
-            let origin = CrossOrigin::of(&request, &self.gateway);
-            let mut answer = self
-                .service
-                .answer(request, &caller)
-                .await
-                .unwrap_or_else(refused);
+            let origin = CrossOrigin::of(&request, gateway);
+            let mut answer = service.answer(request, &caller).await.unwrap_or_else(refused);
             if let Some(origin) = origin {
-                origin.allow(&self.gateway, answer.headers_mut()).await;
+                origin.allow(gateway, answer.headers_mut()).await;
             }
             answer
         };
@@ -244,16 +169,17 @@ impl Handler {
         if answer.status() == http::StatusCode::FORBIDDEN {
             let code = answers::code_of(&answer).unwrap_or_default();
             if guard
-                .forbidden((self.address, &caller), (method.as_str(), &path), &code, began)
+                .forbidden((address, &caller), (method.as_str(), &path), &code, began)
                 .await
             {
-                connection.has_guessed.store(true, Ordering::Relaxed);
-                connection.is_trusted.store(false, Ordering::Relaxed);
+                self.has_guessed.store(true, Ordering::Relaxed);
+                connection.mark_unverified();
             }
-        } else if answer.status().is_success() && method != Method::OPTIONS {
-            connection
-                .is_trusted
-                .store(!connection.has_guessed.load(Ordering::Relaxed), Ordering::Relaxed);
+        } else if answer.status().is_success()
+            && method != Method::OPTIONS
+            && !self.has_guessed.load(Ordering::Relaxed)
+        {
+            connection.mark_verified();
         }
         if let Ok(id) = HeaderValue::from_str(&id) {
             answer.headers_mut().insert("x-amz-request-id", id);
@@ -262,111 +188,10 @@ impl Handler {
     }
 }
 
-/// Ends a connection so that the client gets the last answer. A client may still be sending content that was refused. If that
-/// were not read, it would lose the answer.
-async fn linger<S: AsyncRead + AsyncWrite + Unpin>(mut socket: S) {
-    let mut nothing = vec![0; 16 << 10];
-    let read = async {
-        socket.shutdown().await?;
-        while timeout(SILENT_AT_END, socket.read(&mut nothing)).await?? > 0 {}
-        io::Result::Ok(())
-    };
-    let _ = timeout(LINGER, read).await;
-}
-
 fn refused(failure: s3s::S3Error) -> HttpResponse {
     failure.to_http_response().unwrap_or_else(|_| {
         let mut answer = HttpResponse::new(Body::empty());
         *answer.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
         answer
     })
-}
-
-/// A connection that ends when nothing moves for [`SILENT_FOR`].
-struct Socket<S> {
-    stream: S,
-    connection: Arc<Connection>,
-    started: Instant,
-    until: Pin<Box<Sleep>>,
-}
-
-impl<S> Socket<S> {
-    fn new(stream: S, connection: Arc<Connection>, started: Instant) -> Self {
-        let until = Box::pin(sleep(SILENT_FOR));
-        let mut socket = Self {
-            stream,
-            connection,
-            started,
-            until,
-        };
-        socket.moved();
-        socket
-    }
-
-    fn moved(&mut self) {
-        let now = Instant::now();
-        let since = (now - self.started).as_millis();
-        let since = u64::try_from(since).unwrap_or(u64::MAX);
-        // A timer that is set anew for each packet would cost more than the packet.
-        if self.connection.moved.swap(since, Ordering::Relaxed) / 1000 != since / 1000 {
-            self.until.as_mut().reset(now + SILENT_FOR);
-        }
-    }
-
-    /// Notes whether something moved. Fails if nothing has for too long.
-    fn watch<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        match result {
-            Poll::Ready(result) => {
-                self.moved();
-                Poll::Ready(result)
-            }
-            Poll::Pending => {
-                std::task::ready!(self.until.as_mut().poll(context));
-                Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
-            }
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.watch(context, read)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, data);
-        self.watch(context, written)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, data);
-        self.watch(context, written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
 }

@@ -465,6 +465,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
             served: 64,
             excess: 8,
         },
+        connection_metrics: Default::default(),
         slow_request: None,
         replication: 3,
         min_write_replicas: 2,

@@ -1,6 +1,7 @@
 //! Clients that misbehave, over real sockets. A test waits until the server closes a bad connection, and then checks
 //! that a good one is still served.
 
+mod eviction;
 mod large_answers;
 mod limits;
 mod responses;
@@ -8,18 +9,25 @@ mod shutdown;
 mod tls;
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::task::Context;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http_body::Frame;
-use std::pin::Pin;
+use minfs_security::Tls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
 use tonic::Status;
-use tonic::codegen::http::Request as HttpRequest;
-use tonic::codegen::{BoxFuture, http};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
 use super::*;
@@ -93,20 +101,19 @@ impl http_body::Body for Once {
 fn no_limits() -> ConnectionLimits {
     let long = Duration::from_secs(600);
     ConnectionLimits {
-        connections: 100,
-        excess: 0,
         streams: 10_000,
         stream_window: 64 << 10,
         connection_window: 64 << 10,
+        max_frame: 16 << 10,
         keepalive: (long, long),
         preface_timeout: long,
         verify_timeout: None,
         excess_timeout: long,
         response_timeout: long,
-        responses: ResponseLimits {
+        responses: Some(ResponseLimits {
             per_connection: 64 << 20,
             total: 64 << 20,
-        },
+        }),
     }
 }
 
@@ -115,6 +122,7 @@ const SHORT: Duration = Duration::from_millis(200);
 struct TestServer {
     address: SocketAddr,
     permits: Arc<Semaphore>,
+    metrics: ConnectionMetrics,
     stop: Option<oneshot::Sender<()>>,
     done: tokio::task::JoinHandle<()>,
 }
@@ -123,29 +131,34 @@ const PERMITS: usize = 100_000;
 
 impl TestServer {
     async fn start(limits: ConnectionLimits) -> TestServer {
-        TestServer::start_on(Threads::none(), limits).await
+        TestServer::start_with(Tls::off(), 100, limits, |_| ()).await
     }
 
-    async fn start_on(threads: Threads, limits: ConnectionLimits) -> TestServer {
-        TestServer::start_with(Tls::off(), threads, limits).await
-    }
-
-    async fn start_with(tls: Tls, threads: Threads, limits: ConnectionLimits) -> TestServer {
+    async fn start_with(
+        tls: Tls,
+        connections: usize,
+        limits: ConnectionLimits,
+        set_up: impl FnOnce(&mut Port),
+    ) -> TestServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let permits = Arc::new(Semaphore::new(PERMITS));
-        let routes = Routes::new(TestService {
+        let routes = Routes::default().with(TestService {
             permits: permits.clone(),
         });
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async {
             let _ = stopped.await;
         };
+        let metrics = ConnectionMetrics::default();
+        let mut port = Port::new("test", listener, connections, &metrics);
+        set_up(&mut port);
         TestServer {
             address,
+            metrics,
             permits,
             stop: Some(stop),
-            done: tokio::spawn(serve(listener, tls, routes, limits, threads, stopped)),
+            done: tokio::spawn(port.serve(Grpc::new(tls, routes, limits), Box::pin(stopped))),
         }
     }
 
@@ -158,11 +171,7 @@ impl TestServer {
     }
 
     async fn h2_with(&self, builder: &h2::client::Builder) -> Client {
-        let (send, connection) = builder.handshake(self.tcp().await).await.unwrap();
-        Client {
-            send,
-            ended: tokio::spawn(connection),
-        }
+        Client::on(self.tcp().await, builder).await
     }
 
     async fn wait_for_permits(&self, free: usize) {
@@ -179,8 +188,8 @@ struct Client {
     ended: tokio::task::JoinHandle<Result<(), h2::Error>>,
 }
 
-fn request(what: &str) -> HttpRequest<()> {
-    HttpRequest::builder()
+fn request(what: &str) -> Request<()> {
+    Request::builder()
         .method("POST")
         .uri(format!("http://localhost/test/{what}"))
         .body(())
@@ -188,6 +197,14 @@ fn request(what: &str) -> HttpRequest<()> {
 }
 
 impl Client {
+    async fn on(socket: TcpStream, builder: &h2::client::Builder) -> Client {
+        let (send, connection) = builder.handshake(socket).await.unwrap();
+        Client {
+            send,
+            ended: tokio::spawn(connection),
+        }
+    }
+
     /// Calls the service and reads the whole response: headers, number of bytes, trailers.
     async fn call(
         &mut self,

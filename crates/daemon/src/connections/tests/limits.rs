@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[actix::test]
+#[tokio::test]
 async fn a_client_that_does_not_speak_http2_is_disconnected() {
     let server = TestServer::start(ConnectionLimits {
         preface_timeout: SHORT,
@@ -35,7 +35,7 @@ async fn a_client_that_does_not_speak_http2_is_disconnected() {
     );
 }
 
-#[actix::test]
+#[tokio::test]
 async fn a_client_that_does_not_answer_pings_is_disconnected() {
     let server = TestServer::start(ConnectionLimits {
         keepalive: (SHORT, SHORT),
@@ -62,14 +62,9 @@ async fn a_client_that_does_not_answer_pings_is_disconnected() {
     );
 }
 
-#[actix::test]
+#[tokio::test]
 async fn excess_connections_are_marked_and_further_ones_are_closed() {
-    let server = TestServer::start(ConnectionLimits {
-        connections: 2,
-        excess: 1,
-        ..no_limits()
-    })
-    .await;
+    let server = TestServer::start_with(Tls::off(), 2, no_limits(), |port| port.excess = 1).await;
     let excess = |answer: (http::HeaderMap, usize, _)| answer.0["excess"] == "true";
     let (mut first, mut second, mut third) = (server.h2().await, server.h2().await, server.h2().await);
     assert!(!excess(first.call("1").await.unwrap()));
@@ -89,15 +84,13 @@ async fn excess_connections_are_marked_and_further_ones_are_closed() {
     }
 }
 
-#[actix::test]
+#[tokio::test]
 async fn an_excess_connection_is_closed_after_its_timeout() {
-    let server = TestServer::start(ConnectionLimits {
-        connections: 1,
-        excess: 1,
+    let limits = ConnectionLimits {
         excess_timeout: SHORT,
         ..no_limits()
-    })
-    .await;
+    };
+    let server = TestServer::start_with(Tls::off(), 1, limits, |port| port.excess = 1).await;
     let mut served = server.h2().await;
     assert_eq!(served.call("1").await.unwrap().1, 1);
     let mut excess = server.h2().await;
@@ -107,7 +100,7 @@ async fn an_excess_connection_is_closed_after_its_timeout() {
     assert_eq!(served.call("1").await.unwrap().1, 1);
 }
 
-#[actix::test]
+#[tokio::test]
 async fn a_connection_that_is_not_verified_is_closed_after_its_timeout() {
     let server = TestServer::start(ConnectionLimits {
         verify_timeout: Some(SHORT),
@@ -123,7 +116,7 @@ async fn a_connection_that_is_not_verified_is_closed_after_its_timeout() {
     assert_eq!(peer.call("1").await.unwrap().1, 1);
 }
 
-#[actix::test]
+#[tokio::test]
 async fn too_many_stream_resets_close_the_connection() {
     let server = TestServer::start(no_limits()).await;
     let mut client = server.tcp().await;

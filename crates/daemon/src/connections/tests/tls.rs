@@ -31,12 +31,11 @@ async fn encrypted(server: &TestServer, tls: &Tls) -> Stream {
 async fn a_handshake_that_never_ends_costs_a_place_for_a_bounded_time_and_delays_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let limits = ConnectionLimits {
-        connections: 2,
         preface_timeout: Duration::from_secs(2),
         ..no_limits()
     };
     let server = tls(dir.path(), Role::MetaServer, "meta-1");
-    let server = TestServer::start_with(server, Threads::none(), limits).await;
+    let server = TestServer::start_with(server, 2, limits, |_| ()).await;
     let user = tls(dir.path(), Role::User, "ann");
 
     // The beginning of a handshake: a record of 256 bytes, of which nothing comes.
@@ -51,8 +50,6 @@ async fn a_handshake_that_never_ends_costs_a_place_for_a_bounded_time_and_delays
     assert!(answer.await.is_ok());
 
     // Both places are taken. One is free again when the handshake has taken too long.
-    let mut refused = server.tcp().await;
-    closed(&mut refused).await;
     closed(&mut silent).await;
     let (mut send, connection) = h2::client::handshake(encrypted(&server, &user).await)
         .await
@@ -68,7 +65,7 @@ async fn a_handshake_that_never_ends_costs_a_place_for_a_bounded_time_and_delays
 async fn a_connection_that_must_be_encrypted_gets_an_answer_that_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let server = tls(dir.path(), Role::MetaServer, "meta-1");
-    let server = TestServer::start_with(server, Threads::none(), no_limits()).await;
+    let server = TestServer::start_with(server, 100, no_limits(), |_| ()).await;
     let mut client = server.h2().await;
     let (headers, _, _) = client.call("3").await.unwrap();
     assert_eq!(headers.get("grpc-status").unwrap(), "16");

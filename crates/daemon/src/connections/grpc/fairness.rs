@@ -79,8 +79,8 @@ impl FairBudget {
             || (total <= Self::with_reserve(self.size) && held() + more <= self.size / GUARANTEED)
     }
 
-    #[cfg(test)]
-    pub(crate) fn taken(&self) -> usize {
+    /// How much is taken now.
+    pub fn taken(&self) -> usize {
         self.lock().total
     }
 }

@@ -127,10 +127,10 @@ pub(super) struct ResponseBody {
 }
 
 impl ResponseBody {
-    pub(super) fn new(body: Body, connection: &PerConnection, permit: Option<UntilSent>) -> Self {
+    pub(super) fn new(body: Body, connection: PerConnection, permit: Option<UntilSent>) -> Self {
         ResponseBody {
             body,
-            connection: connection.clone(),
+            connection,
             permit,
             refused: false,
         }
@@ -224,7 +224,8 @@ mod tests {
             per_connection: 2 * KIB,
             total: 3 * KIB,
         });
-        let response = |connection: &PerConnection| ResponseBody::new(Body::empty(), connection, None);
+        let response =
+            |connection: &PerConnection| ResponseBody::new(Body::empty(), connection.clone(), None);
         let (one, other) = (all.connection(), all.connection());
         let mut first = response(&one).count(Bytes::from(vec![7; KIB + 1])).unwrap();
         assert!(
@@ -255,7 +256,7 @@ mod tests {
         let permit = requests.clone().try_acquire_owned().unwrap();
         let response = ResponseBody::new(
             Body::empty(),
-            &connection,
+            connection,
             Some(UntilSent::new(permit, Tenant::default())),
         );
         let bytes = response.count(Bytes::from_static(b"bytes")).unwrap();

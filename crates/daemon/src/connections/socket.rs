@@ -1,7 +1,4 @@
 //! The socket of a connection, encrypted or not. It records what the connection's timeouts need to know.
-//!
-//! Invariant: while the client reads nothing, the server reads nothing from it. Else responses that need no permit
-//! (refusals, acknowledgements of pings) pile up behind the full socket.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use minfs_security::Stream;
@@ -19,11 +17,13 @@ use super::Connection;
 /// The length of the HTTP/2 client preface. h2 checks its content.
 const PREFACE_BYTES: u64 = 24;
 
-/// What a connection has received, and whether its socket takes more. The socket writes it, the timeouts read it.
+/// What a connection has received, when a byte moved last, and whether its socket takes more. The socket writes it, the timeouts read it.
 #[derive(Debug)]
 pub(super) struct Progress {
     opened: Instant,
     received: AtomicU64,
+    /// Microseconds after `opened`.
+    moved: AtomicU64,
     /// Milliseconds after `opened`, plus 1. 0: the socket took the last write.
     blocked_since: AtomicU64,
 }
@@ -33,6 +33,7 @@ impl Progress {
         Progress {
             opened: Instant::now(),
             received: AtomicU64::new(0),
+            moved: AtomicU64::new(0),
             blocked_since: AtomicU64::new(0),
         }
     }
@@ -40,6 +41,16 @@ impl Progress {
     /// Whether the client has sent as many bytes as the HTTP/2 preface has.
     pub(super) fn received_preface(&self) -> bool {
         self.received.load(Ordering::Relaxed) >= PREFACE_BYTES
+    }
+
+    pub(super) fn moved(&self) {
+        let after = u64::try_from(self.opened.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.moved.store(after, Ordering::Relaxed);
+    }
+
+    /// When a byte was last read or written.
+    pub(super) fn last_moved(&self) -> Instant {
+        self.opened + Duration::from_micros(self.moved.load(Ordering::Relaxed))
     }
 
     /// Since when the socket is full: the client reads nothing.
@@ -69,6 +80,11 @@ impl Progress {
 pub(super) struct Socket {
     stream: Stream,
     connection: Arc<Connection>,
+    /// Bytes that were read from `stream` already. They come first.
+    pub(super) begun: Bytes,
+    /// While the client reads nothing, the server reads nothing from it. Else responses that need no permit (refusals,
+    /// acknowledgements of pings) pile up behind the full socket. Not for bulk data, which keep the socket full.
+    pub(super) pauses_reads: bool,
     /// The task to wake when the socket takes writes again: it tried to read meanwhile.
     reader: Option<Waker>,
 }
@@ -78,12 +94,19 @@ impl Socket {
         Socket {
             stream,
             connection,
+            begun: Bytes::new(),
+            pauses_reads: false,
             reader: None,
         }
     }
 
     fn wrote(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        self.connection.progress.wrote(written.is_ready());
+        let Connection { progress, table, .. } = &*self.connection;
+        progress.wrote(written.is_ready());
+        if let Poll::Ready(Ok(bytes)) = written {
+            progress.moved();
+            table.counts.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
         if written.is_ready()
             && let Some(reader) = self.reader.take()
         {
@@ -99,17 +122,20 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.connection.progress.is_blocked() {
+        if self.pauses_reads && self.connection.progress.is_blocked() {
             self.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        match self.begun.len() {
+            0 => ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?,
+            begun => buf.put_slice(&self.begun.split_to(begun.min(buf.remaining()))),
+        }
         let read = (buf.filled().len() - before) as u64;
-        self.connection
-            .progress
-            .received
-            .fetch_add(read, Ordering::Relaxed);
+        let Connection { progress, table, .. } = &*self.connection;
+        progress.moved();
+        progress.received.fetch_add(read, Ordering::Relaxed);
+        table.counts.received.fetch_add(read, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }

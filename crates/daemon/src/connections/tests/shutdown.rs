@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[actix::test]
+#[tokio::test]
 async fn a_stopping_server_refuses_new_connections_and_finishes_open_requests() {
     let mut server = TestServer::start(no_limits()).await;
     let mut client = server.h2().await;
@@ -25,10 +25,11 @@ fn threads_named(name: &str) -> usize {
     names.filter(|found| found.starts_with(name)).count()
 }
 
-#[actix::test]
+#[tokio::test]
 async fn threads_serve_connections_in_turn_and_end_after_the_last_response() {
     let threads = Threads::start(2, "in-turn").unwrap();
-    let mut server = TestServer::start_on(threads, no_limits()).await;
+    let mut server =
+        TestServer::start_with(Tls::off(), 100, no_limits(), |port| port.threads = threads).await;
     let mut served = Vec::new();
     let mut clients = Vec::new();
     for _ in 0..4 {

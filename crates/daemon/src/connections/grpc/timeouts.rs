@@ -1,9 +1,9 @@
 //! The timeouts of one connection. They do no input or output: they read the connection's state and the time that
 //! the caller gives.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::responses::PerConnection;
 use super::{Connection, ConnectionLimits};
 
 /// How long a connection may stay open after the server has sent GOAWAY.
@@ -25,18 +25,23 @@ pub(super) struct Timeouts {
     preface: Option<Instant>,
     verification: Option<Instant>,
     excess: Option<Instant>,
+    /// `None` from when `excess` is set.
+    excess_timeout: Option<Duration>,
     after_goaway: Option<Instant>,
-    /// The end of the present period of [`PerConnection::next_period`](super::responses::PerConnection::next_period).
+    /// The end of the present period of [`PerConnection::next_period`].
     response_period: Option<Instant>,
     response_timeout: Duration,
+    responses: Option<PerConnection>,
 }
 
 impl Timeouts {
-    pub(super) fn new(limits: &ConnectionLimits, excess: bool, now: Instant) -> Self {
+    pub(super) fn new(limits: &ConnectionLimits, responses: Option<PerConnection>, now: Instant) -> Self {
         Timeouts {
             preface: Some(now + limits.preface_timeout),
             verification: limits.verify_timeout.map(|time| now + time),
-            excess: excess.then(|| now + limits.excess_timeout),
+            excess: None,
+            excess_timeout: Some(limits.excess_timeout),
+            responses,
             after_goaway: None,
             response_period: None,
             response_timeout: limits.response_timeout,
@@ -48,8 +53,13 @@ impl Timeouts {
         if self.preface.is_some() && connection.progress.received_preface() {
             self.preface = None;
         }
-        if self.verification.is_some() && connection.verified.load(Ordering::Relaxed) {
+        if self.verification.is_some() && connection.is_verified() {
             self.verification = None;
+        }
+        if connection.is_excess()
+            && let Some(time) = self.excess_timeout.take()
+        {
+            self.excess = Some(now + time);
         }
         let blocked = connection
             .progress
@@ -63,21 +73,18 @@ impl Timeouts {
             self.after_goaway = Some(now + GOAWAY_TIMEOUT);
             return Action::GoAway;
         }
-        match self.response_period {
-            None if connection.responses.any_unsent() => {
-                connection.responses.next_period();
+        match (&self.responses, self.response_period) {
+            (Some(responses), None) if responses.any_unsent() => {
+                responses.next_period();
                 self.response_period = Some(now + self.response_timeout);
             }
-            Some(end) if end <= now => {
-                if connection.responses.next_period() {
+            (Some(responses), Some(end)) if end <= now => {
+                if responses.next_period() {
                     return Action::Close;
                 }
-                self.response_period = connection
-                    .responses
-                    .any_unsent()
-                    .then(|| now + self.response_timeout);
+                self.response_period = responses.any_unsent().then(|| now + self.response_timeout);
             }
-            None | Some(_) => {}
+            _ => {}
         }
         let ends = [
             self.preface,

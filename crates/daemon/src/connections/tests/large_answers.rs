@@ -50,7 +50,7 @@ impl Service<Request<Body>> for Answers {
     }
 }
 
-#[actix::test]
+#[tokio::test]
 async fn a_large_answer_that_is_not_read_in_time_ends_and_a_small_one_does_not() {
     for (bytes, code) in [(1000, tonic::Code::Ok), (8 << 20, tonic::Code::DeadlineExceeded)] {
         let mut service = Limited::new(Answers(bytes, FairBudget::new(16 << 20)), NoTime);

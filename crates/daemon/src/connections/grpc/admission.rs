@@ -1,6 +1,6 @@
 //! Admission: the layer in front of a gRPC service that limits what each call may take.
 //!
-//! Both servers use it. Each brings its own [`AdmissionPolicy`]: the clients' port that of the gateway, the
+//! Both ports of a MetaServer use it. Each brings its own [`AdmissionPolicy`]: the clients' port that of the gateway, the
 //! peers' port that of `raft`.
 //!
 //! Invariants: a call that is refused is refused at once, before its message is read. A call that is admitted is
@@ -29,7 +29,7 @@ use super::responses::UntilSent;
 
 /// Decides which calls are admitted, and what each may take.
 pub trait AdmissionPolicy {
-    /// How long a client may take to read a large [`Encoded`](super::Encoded) response, which holds memory meanwhile.
+    /// How long a client may take to read a large [`Encoded`](super::encoded::Encoded) response, which holds memory meanwhile.
     const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Admits or refuses a call by its path, headers and extensions. The body is not read yet.

@@ -18,35 +18,39 @@ pub struct Capacity {
     pub excess: usize,
 }
 
-/// Raises this process's limit of open files as far as needed and allowed. Returns how many of `wanted` connections it
-/// can serve, and warns when these are fewer.
-pub fn capacity_for(wanted: usize) -> Capacity {
-    let open = raise_to(wanted as u64 + wanted as u64 / EXCESS_SHARE + RESERVED);
+/// Returns how many of `wanted` connections one port can serve, and warns when these are fewer. `what` names the port or its
+/// setting in the warning. Calls [`allow_open_files`].
+pub fn capacity_for(wanted: usize, what: &str) -> Capacity {
+    let open = allow_open_files();
     let capacity = capacity_within(wanted, open);
     if capacity.served < wanted {
         log::warn!(
-            "serving at most {} connections instead of {wanted} (server.max_connections): the system allows this process \
-             {open} open files; raise that limit (ulimit -n, LimitNOFILE)",
+            "serving at most {} connections instead of {wanted} ({what}): the system allows this process {open} open files; \
+             raise that limit (ulimit -n, LimitNOFILE)",
             capacity.served
         );
     }
     capacity
 }
 
-/// Raises the limit of open files to `needed`, or as far as the system allows. Returns the limit that now holds.
-fn raise_to(needed: u64) -> u64 {
-    let limit = getrlimit(Resource::Nofile);
+/// Raises this process's limit of open files as far as the system allows. Returns the limit that now holds.
+pub fn allow_open_files() -> u64 {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    // If this fails, the limit is as it was.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    open_files()
+}
+
+fn open_files() -> u64 {
     // `None` means no limit.
-    let soft = limit.current.unwrap_or(u64::MAX);
-    let possible = needed.min(limit.maximum.unwrap_or(u64::MAX));
-    let raised = Rlimit {
-        current: Some(possible),
-        maximum: limit.maximum,
-    };
-    match soft < possible && setrlimit(Resource::Nofile, raised).is_ok() {
-        true => possible,
-        false => soft,
-    }
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Whether the `connections` of all ports together leave this process too few descriptors for its own files.
+pub(super) fn open_files_are_short(connections: usize) -> bool {
+    let open = open_files();
+    connections as u64 > open - (RESERVED / 2).min(open / 2)
 }
 
 fn capacity_within(wanted: usize, open: u64) -> Capacity {
@@ -90,13 +94,11 @@ mod tests {
 
     #[test]
     fn the_limit_of_open_files_is_raised_as_far_as_allowed_and_never_lowered() {
-        let hard = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-        let soft = || getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let needed = (soft() + 1).min(hard);
-        assert_eq!((raise_to(needed), soft()), (needed, needed));
-        assert_eq!((raise_to(10), soft()), (needed, needed));
-        if hard < u64::MAX {
-            assert_eq!((raise_to(u64::MAX), soft()), (hard, hard));
-        }
+        let limit = getrlimit(Resource::Nofile);
+        let hard = limit.maximum.unwrap();
+        let current = Some(hard - 1);
+        setrlimit(Resource::Nofile, Rlimit { current, ..limit }).unwrap();
+        assert_eq!((allow_open_files(), open_files()), (hard, hard));
+        assert_eq!((capacity_for(10, "test").served, open_files()), (10, hard));
     }
 }

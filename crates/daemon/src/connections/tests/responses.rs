@@ -9,7 +9,7 @@ fn never_reads() -> h2::client::Builder {
     builder
 }
 
-#[actix::test]
+#[tokio::test]
 async fn an_unread_response_holds_its_permit_until_its_connection_is_closed() {
     let server = TestServer::start(ConnectionLimits {
         response_timeout: SHORT,
@@ -35,7 +35,7 @@ async fn an_unread_response_holds_its_permit_until_its_connection_is_closed() {
     assert_eq!(good.call("100000").await.unwrap().1, 100_000);
 }
 
-#[actix::test]
+#[tokio::test]
 async fn a_client_that_reads_slowly_stays_connected() {
     let server = TestServer::start(ConnectionLimits {
         response_timeout: SHORT,
@@ -49,13 +49,13 @@ async fn a_client_that_reads_slowly_stays_connected() {
     }
 }
 
-#[actix::test]
+#[tokio::test]
 async fn bytes_of_unread_responses_are_limited() {
     let server = TestServer::start(ConnectionLimits {
-        responses: ResponseLimits {
+        responses: Some(ResponseLimits {
             per_connection: 1 << 20,
             total: 2 << 20,
-        },
+        }),
         ..no_limits()
     })
     .await;
@@ -86,7 +86,7 @@ async fn assert_resource_exhausted(body: &mut h2::RecvStream) {
     assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
 }
 
-#[actix::test]
+#[tokio::test]
 async fn the_server_stops_reading_from_a_client_that_reads_nothing_and_then_closes() {
     let server = TestServer::start(ConnectionLimits {
         response_timeout: 4 * SHORT,

@@ -1,0 +1,112 @@
+//! HTTP/1.1 on a connection.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use minfs_security::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep_until, timeout};
+
+use super::connection::{Connection, Stop};
+use super::metrics::Reason;
+use super::socket::Socket;
+
+/// The most bytes of a request's headers.
+const MAX_HEADERS: usize = 64 << 10;
+
+/// How long a lingering connection waits for more content.
+const SILENT_AT_END: Duration = Duration::from_secs(2);
+
+/// The body of a response.
+pub type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// Erases the type of a body, so that hyper's server is compiled once.
+pub fn boxed(
+    body: impl http_body::Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+) -> Body {
+    body.map_err(io::Error::other).boxed_unsync()
+}
+
+/// Answers the requests of one connection.
+pub type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// How long a connection may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time for the headers of a request, and for the pause between two requests.
+    pub headers: Duration,
+    /// The longest time without a byte in any direction.
+    pub silence: Duration,
+    /// How long content that was refused is read at the end of a connection. `None`: requests have no content.
+    pub linger: Option<Duration>,
+    /// Whether a connection serves more than one request.
+    pub keep_alive: bool,
+}
+
+/// Serves one connection until it ends.
+pub fn serve(
+    stream: Stream,
+    connection: Arc<Connection>,
+    stop: Stop,
+    limits: Limits,
+    handler: Handler,
+) -> BoxFuture<'static, ()> {
+    let socket = TokioIo::new(Socket::new(stream, connection.clone()));
+    let service = service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
+    let mut serving = Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(limits.headers)
+        .max_buf_size(MAX_HEADERS)
+        .keep_alive(limits.keep_alive)
+        .serve_connection(socket, service);
+    Box::pin(async move {
+        let mut stopped = pin!(stop.requested().fuse());
+        let mut silent = pin!(silence(&connection, limits.silence));
+        let ended = loop {
+            tokio::select! {
+                biased;
+                () = &mut stopped => {}
+                ended = poll_fn(|cx| serving.poll_without_shutdown(cx)) => break ended,
+                () = &mut silent => return connection.closed_for(Reason::Timeout),
+            }
+            Pin::new(&mut serving).graceful_shutdown();
+        };
+        match (ended, limits.linger) {
+            (Ok(()), Some(limit)) => drop(timeout(limit, linger(serving.into_parts().io.into_inner())).await),
+            (Ok(()), None) => {}
+            (Err(error), _) if error.is_timeout() => connection.closed_for(Reason::Timeout),
+            (Err(error), _) => log::debug!("a connection ended early: {error}"),
+        }
+    })
+}
+
+/// Completes when no byte has moved for `limit`. A timer that is set anew for each packet would cost more than the packet.
+async fn silence(connection: &Connection, limit: Duration) {
+    while connection.progress.last_moved().elapsed() < limit {
+        sleep_until((connection.progress.last_moved() + limit).into()).await;
+    }
+}
+
+/// Ends a connection so that the client gets the last answer. A client may still be sending content that was refused. If that
+/// were not read, it would lose the answer.
+async fn linger(mut socket: Socket) -> io::Result<()> {
+    let mut nothing = vec![0; 16 << 10];
+    socket.shutdown().await?;
+    while timeout(SILENT_AT_END, socket.read(&mut nothing)).await?? > 0 {}
+    Ok(())
+}

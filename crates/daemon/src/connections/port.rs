@@ -1,0 +1,166 @@
+//! The accept loop.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{AbortHandle, Abortable, BoxFuture, select};
+use rustix::io::Errno;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use super::capacity::{capacity_for, open_files_are_short};
+use super::connection::{Connection, Stop};
+use super::metrics::{ConnectionMetrics, Counts};
+use super::table::{GRACE, Table, WhenFull};
+use super::threads::Threads;
+use crate::listener::BACKLOG;
+
+/// The pause after a failed accept, and while file descriptors are short.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Wakes all ports when file descriptors are short. These belong to the process, so the port that notices may not be the one
+/// that holds them.
+static SHORT_OF_FILES: Notify = Notify::const_new();
+
+/// What is spoken on a port.
+pub trait Protocol: Send + Sync + 'static {
+    /// Serves one connection until it ends. The future is dropped when the connection gives way to another one.
+    fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        connection: Arc<Connection>,
+        stop: Stop,
+    ) -> BoxFuture<'static, ()>;
+}
+
+/// A listener, and the limits on the number of its connections.
+pub struct Port {
+    listener: TcpListener,
+    connections: usize,
+    counts: Arc<Counts>,
+    /// How many more connections are accepted only to refuse their requests with a status. Default: none.
+    pub excess: usize,
+    /// How many connections may lack [`Connection::mark_verified`]. Default: all.
+    pub max_unverified: usize,
+    /// Default: [`WhenFull::Refuse`].
+    pub when_full: WhenFull,
+    /// The threads that serve the connections. Default: that of the accept loop.
+    pub threads: Threads,
+}
+
+impl Port {
+    /// A port that serves this many `connections`, or as many as the limit of open files allows. `name` is its label in
+    /// `metrics`.
+    pub fn new(
+        name: &'static str,
+        listener: TcpListener,
+        connections: usize,
+        metrics: &ConnectionMetrics,
+    ) -> Port {
+        // With a short queue, a burst costs each further client a second. If this fails, the queue is as it was.
+        let _ = rustix::net::listen(&listener, BACKLOG.into());
+        let connections = capacity_for(connections, &format!("port {name}")).served;
+        Port {
+            listener,
+            connections,
+            counts: metrics.add(name, connections),
+            excess: 0,
+            max_unverified: usize::MAX,
+            when_full: WhenFull::Refuse,
+            threads: Threads::none(),
+        }
+    }
+
+    /// Serves until `stop` completes, and then until every connection has ended. If the future is dropped, connections end
+    /// after the requests that are under way.
+    pub fn serve<'s>(self, protocol: Arc<dyn Protocol>, stop: BoxFuture<'s, ()>) -> BoxFuture<'s, ()> {
+        let (stopping, stopped) = watch::channel(());
+        let table = Table::new(
+            (self.connections, self.excess),
+            self.max_unverified,
+            self.when_full,
+            self.counts,
+        );
+        Box::pin(async move {
+            // The threads outlive the listener: new clients are refused at once, and the last requests are answered.
+            let threads = self.threads;
+            let acceptor = Acceptor {
+                listener: self.listener,
+                table: Arc::new(table),
+                protocol,
+                threads: &threads,
+                stop: Stop(stopped),
+            };
+            drop(select(stop, Box::pin(acceptor.run())).await);
+            // It fails when no connection is left.
+            let _ = stopping.send(());
+            stopping.closed().await;
+        })
+    }
+}
+
+struct Acceptor<'t> {
+    listener: TcpListener,
+    table: Arc<Table>,
+    protocol: Arc<dyn Protocol>,
+    threads: &'t Threads,
+    stop: Stop,
+}
+
+impl Acceptor<'_> {
+    async fn run(self) {
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.listener.accept() => accepted,
+                () = SHORT_OF_FILES.notified() => {
+                    self.table.shed();
+                    continue;
+                }
+            };
+            let is_short = match accepted {
+                Ok((socket, peer)) => {
+                    self.admit(socket, peer).await;
+                    if !open_files_are_short(Table::open_in_process()) {
+                        continue;
+                    }
+                    true
+                }
+                Err(error) => {
+                    self.table.counts.accept_failed();
+                    self.table
+                        .warn(format_args!("cannot accept connections: {error}"));
+                    matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE))
+                }
+            };
+            if is_short {
+                SHORT_OF_FILES.notify_waiters();
+                self.table.shed();
+            }
+            sleep(ACCEPT_RETRY).await;
+        }
+    }
+
+    /// Serves a new connection, or drops it when there is no place for it.
+    async fn admit(&self, socket: TcpStream, peer: SocketAddr) {
+        // Without it a small response waits until the client has acknowledged the one before.
+        if socket.set_nodelay(true).is_err() {
+            return; // the client has disconnected
+        }
+        let (abort, aborted) = AbortHandle::new_pair();
+        let connection = Arc::new(Connection::new(peer, self.table.clone(), abort));
+        let place = loop {
+            match (self.table.admit(&connection), self.table.when_full) {
+                (Some(place), _) => break place,
+                (None, WhenFull::Wait) => sleep(GRACE).await,
+                (None, WhenFull::Refuse | WhenFull::Evict) => return self.table.refused(),
+            }
+        };
+        let (protocol, stop) = (self.protocol.clone(), self.stop.clone());
+        self.threads.spawn(socket, async move |socket| {
+            let _held = (place, stop.clone());
+            let _ = Abortable::new(protocol.serve(socket, connection, stop), aborted).await;
+        });
+    }
+}
