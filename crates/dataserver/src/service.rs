@@ -147,6 +147,10 @@ impl Service {
             Some(Ok(_)) if self.liveness.skips(own_address, &others) => {
                 pipeline.add_failed(own_address, Failure::Hangs)
             }
+            // It was forwarded. Readers ask the DataServer first that the writer asked first.
+            Some(Ok(writer)) if metadata.replica_locations.is_empty() => {
+                pipeline.add_local(own_address, writer.uncached())
+            }
             Some(Ok(writer)) => pipeline.add_local(own_address, writer),
             Some(Err(e)) => match disk_failure(&e) {
                 // Refuse before the client sends data, so that it can choose another DataServer.

@@ -1,4 +1,4 @@
-//! Connections to DataServers, and one attempt to read or write one block.
+//! Connections to DataServers, and the time limits of an attempt to read or write one block.
 //!
 //! Invariant: every attempt ends. A DataServer has failed when it transfers no data for a while, or transfers
 //! a block too slowly.
@@ -8,23 +8,19 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::stream;
 use minfs_proto::address::InvalidAddress;
-use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock};
+use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::channel;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
-use minfs_proto::dfs::write_block_request::Content;
-use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 use super::blocks::DirectReads;
-use super::cutter::Payload;
 use super::small_blocks::SmallBlocks;
 use crate::Client;
 use crate::hangs::{self, HangDetector};
@@ -154,13 +150,10 @@ impl DataServers {
         }
     }
 
-    /// The replicas of a block in the order in which they are asked. Block `index` of a file starts with replica `index`, so that
-    /// the load is spread over all DataServers.
-    pub(super) fn replicas_to_read(&self, block: &Block, index: u64) -> Vec<String> {
+    /// The replicas of a block in the order in which they are asked. The first one has it in its page cache after a write. The
+    /// placement spreads first replicas evenly over the DataServers.
+    pub(super) fn replicas_to_read(&self, block: &Block) -> Vec<String> {
         let mut order = block.locations.clone();
-        if let Some(first) = index.checked_rem(order.len() as u64) {
-            order.rotate_left(usize::try_from(first).unwrap_or(0));
-        }
         self.failed_last(&mut order);
         order
     }
@@ -171,86 +164,6 @@ impl DataServers {
         addresses.sort_by_key(|addr| connections.get(addr).is_some_and(|connection| connection.failed));
     }
 
-    /// Sends a block to `addr`, which forwards it to the other `replicas`.
-    ///
-    /// # Errors
-    /// The message says what failed. The DataServer may have stored the block all the same.
-    pub(super) async fn write(
-        &self,
-        addr: &str,
-        block: &Block,
-        replicas: &[String],
-        payload: &Payload,
-    ) -> Result<WriteBlockResponse, String> {
-        self.client
-            .options()
-            .tls
-            .allow_old_data_servers(&block.old_locations);
-        let mut written = self.write_once(addr, block, replicas, payload).await;
-        if written.as_ref().is_err_and(|status| is_expired(status, block)) {
-            let renewed = self.client.renew_ticket(block).await;
-            let renewed = renewed.map_err(|error| error.to_string())?;
-            written = self.write_once(addr, &renewed, replicas, payload).await;
-        }
-        written.map_err(|status| describe(&status))
-    }
-
-    async fn write_once(
-        &self,
-        addr: &str,
-        Block { id, ticket, .. }: &Block,
-        replicas: &[String],
-        Payload { data, crc32c }: &Payload,
-    ) -> Result<WriteBlockResponse, Status> {
-        let (block_id, crc32c) = (*id, *crc32c);
-        let invalid = |error: InvalidAddress| Status::invalid_argument(error.to_string());
-        if data.len() <= MAX_BLOCK_BYTES
-            && let Some(small_blocks) = self.small_blocks(addr).map_err(invalid)?
-        {
-            let block = NewBlock {
-                id: block_id,
-                replicas: replicas.to_vec(),
-                crc32c,
-                data: data.clone(),
-                ticket: ticket.clone(),
-            };
-            match small_blocks.write(block, self.stall).await {
-                Some(answer) => return answer,
-                None => self.old.add(addr),
-            }
-        }
-        let length = data.len() as u64;
-        let _permit = self.single_call(length).await;
-        let metadata = WriteBlockMetadata {
-            block_id,
-            replica_locations: replicas.to_vec(),
-            length: Some(length),
-            crc32c: Some(crc32c),
-            ticket: ticket.clone(),
-        };
-        let data = data.clone();
-        let chunks = (0..data.len())
-            .step_by(CHUNK)
-            .map(move |at| Content::ChunkData(data.slice(at..data.len().min(at + CHUNK))));
-        let (moved, movement) = watch::channel(());
-        let messages = std::iter::once(Content::Metadata(metadata))
-            .chain(chunks)
-            .map(move |content| {
-                let _ = moved.send(());
-                WriteBlockRequest {
-                    content: Some(content),
-                }
-            });
-        let mut server = self.connected(addr).map_err(invalid)?;
-        let sent = self.while_progressing(movement, async move {
-            server.write_block(stream::iter(messages)).await
-        });
-        match within_limit(self.stall, length, sent).await {
-            Ok(answer) => answer.map(Response::into_inner),
-            Err(late) => Err(Status::deadline_exceeded(late)),
-        }
-    }
-
     /// The direct reads from `addr`.
     pub(super) fn direct_reads(&self, addr: &str) -> Result<Arc<DirectReads>, InvalidAddress> {
         self.with_connection(addr, |connection| connection.direct_reads.clone())
@@ -258,33 +171,6 @@ impl DataServers {
 
     pub(super) fn stalled(&self) -> String {
         format!("no data was transferred for {:?}", self.stall)
-    }
-
-    /// Waits for `call` while chunks are being sent. After the last chunk it waits for two stall times: the
-    /// receiver may first need one to give up another replica.
-    async fn while_progressing<T>(
-        &self,
-        mut movement: watch::Receiver<()>,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        tokio::pin!(call);
-        loop {
-            let progress = tokio::select! {
-                answer = &mut call => return answer,
-                progress = timeout(self.stall, movement.changed()) => progress,
-            };
-            match progress {
-                Ok(Ok(())) => (),
-                // All chunks are sent; only the answer is missing.
-                Ok(Err(_)) => {
-                    let limit = self.stall * 2;
-                    return timeout(limit, call).await.unwrap_or_else(|_| {
-                        Err(Status::deadline_exceeded(format!("no answer for {limit:?}")))
-                    });
-                }
-                Err(_) => return Err(Status::deadline_exceeded(self.stalled())),
-            }
-        }
     }
 }
 
@@ -308,11 +194,6 @@ pub(super) fn time_limit(stall: Duration, length: u64) -> Duration {
 
 pub(super) fn wrong_length(block_id: u64, got: &str, length: u64) -> ReadFailure {
     ReadFailure::Corrupt(format!("block {block_id} has {got}{length} bytes"))
-}
-
-/// Whether a DataServer refused the ticket of a block only for its age.
-fn is_expired(status: &Status, block: &Block) -> bool {
-    status.code() == Code::Unauthenticated && !block.ticket.is_empty()
 }
 
 pub(super) fn read_failure(status: &Status) -> ReadFailure {

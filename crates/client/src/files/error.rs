@@ -30,6 +30,26 @@ pub enum TransferError {
     Damaged(String),
 }
 
+impl From<TransferError> for io::Error {
+    fn from(error: TransferError) -> Self {
+        let kind = match &error {
+            TransferError::Local { source, .. } => source.kind(),
+            TransferError::Damaged(_) => io::ErrorKind::InvalidData,
+            TransferError::Meta(Error::Denied(_)) => io::ErrorKind::PermissionDenied,
+            other => match other.reason() {
+                Some(Reason::NotFound) => io::ErrorKind::NotFound,
+                Some(Reason::AlreadyExists) => io::ErrorKind::AlreadyExists,
+                Some(Reason::InvalidArgument) => io::ErrorKind::InvalidInput,
+                Some(Reason::IsADirectory) => io::ErrorKind::IsADirectory,
+                Some(Reason::NotADirectory) => io::ErrorKind::NotADirectory,
+                Some(Reason::QuotaExceeded) => io::ErrorKind::QuotaExceeded,
+                _ => io::ErrorKind::Other,
+            },
+        };
+        io::Error::new(kind, error)
+    }
+}
+
 impl TransferError {
     /// Why the transfer was refused, as [`Error::reason`] says it. [`TransferError::Changed`] is
     /// [`Reason::ConditionFailed`].
@@ -53,17 +73,6 @@ impl TransferError {
         match self {
             TransferError::DataServers(message) => TransferError::DataServers(format!("{path}: {message}")),
             other => other,
-        }
-    }
-
-    /// Whether the reader of a pipe has gone away.
-    pub(super) fn is_broken_pipe(&self) -> bool {
-        match self {
-            TransferError::Local { source, .. } => source.kind() == io::ErrorKind::BrokenPipe,
-            TransferError::Meta(_)
-            | TransferError::DataServers(_)
-            | TransferError::Changed(_)
-            | TransferError::Damaged(_) => false,
         }
     }
 }

@@ -90,14 +90,6 @@ impl ContentHash {
         }
     }
 
-    /// Adds the next bytes, whose CRC-32C is known.
-    pub(super) fn add(&mut self, data: &[u8], crc32c: u32) {
-        self.crc32c = combined(self.crc32c, crc32c, data.len());
-        if let Some(md5) = &mut self.md5 {
-            md5.update(data);
-        }
-    }
-
     /// Adds the next block.
     pub(super) fn add_block(&mut self, block: &BlockData) {
         let length = usize::try_from(block.length).unwrap_or(usize::MAX);
@@ -128,7 +120,9 @@ mod tests {
         for length in [33_333, CHUNK, 2 * CHUNK] {
             let mut hash = ContentHash::with_md5();
             let (first, rest) = data.split_at(100_000);
-            hash.add(first, crc32c::crc32c(first));
+            let mut block = BlockData::default();
+            block.push(Bytes::copy_from_slice(first));
+            hash.add_block(&block);
             let mut block = BlockData::default();
             for chunk in rest.chunks(length) {
                 block.push(Bytes::copy_from_slice(chunk));

@@ -6,40 +6,30 @@
 //!
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
 //! - At most `jobs` blocks are in memory at a time, beside up to 256 KiB for each file in transfer.
-//! - `data_servers`: one connection per DataServer, and one attempt to read or write one block
+//! - `data_servers`: one connection per DataServer
 //! - `rounds`, `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
 //! - `content`: what a file will contain
 //! - `unchanged`: notices that a local file changes while it is read
-//! - `destination`: where a new file goes. `local_path`: local paths that stay inside a directory
+//! - `local_path`: local paths that stay inside a directory
 //! - `read`: the one reader, [`Opened`]
+//! - `write`: the one writer, [`Writer`]
 //! - `blocks`: chooses the transport of a block, and retries on other replicas
-//! - `put`: whole files
 //! - `hash`: the checksums of content
-//! - `write`: new blocks. `cutter`: cuts content into them
-//! - `edit`: changes of a part of a file
-//! - `copy`: from a file in one cluster to another cluster
-//! - `stream`: content that arrives piece by piece.
 //! - `open_writes`: gives up what does not become a file
 //! - `temporary`: a local file that appears only when it is complete
 //! - `error`: the errors of a transfer
 
 mod blocks;
 mod content;
-mod copy;
-mod cutter;
 mod data_servers;
-mod destination;
-mod edit;
 mod error;
 mod hash;
 mod local_path;
 mod open_writes;
-mod put;
 mod read;
 mod requests;
 mod rounds;
 mod small_blocks;
-mod stream;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -54,16 +44,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, time_of};
 use self::data_servers::DataServers;
-pub use self::destination::Destination;
 pub use self::error::TransferError;
 pub use self::local_path::{LocalPath, set_attributes};
 pub use self::open_writes::writes_given_up;
-pub use self::put::Stored;
 pub use self::read::{Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
-pub use self::stream::Begun;
 pub use self::temporary::Preserve;
-pub use self::write::Written;
+pub use self::write::{Begun, Committed, Destination, Stored, WriteOptions, Writer, Written};
 use super::Client;
 
 /// Limits of a transfer.
@@ -110,7 +97,7 @@ pub struct Files {
     permits: Arc<Semaphore>,
     /// See [`Files::with_share`]: these permits, and their number.
     share: Option<(Arc<Semaphore>, usize)>,
-    /// See [`write::PART`].
+    /// The bytes of the first allocation for content whose size is not known.
     part: u64,
 }
 
@@ -132,7 +119,7 @@ impl Files {
             permits: Arc::new(Semaphore::new(jobs)),
             share: None,
             options: TransferOptions { jobs, ..options },
-            part: write::PART,
+            part: minfs_proto::limits::STREAM_PART,
         }
     }
 

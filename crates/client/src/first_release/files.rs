@@ -70,29 +70,14 @@ impl std::fmt::Debug for Content {
 impl Content {
     /// The content of an ordinary local file.
     pub async fn open(path: &Path) -> Result<Self, TransferError> {
-        let open = async {
-            // To open a pipe is to wait for its other end.
-            match tokio::fs::metadata(path).await?.file_type() {
-                kind if kind.is_file() => {}
-                kind if kind.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
-                _ => {
-                    return Err(io::Error::new(
-                        io::ErrorKind::InvalidInput,
-                        "not an ordinary file",
-                    ));
-                }
-            }
-            let file = tokio::fs::File::open(path).await?;
-            Ok(Content {
-                size: file.metadata().await?.len(),
-                reader: Box::new(file.into_std().await),
-                name: path.to_owned(),
-                md5: None,
-            })
-        };
-        open.await.map_err(|source| TransferError::Local {
-            path: path.to_owned(),
-            source,
+        let present::Content {
+            source, size, name, ..
+        } = present::Content::open(path).await?;
+        Ok(Content {
+            reader: source,
+            size: size.unwrap_or(0),
+            name,
+            md5: None,
         })
     }
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
+use super::disk::drop_cache;
 use super::footer::{Checksums, Footer, MAX_BLOCK};
 use super::packs::Content;
 use super::space::space;
@@ -38,6 +39,7 @@ pub struct BlockWriter {
     file: Option<TemporaryFile>,
     /// The length at which the free disk space is checked next.
     next_space_check: u64,
+    stays_cached: bool,
 }
 
 /// A file that is removed on drop, unless it was renamed.
@@ -80,7 +82,15 @@ impl BlockWriter {
             small: Vec::new(),
             file: None,
             next_space_check: expected.max(SPACE_CHECK_INTERVAL),
+            stays_cached: true,
         })
+    }
+
+    /// The block leaves the page cache when it is durable: for a replica that is read only if another one fails. The next blocks
+    /// then reuse its pages, which is much faster than new ones, and the cache keeps what is read.
+    pub fn uncached(mut self) -> BlockWriter {
+        self.stays_cached = false;
+        self
     }
 
     /// The bytes written so far.
@@ -179,6 +189,9 @@ impl BlockWriter {
         };
         let written = write_all(file, &[footer.encode().into()]).and_then(|()| file.sync_data());
         written.map_err(|e| durable::with_path(path, &e))?;
+        if !self.stays_cached {
+            drop_cache(file);
+        }
         self.store.publish(self.block, path, file)
     }
 }

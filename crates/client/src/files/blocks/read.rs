@@ -39,8 +39,6 @@ pub(in crate::files) struct Piece {
 pub(in crate::files) struct BlockRead {
     files: Arc<Files>,
     pub(in crate::files) block: Block,
-    /// The number of the block in its file.
-    index: u64,
     /// The bytes that were not delivered yet.
     wanted: Range<u64>,
     /// For all of `wanted`.
@@ -55,12 +53,11 @@ pub(in crate::files) struct BlockRead {
 
 impl BlockRead {
     /// Sends nothing yet. `wanted` is inside the block, and not empty.
-    pub(in crate::files) fn new(files: Arc<Files>, block: Block, index: u64, wanted: Range<u64>) -> Self {
+    pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
         Self {
-            replicas: files.data_servers.replicas_to_read(&block, index).into(),
+            replicas: files.data_servers.replicas_to_read(&block).into(),
             files,
             block,
-            index,
             wanted,
             permit: None,
             direct: None,
@@ -141,11 +138,7 @@ impl BlockRead {
         let may_pass = |(_, failure): &(_, _)| matches!(failure, ReadFailure::Unavailable(_));
         if self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass) {
             tokio::time::sleep(self.files.options.pause * self.round).await;
-            self.replicas = self
-                .files
-                .data_servers
-                .replicas_to_read(&self.block, self.index)
-                .into();
+            self.replicas = self.files.data_servers.replicas_to_read(&self.block).into();
             self.failures.clear();
             self.round += 1;
         }

@@ -79,10 +79,7 @@ impl AsyncRead for Opened {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if into.remaining() > 0 && self.cursor.position < self.node().size {
-            ready!(self.poll_fill(context, into.remaining() as u64)).map_err(|error| match error {
-                TransferError::Damaged(_) => io::Error::new(io::ErrorKind::InvalidData, error),
-                error => io::Error::other(error),
-            })?;
+            ready!(self.poll_fill(context, into.remaining() as u64))?;
             let length = into.remaining().min(self.cursor.buffer.len());
             into.put_slice(&self.cursor.buffer.split_to(length));
             self.cursor.position += length as u64;

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::refusals;
-use minfs_proto::v1::{Block, Kind, LocateResponse, Node};
+use minfs_proto::v1::{Kind, Node};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -139,32 +139,10 @@ impl Files {
             Kind::Directory => Err(refusals::is_a_directory(path).into()),
         }
     }
-
-    /// Reads blocks that are not a file yet, and compares them with their CRC-32C. Error messages call them `name`.
-    pub(in crate::files) async fn check_blocks(
-        &self,
-        name: &str,
-        blocks: Vec<Block>,
-        crc32c: u32,
-    ) -> Result<(), TransferError> {
-        let node = Node {
-            size: blocks.iter().map(|block| block.size).sum(),
-            crc32c: Some(crc32c),
-            ..Node::default()
-        };
-        let answer = LocateResponse {
-            node: Some(node),
-            blocks,
-            ..LocateResponse::default()
-        };
-        let mut blocks = self.opened(name.to_owned(), answer, None)?.whole();
-        while blocks.try_next().await?.is_some() {}
-        Ok(())
-    }
 }
 
 impl Opened {
-    fn whole(&self) -> BoxStream<'static, Result<Piece, TransferError>> {
+    pub(super) fn whole(&self) -> BoxStream<'static, Result<Piece, TransferError>> {
         pieces(
             self.files.clone(),
             self.file.clone(),

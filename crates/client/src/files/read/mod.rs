@@ -119,7 +119,7 @@ impl Files {
     }
 
     /// A reader for the blocks of `answer`. Error messages call them `name`.
-    fn opened(
+    pub(super) fn opened(
         &self,
         name: String,
         answer: LocateResponse,
@@ -139,7 +139,12 @@ impl Files {
         opened: &Opened,
         range: Range<u64>,
     ) -> BoxStream<'static, Result<Bytes, TransferError>> {
-        bytes(Arc::new(self.clone()), opened.file.clone(), range)
+        bytes(pieces(
+            Arc::new(self.clone()),
+            opened.file.clone(),
+            range,
+            ReadAhead::Request,
+        ))
     }
 }
 
@@ -197,7 +202,17 @@ impl Opened {
     ///
     /// The stream has the errors of [`Self::read_at`].
     pub fn stream(&self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, TransferError>> {
-        bytes(self.files.clone(), self.file.clone(), range)
+        bytes(pieces(
+            self.files.clone(),
+            self.file.clone(),
+            range,
+            ReadAhead::Request,
+        ))
+    }
+
+    /// The whole file, for a caller that takes it quickly: several blocks are read at once.
+    pub(super) fn stream_all(&self) -> BoxStream<'static, Result<Bytes, TransferError>> {
+        bytes(self.whole())
     }
 
     /// The numbers of the blocks that have exactly the bytes `range`. `None`: it does not begin and end with blocks.
@@ -223,11 +238,9 @@ impl Opened {
 }
 
 fn bytes(
-    files: Arc<Files>,
-    file: Arc<Located>,
-    range: Range<u64>,
+    pieces: BoxStream<'static, Result<Piece, TransferError>>,
 ) -> BoxStream<'static, Result<Bytes, TransferError>> {
-    let chunks = pieces(files, file, range, ReadAhead::Request).map_ok(|Piece { data, permit }| {
+    let chunks = pieces.map_ok(|Piece { data, permit }| {
         stream::iter(data.chunks).map(move |chunk| {
             let _until_the_last_chunk = &permit;
             Ok(chunk)

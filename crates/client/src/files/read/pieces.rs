@@ -137,12 +137,12 @@ fn reads(
             Some(page) => page,
             None => file.page_at(at).await?,
         };
-        let Some(Placed { block, index, offset }) = page.block_at(at) else {
+        let Some(Placed { block, offset, .. }) = page.block_at(at) else {
             return Ok(None);
         };
         let wanted = at - offset..block.size.min(end - offset);
         let next = offset + wanted.end;
-        let mut read = BlockRead::new(files.clone(), block.clone(), index, wanted);
+        let mut read = BlockRead::new(files.clone(), block.clone(), wanted);
         let is_only_small = (at, next) == (start, end) && read.left() <= MAX_BLOCK_BYTES as u64;
         let begun = match ahead {
             ReadAhead::Blocks if !is_only_small => {

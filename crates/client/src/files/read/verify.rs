@@ -69,7 +69,7 @@ impl Verifier {
         let (name, size, length) = (&file.name, file.node.size, file.first.end());
         let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
         // The write of an empty file has a block without content.
-        for (index, block) in (0..).zip(&file.first.blocks).filter(|(_, block)| block.size > 0) {
+        for block in file.first.blocks.iter().filter(|block| block.size > 0) {
             let mut replicas = self.replicas(block, &mut found).await;
             let count = replicas.len().max(1) as u64;
             if replicas
@@ -85,7 +85,7 @@ impl Verifier {
             }
             let data = match replicas.pop() {
                 Some((_, data)) => data,
-                None => match self.read(block, index).rest().await {
+                None => match self.read(block).rest().await {
                     Ok(piece) => piece.data,
                     Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
                         return Err(TransferError::Damaged(format!("{name}: damaged: {error}")));
@@ -114,7 +114,7 @@ impl Verifier {
             let is_unavailable = self.unavailable().contains(addr);
             match is_unavailable {
                 true => Err(ReadFailure::NotFound),
-                false => self.read(block, 0).rest_from(addr).await,
+                false => self.read(block).rest_from(addr).await,
             }
         });
         let mut replicas = Vec::new();
@@ -132,8 +132,8 @@ impl Verifier {
         replicas
     }
 
-    fn read(&self, block: &Block, index: u64) -> BlockRead {
-        BlockRead::new(self.files.clone(), block.clone(), index, 0..block.size)
+    fn read(&self, block: &Block) -> BlockRead {
+        BlockRead::new(self.files.clone(), block.clone(), 0..block.size)
     }
 
     fn unavailable(&self) -> MutexGuard<'_, HashSet<String>> {

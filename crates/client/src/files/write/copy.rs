@@ -1,12 +1,18 @@
 //! Copies a file inside a cluster or between two clusters. The bytes pass through this process.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use futures::FutureExt;
 
 use minfs_proto::v1::{AttributeChange, Condition};
 
-use super::{Content, Destination, Files, Opened, Progress, Stored, TransferError};
+use super::Work;
+use super::commit::Commit;
+use super::draft::Draft;
 use crate::Error;
+use crate::files::open_writes::settled;
+use crate::files::{Destination, Files, Opened, Progress, Stored, TransferError};
 
 impl Files {
     /// Copies the file at `from` in `source`, usually another cluster, to `to`, with its permissions and its
@@ -48,47 +54,47 @@ impl Files {
     /// Those of [`Self::copy`], also if somebody else changed the file meanwhile.
     pub async fn rewrite(&self, path: &str) -> Result<bool, TransferError> {
         let opened = self.open_to_copy(path).await?;
-        if !opened.needs_rewrite() {
-            return Ok(false);
+        if opened.needs_rewrite() {
+            let version = opened.node().version;
+            let (to, condition) = (Destination::path(path), Some(Condition { version }));
+            self.copy_opened(path, &opened, &to, condition, &|_| ()).await?;
         }
-        let version = opened.node().version;
-        let condition = Some(Condition { version });
-        self.copy_opened(path, &opened, &Destination::path(path), condition, &|_| ())
-            .await?;
-        Ok(true)
+        Ok(opened.needs_rewrite())
     }
 
-    /// The reader needs permits of its own: with shared ones, blocks that wait to be written could block the reads that they
-    /// wait for.
+    /// With shared permits, reads and the blocks that wait for them could block each other.
     async fn open_to_copy(&self, path: &str) -> Result<Opened, TransferError> {
         self.with_own_permits().open_paged(path).await
     }
 
-    async fn copy_opened(
-        &self,
+    fn copy_opened<'a>(
+        &'a self,
         from: &str,
         opened: &Opened,
-        to: &Destination,
+        to: &'a Destination,
         condition: Option<Condition>,
-        progress: Progress<'_>,
-    ) -> Result<Stored, TransferError> {
-        let name = PathBuf::from(from);
-        let node = opened.node();
-        let (reader, writer) = io::pipe().map_err(TransferError::local(&name))?;
-        let mut content = Content::new(Box::new(reader), Some(node.size), name);
-        content.condition = condition;
-        content.md5 = Some(node.md5.clone()).filter(|md5| !md5.is_empty());
-        content.attributes = AttributeChange {
-            mode: Some(node.mode),
-            mtime_ms: Some(node.mtime_ms),
-            ..AttributeChange::default()
+        progress: Progress<'a>,
+    ) -> Work<'a, Stored> {
+        let (node, size) = (opened.node(), opened.node().size);
+        let commit = Commit {
+            to: to.clone(),
+            size: Some(size),
+            attributes: AttributeChange {
+                mode: Some(node.mode),
+                mtime_ms: Some(node.mtime_ms),
+                ..AttributeChange::default()
+            },
+            condition,
+            md5: (!node.md5.is_empty()).then(|| (node.md5.clone(), from.into())),
         };
-        let reading = opened.write_to(Box::new(writer), Path::new("pipe"), &|_| ());
-        let (read, stored) = futures::join!(reading, self.put_to(content, to, progress));
-        match (read, stored) {
-            (Err(error), Err(_)) if !error.is_broken_pipe() => Err(error),
-            (_, stored) => stored,
-        }
+        let pieces = opened.stream_all();
+        let copy = async move {
+            self.clear(to, condition).await?;
+            let mut draft = Draft::create(self, commit, progress);
+            draft.write_stream(pieces, size).await?;
+            Ok(draft.commit().await?.into())
+        };
+        copy.then(settled).boxed()
     }
 
     /// Whether the file at `path` has the same content as the file at `from` in `source`; `None` when `path`

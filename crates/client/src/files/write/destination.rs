@@ -13,9 +13,9 @@
 use minfs_proto::refusals;
 use minfs_proto::v1::{Condition, Create, Delete, Kind, Node, Target};
 
-use super::Files;
 use crate::changes::{checked, finalized};
 use crate::client::missing_content;
+use crate::files::Files;
 use crate::{Error, Operation, Reason, Result};
 
 /// How often a write is tried again because others replace the file.
@@ -41,10 +41,12 @@ enum Expected {
 impl Destination {
     /// The file that `path` leads to: a link at its end is followed.
     pub fn path(path: &str) -> Self {
-        Self {
-            target: path.into(),
-            expected: Expected::Anything,
-        }
+        Self::target(path.into())
+    }
+
+    pub(super) fn target(target: Target) -> Self {
+        let expected = Expected::Anything;
+        Self { target, expected }
     }
 
     /// The entry at `target` itself: a link there is replaced, never followed. `seen` is what
@@ -92,7 +94,7 @@ impl Files {
         &self,
         to: &Destination,
         condition: Option<Condition>,
-        write: impl Fn(Option<Condition>) -> Result<Operation>,
+        write: &(dyn Fn(Option<Condition>) -> Result<Operation> + Sync),
     ) -> Result<u64> {
         let send = |operations| async { finalized(self.requests.change(&self.client, operations).await?) };
         let mut expected = match condition {

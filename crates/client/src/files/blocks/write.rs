@@ -1,0 +1,332 @@
+//! Writes one block to its DataServers. This is the only place where the write of a block is tried again.
+//!
+//! A block counts as written when two DataServers have it (one, if the replication is 1). With fewer copies,
+//! the loss of one machine could lose an acknowledged file. The servers' upkeep creates the missing replicas
+//! later.
+//!
+//! The first round leaves out a DataServer that hangs, if enough others answer. Later rounds wait for all, so a DataServer that
+//! only seems to hang fails no write.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use futures::stream;
+use minfs_proto::address::InvalidAddress;
+use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
+use minfs_proto::dfs::write_block_request::Content;
+use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
+use minfs_proto::refusals;
+use minfs_proto::v1::Block;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+use crate::files::data_servers::{DataServers, within_limit};
+use crate::files::{Files, TransferError};
+use crate::hangs::{HangDetector, INTERVAL};
+use crate::retry::describe;
+
+/// The number of attempts with all DataServers of a block.
+const ROUNDS: u32 = 3;
+
+/// One block before it is sent.
+pub(in crate::files) struct Payload {
+    data: Bytes,
+    pub(in crate::files) crc32c: u32,
+}
+
+impl Payload {
+    pub(in crate::files) fn new(data: Bytes) -> Self {
+        let crc32c = crc32c::crc32c(&data);
+        Self { data, crc32c }
+    }
+}
+
+impl Files {
+    /// Writes a block whose place is known to its DataServers. Returns how many of its replicas are missing.
+    ///
+    /// # Errors
+    /// [`TransferError::DataServers`]: fewer stored it than must have it.
+    pub async fn store(&self, block: &Block, replication: u32, data: Bytes) -> Result<usize, TransferError> {
+        self.write_block(block.clone(), replication, Payload::new(data))
+            .await
+    }
+
+    /// The same with the checksum.
+    pub(in crate::files) fn write_block(
+        &self,
+        block: Block,
+        replication: u32,
+        payload: Payload,
+    ) -> BoxFuture<'_, Result<usize, TransferError>> {
+        Box::pin(async move { self.write_in_rounds(&block, replication, &payload).await })
+    }
+
+    async fn write_in_rounds(
+        &self,
+        block: &Block,
+        replication: u32,
+        payload: &Payload,
+    ) -> Result<usize, TransferError> {
+        let replication = block.locations.len().max(replication as usize);
+        let replicas = block.locations.len();
+        let quorum = replication.clamp(1, QUORUM);
+        if replicas < quorum {
+            return Err(TransferError::DataServers(format!(
+                "block {} has only {replicas} healthy DataServers, {quorum} must store it",
+                block.id
+            )));
+        }
+        let mut write = BlockWrite {
+            files: self,
+            block,
+            payload,
+            stored_on: BTreeSet::new(),
+            errors: Vec::new(),
+        };
+        for round in 0..ROUNDS {
+            if round > 0 {
+                tokio::time::sleep(self.options.pause * round).await;
+            }
+            write.round(quorum, round == 0).await;
+            if write.stored_on.len() >= quorum {
+                return Ok(replication - write.stored_on.len());
+            }
+        }
+        // The leader allocates a file that is larger than the free space.
+        if write
+            .errors
+            .iter()
+            .any(|error| error.contains("disk is nearly full"))
+            && let Ok(listed) = self.client.snapshots().await
+        {
+            write.errors.extend(refusals::held_by(&listed.holding_space));
+        }
+        Err(TransferError::DataServers(format!(
+            "block {} is stored on {} of {replicas} DataServers, {quorum} must store it: {}",
+            block.id,
+            write.stored_on.len(),
+            write.errors.join("; ")
+        )))
+    }
+}
+
+/// The state of writing one block.
+struct BlockWrite<'a> {
+    files: &'a Files,
+    block: &'a Block,
+    payload: &'a Payload,
+    /// The DataServers that have confirmed the block.
+    stored_on: BTreeSet<String>,
+    /// The errors of the last round.
+    errors: Vec<String>,
+}
+
+impl BlockWrite<'_> {
+    /// Sends the block to one DataServer after the other until enough have stored it.
+    async fn round(&mut self, quorum: usize, is_first: bool) {
+        self.errors.clear();
+        let mut waiting = self.block.locations.clone();
+        waiting.retain(|addr| !self.stored_on.contains(addr));
+        let hangs = &self.files.data_servers.hangs;
+        if is_first && waiting.iter().filter(|addr| !hangs.is_hanging(addr)).count() >= quorum {
+            waiting.retain(|addr| !hangs.is_hanging(addr));
+        }
+        // An old DataServer cannot forward to those that need encryption.
+        waiting.sort_by_key(|addr| self.block.old_locations.contains(addr));
+        self.files.data_servers.failed_last(&mut waiting);
+        // The first DataServer gets the list of all that lack the block and forwards it. Each is tried as the
+        // first one once.
+        let mut ask_each = false;
+        while self.stored_on.len() < quorum && !ask_each && !waiting.is_empty() {
+            let may_leave_out = is_first && waiting.len() > quorum;
+            let answer = tokio::select! {
+                biased;
+                answer = self.send(&waiting[0], &waiting) => answer,
+                () = first_hangs(hangs, &waiting, quorum), if may_leave_out => None,
+            };
+            match answer {
+                Some((true, _)) => self.stored_on.extend(waiting.drain(..)),
+                // The answer names no replica, or an unknown one.
+                Some((false, failed))
+                    if failed.is_empty() || failed.iter().any(|addr| !waiting.contains(addr)) =>
+                {
+                    ask_each = true;
+                }
+                Some((false, failed)) => {
+                    let (lack, stored_on): (Vec<_>, Vec<_>) =
+                        waiting.drain(..).partition(|addr| failed.contains(addr));
+                    self.stored_on.extend(stored_on);
+                    for addr in &lack {
+                        self.record_error(addr, "the block was not forwarded to it");
+                    }
+                    waiting = lack;
+                    // This client may reach the DataServers that the first one could not reach.
+                    ask_each = true;
+                }
+                None => drop(waiting.remove(0)),
+            }
+        }
+        // Old DataServers report a failure without naming the replicas that failed. Then send the block to
+        // each DataServer separately, with an empty list so that it does not forward it.
+        for addr in waiting {
+            if self.stored_on.len() >= quorum {
+                break;
+            }
+            match self.send(&addr, &[]).await {
+                Some((true, _)) => drop(self.stored_on.insert(addr)),
+                Some((false, _)) => self.record_error(&addr, "the DataServer did not store the block"),
+                None => (),
+            }
+        }
+    }
+
+    /// Sends the block to `addr`. Returns whether all replicas have it and which ones failed; `None` when
+    /// there was no answer.
+    async fn send(&mut self, addr: &str, replicas: &[String]) -> Option<(bool, Vec<String>)> {
+        let data_servers = &self.files.data_servers;
+        match data_servers.write(addr, self.block, replicas, self.payload).await {
+            Ok(answer) => Some((answer.success, answer.failed_replicas)),
+            Err(message) => {
+                self.record_error(addr, &message);
+                None
+            }
+        }
+    }
+
+    fn record_error(&mut self, addr: &str, message: &str) {
+        log::debug!("block {} to {addr}: {message}", self.block.id);
+        self.files.data_servers.mark_failed(addr);
+        self.errors.push(format!("{addr}: {message}"));
+    }
+}
+
+/// Returns when the first of these DataServers hangs while `quorum` others answer. If all are silent, the fault is probably
+/// here: a busy machine, or a full network.
+async fn first_hangs(hangs: &HangDetector, addresses: &[String], quorum: usize) {
+    loop {
+        hangs.until_hanging(&addresses[0]).await;
+        let others = join_all(addresses[1..].iter().map(|addr| hangs.check(addr))).await;
+        if others.into_iter().filter(|answers| *answers).count() >= quorum && hangs.is_hanging(&addresses[0])
+        {
+            return;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl DataServers {
+    /// Sends a block to `addr`, which forwards it to the other `replicas`.
+    ///
+    /// # Errors
+    /// The message says what failed. The DataServer may have stored the block all the same.
+    async fn write(
+        &self,
+        addr: &str,
+        block: &Block,
+        replicas: &[String],
+        payload: &Payload,
+    ) -> Result<WriteBlockResponse, String> {
+        self.client
+            .options()
+            .tls
+            .allow_old_data_servers(&block.old_locations);
+        let mut written = self.write_once(addr, block, replicas, payload).await;
+        if written.as_ref().is_err_and(|status| is_expired(status, block)) {
+            let renewed = self.client.renew_ticket(block).await;
+            let renewed = renewed.map_err(|error| error.to_string())?;
+            written = self.write_once(addr, &renewed, replicas, payload).await;
+        }
+        written.map_err(|status| describe(&status))
+    }
+
+    /// Chooses the transport: a small block shares a call with others, and a large one is a stream of chunks.
+    async fn write_once(
+        &self,
+        addr: &str,
+        Block { id, ticket, .. }: &Block,
+        replicas: &[String],
+        Payload { data, crc32c }: &Payload,
+    ) -> Result<WriteBlockResponse, Status> {
+        let (block_id, crc32c) = (*id, *crc32c);
+        let invalid = |error: InvalidAddress| Status::invalid_argument(error.to_string());
+        if data.len() <= MAX_BLOCK_BYTES
+            && let Some(small_blocks) = self.small_blocks(addr).map_err(invalid)?
+        {
+            let block = NewBlock {
+                id: block_id,
+                replicas: replicas.to_vec(),
+                crc32c,
+                data: data.clone(),
+                ticket: ticket.clone(),
+            };
+            match small_blocks.write(block, self.stall).await {
+                Some(answer) => return answer,
+                None => self.old.add(addr),
+            }
+        }
+        let length = data.len() as u64;
+        let _permit = self.single_call(length).await;
+        let metadata = WriteBlockMetadata {
+            block_id,
+            replica_locations: replicas.to_vec(),
+            length: Some(length),
+            crc32c: Some(crc32c),
+            ticket: ticket.clone(),
+        };
+        let data = data.clone();
+        let chunks = (0..data.len())
+            .step_by(CHUNK)
+            .map(move |at| Content::ChunkData(data.slice(at..data.len().min(at + CHUNK))));
+        let (moved, movement) = watch::channel(());
+        let messages = std::iter::once(Content::Metadata(metadata))
+            .chain(chunks)
+            .map(move |content| {
+                let _ = moved.send(());
+                WriteBlockRequest {
+                    content: Some(content),
+                }
+            });
+        let mut server = self.connected(addr).map_err(invalid)?;
+        let sent = self.while_progressing(movement, async move {
+            server.write_block(stream::iter(messages)).await
+        });
+        match within_limit(self.stall, length, sent).await {
+            Ok(answer) => answer.map(Response::into_inner),
+            Err(late) => Err(Status::deadline_exceeded(late)),
+        }
+    }
+
+    /// Waits for `call` while chunks are being sent. After the last chunk it waits for two stall times: the
+    /// receiver may first need one to give up another replica.
+    async fn while_progressing<T>(
+        &self,
+        mut movement: watch::Receiver<()>,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::pin!(call);
+        loop {
+            let progress = tokio::select! {
+                answer = &mut call => return answer,
+                progress = timeout(self.stall, movement.changed()) => progress,
+            };
+            match progress {
+                Ok(Ok(())) => (),
+                // All chunks are sent; only the answer is missing.
+                Ok(Err(_)) => {
+                    let limit = self.stall * 2;
+                    return timeout(limit, call).await.unwrap_or_else(|_| {
+                        Err(Status::deadline_exceeded(format!("no answer for {limit:?}")))
+                    });
+                }
+                Err(_) => return Err(Status::deadline_exceeded(self.stalled())),
+            }
+        }
+    }
+}
+
+/// Whether a DataServer refused the ticket of a block only for its age.
+fn is_expired(status: &Status, block: &Block) -> bool {
+    status.code() == Code::Unauthenticated && !block.ticket.is_empty()
+}

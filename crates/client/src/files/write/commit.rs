@@ -1,0 +1,183 @@
+//! The last step of a new file: it gets its content, and appears.
+//!
+//! | content | how it travels |
+//! |---|---|
+//! | up to 16 KiB | inline: to the MetaServers, with the commit |
+//! | up to 256 KiB, or refused inline, or among many such files | in a round: files share their requests and their calls to DataServers |
+//! | more | DataServers have it already |
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join;
+use minfs_proto::blocks::MAX_INLINE_BYTES;
+use minfs_proto::v1::{AttributeChange, Compose, Condition, Finalize, Put};
+
+use super::destination::Destination;
+use super::upload::{Upload, Written};
+use super::{Result, Work};
+use crate::changes::{checked, finalization, putting};
+use crate::files::{Content, Files, TransferError, WriteOptions};
+use crate::{Error, Operation, Reason};
+
+/// A version that a [`Writer`](super::Writer) has committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Committed {
+    /// As [`Node::version`](crate::Node::version) has it, for the condition of a later write.
+    pub version: u64,
+    /// The size of the file in bytes.
+    pub size: u64,
+    /// The MD5 digest of the file, in hex. `None` after a change, which does not read the whole file.
+    pub md5: Option<String>,
+    /// The number of new blocks with fewer replicas than wanted. The servers create the missing ones.
+    pub under_replicated_blocks: u64,
+}
+
+/// What is known of a new version beside its content.
+pub(super) struct Commit {
+    pub(super) to: Destination,
+    /// How many bytes will be written, if that is known.
+    pub(super) size: Option<u64>,
+    pub(super) attributes: AttributeChange,
+    pub(super) condition: Option<Condition>,
+    /// The digest that the content must have, and its name for the error.
+    pub(super) md5: Option<(String, PathBuf)>,
+}
+
+impl Commit {
+    pub(super) fn new(to: Destination, options: WriteOptions) -> Self {
+        Self {
+            to,
+            size: options.size,
+            attributes: options.attributes,
+            condition: options.condition,
+            md5: None,
+        }
+    }
+
+    pub(super) fn of(to: Destination, content: &Content) -> Self {
+        Self {
+            to,
+            size: content.size,
+            attributes: content.attributes.clone(),
+            condition: content.condition,
+            md5: content.md5.clone().map(|md5| (md5, content.name.clone())),
+        }
+    }
+}
+
+impl Files {
+    /// Whether the MetaServers take a new file of `size` bytes with its content.
+    pub(super) fn goes_inline(&self, size: u64) -> bool {
+        size <= MAX_INLINE_BYTES as u64
+            && !self.options.read_back
+            && !self.client.options().legacy_server
+            && self.requests.contents_are_taken()
+    }
+
+    /// Sends the content of a small file, and gives it to the file.
+    pub(super) async fn publish_small(self: Arc<Self>, commit: Commit, data: Bytes) -> Result<Committed> {
+        let (bytes, rounds) = (data.len(), &self.requests.rounds);
+        let needs_block = !self.goes_inline(bytes as u64);
+        if !needs_block && !rounds.are_busy() {
+            return self.publish(&commit, &Written::inline(data)).await;
+        }
+        let given_up = || Error::OutcomeUnknown("the request was given up".to_owned());
+        let files = self.clone();
+        let put = async move {
+            let written = upload(files.clone(), &commit, data.clone());
+            let (written, md5) = join(written, files.requests.rounds.md5(data)).await;
+            let mut written = written?;
+            written.md5 = md5.ok_or_else(given_up)?;
+            files.publish(&commit, &written).await
+        };
+        rounds.run(bytes, needs_block, put).await.ok_or_else(given_up)?
+    }
+
+    /// Gives the file what was written for it.
+    pub(super) fn publish<'a>(&'a self, commit: &'a Commit, written: &'a Written) -> Work<'a, Committed> {
+        Box::pin(async move {
+            if let Some((expected, name)) = &commit.md5
+                && !expected.eq_ignore_ascii_case(&written.md5)
+            {
+                let (name, md5) = (name.display(), &written.md5);
+                let why = format!("{name}: damaged: MD5 {md5} instead of {expected}");
+                return Err(TransferError::Damaged(why));
+            }
+            let operation = |condition| operation(commit, written, condition);
+            let version = self.commit(&commit.to, commit.condition, &operation).await;
+            let version = match (version, &written.inline) {
+                (Err(error), Some(data)) if takes_no_content(&error) => {
+                    let mut blocks = upload(Arc::new(self.clone()), commit, data.clone()).await?;
+                    blocks.md5.clone_from(&written.md5);
+                    let committed = self.publish(commit, &blocks).await?;
+                    self.requests.contents_were_refused();
+                    return Ok(committed);
+                }
+                (version, _) => version?,
+            };
+            written.keep();
+            Ok(Committed {
+                version,
+                size: written.size(),
+                md5: Some(written.md5.clone()),
+                under_replicated_blocks: written.under_replicated_blocks,
+            })
+        })
+    }
+}
+
+/// Gives DataServers the content of a small file. Computes no MD5.
+fn upload(files: Arc<Files>, commit: &Commit, data: Bytes) -> Work<'static, Written> {
+    let upload = Upload::new(files, commit.to.target.clone(), &|_| ());
+    Box::pin(upload.finish_with(data))
+}
+
+/// The operation that gives the file its content.
+fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -> crate::Result<Operation> {
+    let (target, attributes) = (commit.to.target.clone(), Some(commit.attributes.clone()));
+    let (md5, crc32c) = (written.md5.clone(), written.crc32c());
+    match (&written.inline, &written.allocations[..]) {
+        (Some(content), _) => {
+            let put = Put {
+                content: content.clone(),
+                md5,
+                crc32c,
+                attributes,
+                condition,
+                ..Put::default()
+            };
+            putting(target, put)
+        }
+        (None, [allocated]) => {
+            let finalize = Finalize {
+                size: written.size(),
+                md5,
+                crc32c: Some(crc32c),
+                attributes,
+                condition,
+                ..Finalize::default()
+            };
+            finalization(target, allocated, finalize)
+        }
+        (None, _) => Ok(Operation::Compose(Compose {
+            target: Some(checked(target)?),
+            parts: written.parts().collect(),
+            md5,
+            crc32c: Some(crc32c),
+            attributes,
+            condition,
+        })),
+    }
+}
+
+/// Whether the MetaServers refuse only to take the content themselves, so that DataServers may still take it.
+fn takes_no_content(error: &Error) -> bool {
+    // To a server of the release 0.2.0, `put` is an invalid argument. If the request is wrong, the other way says so, too.
+    matches!(
+        error.reason(),
+        Some(Reason::InlineRefused | Reason::FormatNotRaised | Reason::InvalidArgument | Reason::Other)
+    )
+}

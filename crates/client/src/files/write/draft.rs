@@ -1,0 +1,259 @@
+//! A version of a file that is being written: a new file, or a change of an existing one (the *base*).
+//!
+//! A stored block never changes. So all written bytes are appended to one upload, the *log*, and `extents` notes where they belong.
+//! If the writes came in order, the blocks of the log become those of the file. Otherwise the commit copies the bytes from the log into new
+//! blocks. That sends them twice, but a small write never costs a whole block, in any order.
+//!
+//! A change writes new blocks only around what has changed. The new version shares the others with the base.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use minfs_proto::v1::{Compose, Condition, FilePart, Part, part};
+
+use super::commit::{Commit, Committed};
+use super::extents::{Extent, Extents, Origin, Span, length};
+use super::upload::{SMALL, Upload, Written};
+use super::{Result, Work};
+use crate::files::read::Listing;
+use crate::files::{Files, Opened, Progress, TransferError};
+use crate::{Error, Reason};
+
+/// The most extents of a draft. They take about 64 MiB.
+const MAX_EXTENTS: usize = 1 << 20;
+
+pub(super) struct Draft<'p> {
+    commit: Commit,
+    base: Option<Opened>,
+    pub(super) extents: Extents,
+    pub(super) log: Upload<'p>,
+    ended_log: Option<EndedLog>,
+}
+
+/// A log that can be read.
+enum EndedLog {
+    Held(Bytes),
+    Sent { opened: Box<Opened>, _blocks: Written },
+}
+
+impl fmt::Debug for Draft<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Draft").field(&self.commit.to).finish()
+    }
+}
+
+impl<'p> Draft<'p> {
+    /// An empty file. Sends nothing.
+    pub(super) fn create(files: &Files, commit: Commit, progress: Progress<'p>) -> Self {
+        let mut draft = Self::new(files, commit, progress);
+        draft.log = draft.log.with_md5();
+        draft
+    }
+
+    /// The file as it is. Unless `commit` has a condition, it must stay so until the commit.
+    pub(super) fn edit(files: &Files, commit: Commit, progress: Progress<'p>) -> Work<'p, Self> {
+        let mut draft = Self::new(files, commit, progress);
+        Box::pin(async move {
+            // With shared permits, reads and the blocks that wait for them could block each other.
+            let (files, target) = (draft.log.files.with_own_permits(), draft.commit.to.target.clone());
+            let base = files.open_with(target, Listing::UpTo(u64::MAX)).await?;
+            let (node, sizes) = (base.node(), base.blocks().iter().map(|block| block.size));
+            let version = node.version;
+            draft.commit.condition.get_or_insert(Condition { version });
+            draft.extents = Extents::of_base(node.size, sizes, base.block_size());
+            draft.base = Some(base);
+            Ok(draft)
+        })
+    }
+
+    fn new(files: &Files, commit: Commit, progress: Progress<'p>) -> Self {
+        let mut log = Upload::new(Arc::new(files.clone()), commit.to.target.clone(), progress);
+        log.expected = commit.size;
+        Self {
+            commit,
+            base: None,
+            extents: Extents::default(),
+            log,
+            ended_log: None,
+        }
+    }
+
+    fn take_log(&mut self) -> Upload<'p> {
+        let empty = self.log.another();
+        std::mem::replace(&mut self.log, empty)
+    }
+
+    /// Prepares a write at `offset` as [`Upload::reserve`] does.
+    pub(super) fn reserve(&mut self, offset: u64) -> Work<'_, usize> {
+        Box::pin(async move {
+            self.begin_at(offset).await?;
+            self.log.reserve().await
+        })
+    }
+
+    /// From `offset` on, the file has `data`.
+    pub(super) fn write(&mut self, offset: u64, data: Bytes) -> Work<'_, ()> {
+        Box::pin(async move {
+            if self.extents.count() >= MAX_EXTENTS {
+                let path = &self.commit.to.target.path;
+                let why = format!("more than {MAX_EXTENTS} separate ranges in one commit: {path}");
+                return Err(Error::InvalidArgument(why).into());
+            }
+            self.begin_at(offset).await?;
+            let logged = self.log.len()..self.log.len() + data.len() as u64;
+            self.extents.replace(offset, Origin::Log, logged);
+            self.log.push(data).await
+        })
+    }
+
+    /// Begins the log of a change with the bytes of the base between the beginning of the block and `offset`. Then its blocks fit into
+    /// the file.
+    async fn begin_at(&mut self, offset: u64) -> Result<()> {
+        if self.base.is_none() || self.log.len() > 0 || offset > self.extents.len() {
+            return Ok(());
+        }
+        let start = self.extents.block_at(offset).map_or(offset, |block| block.start);
+        let mut log = self.take_log();
+        log.expected = self.commit.size.map(|size| {
+            let end = offset.saturating_add(size);
+            let last = self.extents.block_at(end).filter(|block| block.start < end);
+            last.map_or(end, |block| block.end) - start
+        });
+        self.copy(start..offset, &mut log).await?;
+        self.extents.replace(start, Origin::Log, 0..log.len());
+        self.log = log;
+        Ok(())
+    }
+
+    /// Gives the file the new version in one step.
+    pub(super) fn commit(mut self) -> Work<'p, Committed> {
+        if self.base.is_some() {
+            return self.compose().boxed();
+        }
+        Box::pin(async move {
+            let size = self.extents.len();
+            let mut upload = self.upload_of(0..size, 0).await?;
+            if size <= SMALL
+                && let Some(data) = upload.take_held()
+            {
+                let committed = upload.files.publish_small(self.commit, data).await?;
+                (upload.progress)(size as i64);
+                return Ok(committed);
+            }
+            let written = upload.finish().await?;
+            self.log.files.publish(&self.commit, &written).await
+        })
+    }
+
+    /// The commit of a change.
+    async fn compose(mut self) -> Result<Committed> {
+        let target = self.commit.to.target.clone();
+        let (mut parts, mut all) = (Vec::new(), Vec::new());
+        for span in self.extents.spans() {
+            match span {
+                Span::Kept(blocks) => parts.push(Part {
+                    part: Some(part::Part::File(FilePart {
+                        file: Some(target.clone()),
+                        at: 0,
+                        first: blocks.start,
+                        count: Some(length(&blocks)),
+                    })),
+                }),
+                Span::Changed(bytes) => {
+                    let before = all.iter().map(Written::size).sum();
+                    let written = self.upload_of(bytes, before).await?.finish().await?;
+                    parts.extend(written.parts());
+                    all.push(written);
+                }
+            }
+        }
+        let compose = Compose {
+            parts,
+            attributes: Some(self.commit.attributes),
+            condition: self.commit.condition,
+            ..Compose::default()
+        };
+        let changed = format!("somebody else changed it: {}", target.path);
+        let version = match self.log.files.client.compose(target, compose).await {
+            Err(error) if error.reason() == Some(Reason::ConditionFailed) => {
+                return Err(TransferError::Changed(changed));
+            }
+            composed => composed?,
+        };
+        all.iter().for_each(Written::keep);
+        Ok(Committed {
+            version,
+            size: self.extents.len(),
+            md5: None,
+            under_replicated_blocks: all.iter().map(|written| written.under_replicated_blocks).sum(),
+        })
+    }
+
+    /// An upload that has taken the `bytes` of the file. That is the log, if they begin with all of it.
+    async fn upload_of(&mut self, bytes: Range<u64>, before: u64) -> Result<Upload<'p>> {
+        let logged = 0..self.log.len();
+        let is_log = |first: Extent| first.origin == Origin::Log && first.bytes == logged;
+        let mut upload = match logged.is_empty() || self.extents.at(bytes.start).is_some_and(is_log) {
+            true => self.take_log(),
+            false => self.log.another(),
+        };
+        (upload.expected, upload.before) = (Some(length(&bytes)), before);
+        let rest = bytes.start + upload.len()..bytes.end;
+        self.copy(rest, &mut upload).await?;
+        Ok(upload)
+    }
+
+    /// Appends the `bytes` of the file to an upload.
+    fn copy<'a>(&'a mut self, mut bytes: Range<u64>, to: &'a mut Upload<'p>) -> Work<'a, ()> {
+        Box::pin(async move {
+            while !bytes.is_empty()
+                && let Some(mut extent) = self.extents.at(bytes.start)
+            {
+                extent.bytes.end = extent.bytes.end.min(extent.bytes.start + length(&bytes));
+                bytes.start += length(&extent.bytes);
+                let mut pieces = self.read(extent).await?;
+                while let Some(piece) = pieces.try_next().await? {
+                    to.allocate_expected().await?;
+                    to.push(piece).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn read(&mut self, Extent { origin, bytes }: Extent) -> Result<BoxStream<'static, Result<Bytes>>> {
+        if origin == Origin::Log && self.ended_log.is_none() {
+            let mut log = self.take_log();
+            self.ended_log = Some(match log.take_held() {
+                Some(data) => EndedLog::Held(data),
+                None => {
+                    let _blocks = log.finish().await?;
+                    let files = self.log.files.with_own_permits();
+                    let opened = Box::new(_blocks.open(&files, &self.commit.to.target.path)?);
+                    EndedLog::Sent { opened, _blocks }
+                }
+            });
+        }
+        let opened = match (origin, &self.base, &self.ended_log) {
+            (Origin::Zeros, ..) => return Ok(zeros(length(&bytes))),
+            (Origin::Base, Some(opened), _) => opened,
+            (Origin::Log, _, Some(EndedLog::Sent { opened, .. })) => opened,
+            (Origin::Log, _, Some(EndedLog::Held(log))) => {
+                let piece = log.slice(bytes.start as usize..bytes.end as usize);
+                return Ok(stream::iter([Ok(piece)]).boxed());
+            }
+            (Origin::Log, _, None) | (Origin::Base, None, _) => unreachable!("an extent without its origin"),
+        };
+        Ok(opened.stream(bytes))
+    }
+}
+
+fn zeros(count: u64) -> BoxStream<'static, Result<Bytes>> {
+    let zeros = Bytes::from(vec![0; count.min(SMALL) as usize]);
+    let pieces = (0..count).step_by(SMALL as usize);
+    stream::iter(pieces.map(move |at| Ok(zeros.slice(..(count - at).min(SMALL) as usize)))).boxed()
+}

@@ -1,0 +1,181 @@
+//! Where each byte of a [`Draft`](super::draft::Draft) is, and which blocks of the old version it can keep. No I/O.
+//!
+//! Invariant: the extents cover the file without gaps or overlaps, and none is empty.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// What holds the bytes of an extent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The version that is being changed.
+    Base,
+    /// What was written, in the order of the writes.
+    Log,
+    Zeros,
+}
+
+/// Consecutive bytes of the file: the `bytes` of `origin`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Extent {
+    pub(super) origin: Origin,
+    pub(super) bytes: Range<u64>,
+}
+
+/// A part of the new version.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Span {
+    /// These blocks of the base, counted from 0.
+    Kept(Range<u64>),
+    /// These bytes of the file need new blocks.
+    Changed(Range<u64>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Extents {
+    by_offset: BTreeMap<u64, Extent>,
+    len: u64,
+    /// The bytes of each block of the base.
+    blocks: Vec<Range<u64>>,
+    /// The bytes in a full block of the base.
+    block_size: u64,
+}
+
+pub(super) fn length(bytes: &Range<u64>) -> u64 {
+    bytes.end - bytes.start
+}
+
+impl Extents {
+    /// Those of an unchanged file of `len` bytes, whose blocks have these sizes.
+    pub(super) fn of_base(len: u64, sizes: impl Iterator<Item = u64>, block_size: u64) -> Self {
+        let blocks = sizes.scan(0, |end: &mut u64, size| {
+            Some(std::mem::replace(end, end.saturating_add(size))..*end)
+        });
+        let mut extents = Self {
+            blocks: blocks.collect(),
+            block_size,
+            ..Self::default()
+        };
+        extents.replace(0, Origin::Base, 0..len);
+        extents
+    }
+
+    /// The size of the file.
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_offset.len()
+    }
+
+    /// Cuts the file, or extends it with zeros.
+    pub(super) fn set_len(&mut self, len: u64) {
+        if len > self.len {
+            let (origin, bytes) = (Origin::Zeros, self.len..len);
+            self.by_offset.insert(self.len, Extent { origin, bytes });
+        } else {
+            self.split(len);
+            self.by_offset.split_off(&len);
+        }
+        self.len = len;
+    }
+
+    /// From `offset` on, the file has the `bytes` of `origin`.
+    pub(super) fn replace(&mut self, offset: u64, origin: Origin, bytes: Range<u64>) {
+        if bytes.is_empty() {
+            return;
+        }
+        let end = offset + length(&bytes);
+        self.set_len(self.len.max(end));
+        self.split(offset);
+        self.split(end);
+        self.by_offset.extract_if(offset..end, |_, _| true).for_each(drop);
+        match self.by_offset.range_mut(..offset).next_back() {
+            Some((_, last)) if last.origin == origin && last.bytes.end == bytes.start => {
+                last.bytes.end = bytes.end;
+            }
+            _ => drop(self.by_offset.insert(offset, Extent { origin, bytes })),
+        }
+    }
+
+    /// The extent that has the byte `offset`, from that byte on.
+    pub(super) fn at(&self, offset: u64) -> Option<Extent> {
+        let (start, extent) = self.by_offset.range(..=offset).next_back()?;
+        let bytes = extent.bytes.start + (offset - start)..extent.bytes.end;
+        (!bytes.is_empty()).then_some(Extent { bytes, ..*extent })
+    }
+
+    /// Lets an extent begin at `offset`, if the file has that byte.
+    fn split(&mut self, offset: u64) {
+        if let Some(rest) = self.at(offset) {
+            if let Some((start, first)) = self.by_offset.range_mut(..offset).next_back() {
+                first.bytes.end = first.bytes.start + (offset - start);
+            }
+            self.by_offset.insert(offset, rest);
+        }
+    }
+
+    /// The block of the base that a write of the byte `offset` replaces. A short last block is filled up, so that all blocks before the
+    /// last one stay full.
+    pub(super) fn block_at(&self, offset: u64) -> Option<&Range<u64>> {
+        let index = self.blocks.partition_point(|block| block.end <= offset);
+        let last = self.blocks.last();
+        let short_last = last.filter(|last| last.end == offset && length(last) < self.block_size);
+        self.blocks.get(index).or(short_last)
+    }
+
+    /// What the new version consists of, in order.
+    pub(super) fn spans(&self) -> Vec<Span> {
+        let (mut spans, mut done) = (Vec::new(), 0);
+        for (index, block) in (0..).zip(&self.blocks) {
+            let is_whole = |it: Extent| it.origin == Origin::Base && it.bytes.end >= block.end;
+            let grows = self.len > block.end && self.block_at(block.end) == Some(block);
+            if block.is_empty() || grows || !self.at(block.start).is_some_and(is_whole) {
+                continue;
+            }
+            spans.extend((done < block.start).then_some(Span::Changed(done..block.start)));
+            match spans.last_mut() {
+                Some(Span::Kept(kept)) if kept.end == index => kept.end += 1,
+                _ => spans.push(Span::Kept(index..index + 1)),
+            }
+            done = block.end;
+        }
+        spans.extend((done < self.len).then_some(Span::Changed(done..self.len)));
+        spans
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Span::{Changed, Kept};
+    use super::*;
+
+    /// The spans of a file with blocks of these sizes, after a write of the bytes `written` and a new length.
+    fn spans(sizes: &[u64], written: Range<u64>, len: u64) -> Vec<Span> {
+        let mut extents = Extents::of_base(sizes.iter().sum(), sizes.iter().copied(), 8);
+        extents.replace(written.start, Origin::Log, 0..length(&written));
+        extents.set_len(len);
+        extents.spans()
+    }
+
+    #[test]
+    fn only_the_blocks_around_a_change_are_rewritten() {
+        for (written, len, expected) in [
+            (0..0, 19, vec![Kept(0..3)]),
+            (19..20, 20, vec![Kept(0..2), Changed(16..20)]),
+            (0..8, 19, vec![Changed(0..8), Kept(1..3)]),
+            (9..10, 19, vec![Kept(0..1), Changed(8..16), Kept(2..3)]),
+            (7..17, 19, vec![Changed(0..19)]),
+            (0..1, 30, vec![Changed(0..8), Kept(1..2), Changed(16..30)]),
+            (0..0, 12, vec![Kept(0..1), Changed(8..12)]),
+            (0..0, 8, vec![Kept(0..1)]),
+            (0..0, 0, vec![]),
+        ] {
+            assert_eq!(spans(&[8, 8, 3], written.clone(), len), expected, "{written:?}");
+        }
+        assert_eq!(spans(&[8, 8], 16..17, 17), [Kept(0..2), Changed(16..17)]);
+        assert_eq!(spans(&[3, 8], 11..12, 12), [Kept(0..2), Changed(11..12)]);
+        assert_eq!(spans(&[], 2..3, 3), [Changed(0..3)]);
+    }
+}

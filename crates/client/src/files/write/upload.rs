@@ -1,0 +1,406 @@
+//! The block layer of writes: takes bytes in order, allocates blocks for them, and sends several blocks at once.
+//!
+//! Bytes are held until it is clear how they travel: a small file goes to the MetaServers, or shares calls with other files. See
+//! `commit`. All else goes to DataServers block by block.
+//!
+//! Invariant: a block in transfer has a task of its own. So it gives back its permit also while nobody polls the upload, and one task
+//! can write to any number of uploads in turn.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures::TryStreamExt;
+use md5::{Digest, Md5};
+use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
+use minfs_proto::refusals;
+use minfs_proto::v1::{Allocated, Block, LocateResponse, Node, Part, Target, WritePart, part};
+use tokio::task::{JoinError, JoinHandle, JoinSet, spawn_blocking};
+
+use super::{Result, Work};
+use crate::Error;
+use crate::files::blocks::Payload;
+use crate::files::hash::combined;
+use crate::files::open_writes::OpenWrite;
+use crate::files::{Files, Opened, Permit, Progress, TransferError, hex};
+
+/// Up to so many bytes, a file is small.
+pub(super) const SMALL: u64 = MAX_BLOCK_BYTES as u64;
+
+/// More bytes are hashed on a thread of their own.
+const HASHED_HERE: usize = 64 << 10;
+
+/// Content that is written, and not yet part of a file. See [`Files::finish`].
+#[derive(Debug, Default)]
+pub struct Written {
+    /// One allocation, or several if the size was not known. None, if the content is `inline`.
+    pub(super) allocations: Vec<Allocated>,
+    /// They are given up when this is dropped.
+    open: Vec<OpenWrite>,
+    /// The content of a small file. It goes to the MetaServers when the file gets it.
+    pub(super) inline: Option<Bytes>,
+    size: u64,
+    pub(super) md5: String,
+    crc32c: u32,
+    /// The number of blocks with fewer replicas than wanted.
+    pub(super) under_replicated_blocks: u64,
+}
+
+impl Written {
+    pub(super) fn inline(data: Bytes) -> Self {
+        Self {
+            size: data.len() as u64,
+            md5: hex(&Md5::digest(&data)),
+            crc32c: crc32c::crc32c(&data),
+            inline: Some(data),
+            ..Self::default()
+        }
+    }
+
+    /// The size in bytes.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// The MD5 digest in hex.
+    pub fn md5(&self) -> &str {
+        &self.md5
+    }
+
+    /// The CRC-32C.
+    pub fn crc32c(&self) -> u32 {
+        self.crc32c
+    }
+
+    /// Whether nothing was sent yet: the content is small and goes to the MetaServers with [`Files::finish`].
+    pub fn is_small(&self) -> bool {
+        self.inline.is_some()
+    }
+
+    /// A file has got the content.
+    pub(super) fn keep(&self) {
+        self.open.iter().for_each(OpenWrite::keep);
+    }
+
+    /// What a file is composed of.
+    pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
+        self.allocations.iter().map(|allocated| {
+            let write = WritePart {
+                inode: allocated.inode,
+                first_block: allocated.blocks.first().map_or(0, |block| block.id),
+                size: room_of(allocated),
+            };
+            let part = Some(part::Part::Write(write));
+            Part { part }
+        })
+    }
+
+    /// Its blocks as a file that can be read. Errors call it `path`.
+    pub(super) fn open(&self, files: &Files, path: &str) -> Result<Opened> {
+        let blocks = self.allocations.iter().flat_map(|allocated| &allocated.blocks);
+        let node = Node {
+            size: self.size,
+            crc32c: Some(self.crc32c),
+            ..Node::default()
+        };
+        let located = LocateResponse {
+            node: Some(node),
+            blocks: blocks.cloned().collect(),
+            ..LocateResponse::default()
+        };
+        files.opened(path.to_owned(), located, None)
+    }
+}
+
+/// The MD5 of what was sent. Each block is hashed while the next one arrives.
+enum Hashing {
+    Off,
+    Here(Md5),
+    There(JoinHandle<Md5>),
+}
+
+impl Hashing {
+    async fn take(&mut self) -> Result<Option<Md5>> {
+        match std::mem::replace(self, Hashing::Off) {
+            Hashing::Off => Ok(None),
+            Hashing::Here(md5) => Ok(Some(md5)),
+            Hashing::There(md5) => md5.await.map(Some).map_err(died),
+        }
+    }
+
+    async fn add(&mut self, data: Bytes) -> Result<()> {
+        *self = match self.take().await? {
+            None => Hashing::Off,
+            Some(md5) if data.len() <= HASHED_HERE => Hashing::Here(md5.chain_update(data)),
+            Some(md5) => Hashing::There(spawn_blocking(move || md5.chain_update(data))),
+        };
+        Ok(())
+    }
+}
+
+/// Bytes on their way into new blocks.
+pub(super) struct Upload<'p> {
+    pub(super) files: Arc<Files>,
+    target: Target,
+    /// Gets the bytes of each block that is stored.
+    pub(super) progress: Progress<'p>,
+    /// How many bytes will come in all, if that is known. More or fewer are no error.
+    pub(super) expected: Option<u64>,
+    /// The bytes of other uploads for the same version.
+    pub(super) before: u64,
+    /// The most blocks in transfer at once.
+    pub(super) ahead: usize,
+    /// What was not sent yet, and the permit for it if [`Self::reserve`] has taken one.
+    held: BytesMut,
+    permit: Option<Permit>,
+    /// The number of blocks of the last allocation that were sent.
+    used: usize,
+    /// Each returns its bytes, and how many of its replicas are missing.
+    sending: JoinSet<Result<(usize, usize)>>,
+    md5: Hashing,
+    sent: Written,
+}
+
+impl<'p> Upload<'p> {
+    pub(super) fn new(files: Arc<Files>, target: Target, progress: Progress<'p>) -> Self {
+        Self {
+            ahead: files.options.jobs,
+            files,
+            target,
+            progress,
+            expected: None,
+            before: 0,
+            held: BytesMut::new(),
+            permit: None,
+            used: 0,
+            sending: JoinSet::new(),
+            md5: Hashing::Off,
+            sent: Written::default(),
+        }
+    }
+
+    /// The same, which also computes the MD5 of its bytes.
+    pub(super) fn with_md5(self) -> Self {
+        let md5 = Hashing::Here(Md5::new());
+        Self { md5, ..self }
+    }
+
+    /// An empty upload of the same kind for the same file.
+    pub(super) fn another(&self) -> Self {
+        let another = Self::new(self.files.clone(), self.target.clone(), self.progress);
+        match self.md5 {
+            Hashing::Off => another,
+            Hashing::Here(_) | Hashing::There(_) => another.with_md5(),
+        }
+    }
+
+    /// The number of bytes that it has taken.
+    pub(super) fn len(&self) -> u64 {
+        self.sent.size + self.held.len() as u64
+    }
+
+    /// The bytes that are expected and not sent. `None` also if more have come.
+    fn left(&self) -> Option<u64> {
+        let expected = self.expected.filter(|expected| *expected >= self.len());
+        expected.map(|expected| expected - self.sent.size)
+    }
+
+    fn next_block(&self) -> Option<&Block> {
+        self.sent.allocations.last()?.blocks.get(self.used)
+    }
+
+    /// How many bytes are held before something is sent. Without a known size it is much, so that most files get an allocation of
+    /// their exact size.
+    fn limit(&self) -> usize {
+        let limit = match (self.next_block(), self.expected) {
+            (Some(block), _) => block.size,
+            (None, Some(_)) => SMALL + 1,
+            (None, None) => self.files.part / 64,
+        };
+        usize::try_from(limit.max(1)).unwrap_or(usize::MAX)
+    }
+
+    /// Allocates blocks for `size` more bytes, or as many as one allocation can have. Returns the room in them.
+    pub(super) async fn allocate(&mut self, size: Option<u64>) -> crate::Result<u64> {
+        let (files, part) = (&self.files, self.files.part);
+        let before = self.before + self.sent.size;
+        // An empty file replaces another one in the same way: its write uses none of the blocks. Without a size, each allocation is as
+        // large as all before it, so there are few.
+        let mut asked = size.map_or(before.max(part), |size| size.max(1));
+        let (allocated, open) = loop {
+            let allocated = files
+                .requests
+                .allocate(&files.client, self.target.clone(), before, asked);
+            match allocated.await {
+                // No file may have so many bytes.
+                Err(Error::InvalidArgument(_)) if size.is_none() && asked > part / 16 => asked /= 2,
+                allocated => break allocated?,
+            }
+        };
+        // The servers may take the size for that of a stream, and give less.
+        let room = room_of(&allocated);
+        if room < size.unwrap_or(1) && (allocated.blocks.len() as u64) < MAX_ALLOCATED_BLOCKS {
+            return Err(refusals::beyond_quota(asked, &self.target.path).into());
+        }
+        self.sent.allocations.push(allocated);
+        self.sent.open.push(open);
+        self.used = 0;
+        Ok(room)
+    }
+
+    /// Allocates blocks now if many bytes are expected, so that a refusal comes before they do.
+    pub(super) async fn allocate_expected(&mut self) -> crate::Result<()> {
+        if self.next_block().is_none() && self.left().is_some_and(|left| left > SMALL) {
+            self.allocate(self.left()).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the next block may be in memory, and returns how many bytes fill it. For callers that fetch these bytes next: the
+    /// permit is held until they are sent.
+    pub(super) async fn reserve(&mut self) -> Result<usize> {
+        self.allocate_expected().await?;
+        if let Some(size) = self.next_block().map(|block| block.size)
+            && self.left() != Some(0)
+        {
+            self.permit = Some(self.permit_for(size).await?);
+        }
+        Ok(self.limit().saturating_sub(self.held.len()).max(1))
+    }
+
+    /// Takes the next bytes. Copies them only if a block arrives in several pieces.
+    pub(super) async fn push(&mut self, mut data: Bytes) -> Result<()> {
+        while !data.is_empty() {
+            let missing = self.limit().saturating_sub(self.held.len());
+            let piece = data.split_to(missing.min(data.len()));
+            if self.held.is_empty() && piece.len() == missing {
+                self.send(piece, false).await?;
+                continue;
+            }
+            if self.held.is_empty() && piece.is_unique() {
+                self.held = piece.into();
+            } else {
+                let coming = self.left().map_or(0, |left| left - self.held.len() as u64);
+                self.held.reserve(coming.min(missing as u64) as usize);
+                self.held.extend_from_slice(&piece);
+            }
+            if self.held.len() >= self.limit() {
+                let held = std::mem::take(&mut self.held).freeze();
+                self.send(held, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back all bytes, if it has no blocks for them.
+    pub(super) fn take_held(&mut self) -> Option<Bytes> {
+        let has_all = self.sent.allocations.is_empty();
+        has_all.then(|| std::mem::take(&mut self.held).freeze())
+    }
+
+    /// Sends what is held, and waits until all blocks are stored.
+    pub(super) fn finish(mut self) -> Work<'p, Written> {
+        let held = std::mem::take(&mut self.held).freeze();
+        Box::pin(self.finish_with(held))
+    }
+
+    /// The same if nothing is held, and `last` are the last bytes.
+    pub(super) async fn finish_with(mut self, last: Bytes) -> Result<Written> {
+        self.send(last, true).await?;
+        if self.sent.allocations.is_empty() {
+            self.allocate(Some(0)).await?;
+        }
+        self.permit = None;
+        self.collect(0).await?;
+        let mut written = self.sent;
+        if let Some(md5) = self.md5.take().await? {
+            written.md5 = hex(&md5.finalize());
+        }
+        let mut left = written.size;
+        for block in written.allocations.iter_mut().flat_map(|it| &mut it.blocks) {
+            block.size = block.size.min(left);
+            left -= block.size;
+        }
+        if self.files.options.read_back {
+            // The stream compares the checksum.
+            let mut read = written.open(&self.files, &self.target.path)?.stream_all();
+            while read.try_next().await?.is_some() {}
+        }
+        Ok(written)
+    }
+
+    /// Sends the blocks of `data`. Holds a rest that fills no block, unless the content ends with it.
+    async fn send(&mut self, mut data: Bytes, is_end: bool) -> Result<()> {
+        while !data.is_empty() && (is_end || data.len() >= self.limit()) {
+            let length = data.len() as u64;
+            let Some(block) = self.next_block().cloned() else {
+                let left = self.left().filter(|left| *left >= length);
+                self.allocate(if is_end { Some(length) } else { left }).await?;
+                continue;
+            };
+            let data_of_block = data.split_to(block.size.min(length) as usize);
+            self.send_block(block, data_of_block, is_end && data.is_empty())
+                .await?;
+        }
+        self.held.extend_from_slice(&data);
+        Ok(())
+    }
+
+    async fn send_block(&mut self, block: Block, data: Bytes, is_last: bool) -> Result<()> {
+        let length = data.len();
+        let permit = match is_last && length as u64 <= SMALL {
+            true => self.permit.take(),
+            false => Some(self.permit_for(length as u64).await?),
+        };
+        self.md5.add(data.clone()).await?;
+        let payload = Payload::new(data);
+        self.sent.crc32c = combined(self.sent.crc32c, payload.crc32c, length);
+        self.sent.size += length as u64;
+        self.used += 1;
+        let replication = self.sent.allocations.last().map_or(0, |it| it.replication);
+        let files = self.files.clone();
+        let write = async move {
+            let _permit = permit;
+            Ok((length, files.write_block(block, replication, payload).await?))
+        };
+        // The only block of a small file needs no task.
+        match is_last && self.sending.is_empty() {
+            true => self.count(write.await?),
+            false => drop(self.sending.spawn(write)),
+        }
+        Ok(())
+    }
+
+    async fn permit_for(&mut self, size: u64) -> Result<Permit> {
+        self.collect(self.ahead - 1).await?;
+        match self.permit.take() {
+            Some(reserved) => Ok(reserved),
+            None => self.files.permit(size).await,
+        }
+    }
+
+    /// Counts the blocks that are stored, and waits until at most `most` are in transfer.
+    async fn collect(&mut self, most: usize) -> Result<()> {
+        while let Some(stored) = match self.sending.len() > most {
+            true => self.sending.join_next().await,
+            false => self.sending.try_join_next(),
+        } {
+            self.count(stored.map_err(died)??);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, (bytes, missing_replicas): (usize, usize)) {
+        self.sent.under_replicated_blocks += u64::from(missing_replicas > 0);
+        (self.progress)(i64::try_from(bytes).unwrap_or(i64::MAX));
+    }
+}
+
+fn died(task: JoinError) -> TransferError {
+    TransferError::DataServers(task.to_string())
+}
+
+/// The bytes that fit into the blocks of an allocation.
+fn room_of(allocated: &Allocated) -> u64 {
+    allocated.blocks.iter().map(|block| block.size).sum()
+}
