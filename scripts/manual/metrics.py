@@ -1,16 +1,17 @@
 """The reference of metrics, from `/metrics` of real servers.
 
-Some metrics exist only at a leader, with a peer, with TLS, with scheduled backups, or after a part of the past has expired. The
-cluster here has all of that. It is asked until each metric that the source registers has a sample, so none is missed.
+Some metrics exist only at a leader, with a peer, with TLS, with scheduled backups, after a request, or after history has expired.
+The cluster here has all of that. It is asked until each metric that the source registers has a sample, so none is missed.
 """
 
 import re
+import ssl
 import subprocess
 import tempfile
-import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
 from .pages import Problem, product_sources, prose, table
@@ -18,7 +19,7 @@ from .sandbox import PATIENCE, environment, wait_until
 
 # The ports differ from those of the quick start, which runs at the same time.
 _META_SERVERS = "localhost:19090,localhost:19091"
-_MONITORING_PORTS = {"MetaServer": [22090, 22091], "DataServer": [21001]}
+_MONITORING_PORTS = {"MetaServer": [22090, 22091], "DataServer": [21001], "S3 gateway": [22000]}
 _CONFIG = """
 raft:
   peers:
@@ -132,34 +133,45 @@ def _cluster(programs: Path) -> Iterator[Cluster]:
         (cluster.dir / "config.yaml").write_text(_CONFIG, encoding="utf-8")
         (cluster.dir / "backups").mkdir()
         cluster.run("minfs security init")
-        for owner in ["metaserver meta-19090", "metaserver meta-19091", "dataserver ds", "gateway s3"]:
+        for owner in ["metaserver meta-19090", "metaserver meta-19091", "dataserver ds", "gateway s3 --host localhost"]:
             cluster.run(f"minfs security issue {owner}")
         cluster.start("metaserver --port 19090 --bootstrap")
         cluster.start("metaserver --port 19091")
         options = f"--metaserver {_META_SERVERS} --heartbeat-interval 200ms"
         cluster.start(f"dataserver --port 18001 --data-dir ds --security-dir security/ds {options}")
-        # This leaves a past that can expire.
+        # This leaves history that can expire.
         cluster.run(f"minfs --timeout {PATIENCE}s touch /file")
         cluster.run(f"minfs --timeout {PATIENCE}s rm /file")
+        cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/s3 s3 --listen localhost:19000")
         yield cluster
+
+
+def _get(connection: HTTPConnection, path: str) -> str:
+    """The answer, or nothing: a server that has just started may not listen yet."""
+    with suppress(OSError), closing(connection):
+        connection.request("GET", path)
+        answer = connection.getresponse()
+        return answer.read().decode() if answer.status == 200 else ""
+    return ""
 
 
 def generate(programs: Path) -> str:
     registered = _registered()
     scrapes = {server: Scrapes() for server in _MONITORING_PORTS}
-    without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def lacking() -> str | None:
         cluster.check_alive()
+        # The gateway refuses this request, and counts it.
+        _get(HTTPSConnection("localhost", 19000, timeout=5, context=tls), "/")
         for server, ports in _MONITORING_PORTS.items():
             for port in ports:
-                # A server that has just started may not listen yet.
-                with suppress(OSError), without_proxy.open(f"http://localhost:{port}/metrics", timeout=5) as answer:
-                    scrapes[server].add(answer.read().decode())
+                scrapes[server].add(_get(HTTPConnection("localhost", port, timeout=5), "/metrics"))
         if missing := ", ".join(_missing(registered, scrapes)):
             return f"no sample of {missing}. The cluster in {Path(__file__).name} must show each metric.\n{cluster.logs()}"
         return None
 
     with _cluster(programs) as cluster:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(cluster.dir / "security/ca.pem")
         wait_until(lacking)
     return "\n\n".join(f"## {server}\n\n{seen.as_table()}" for server, seen in scrapes.items())
