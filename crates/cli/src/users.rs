@@ -155,11 +155,11 @@ fn local(path: &Path) -> impl Fn(std::io::Error) -> Failure {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Right {
-    /// See and read, also the past
+    /// See and read, also the history
     Read,
     /// Read and change
     Write,
-    /// Also restore, delete for ever, set quotas and give rights; at / everything
+    /// Also restore, delete forever, set quotas and give rights; at / everything
     Administer,
 }
 
