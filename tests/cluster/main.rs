@@ -73,3 +73,4 @@ mod training;
 mod upgrade;
 mod watch;
 mod wiped_node;
+mod writer;
