@@ -235,24 +235,24 @@ impl Site {
     }
 
     async fn only_the_blocks_of_a_range_are_located(&self) {
-        let (bytes, all) = (self.bytes("/uneven"), self.files.open("/uneven").await.unwrap());
+        let all = self.files.open("/large").await.unwrap();
         let ids = |opened: &Opened| opened.blocks().iter().map(|block| block.id).collect::<Vec<_>>();
-        let second = 1000 + BLOCK as u64;
         for (offset, length, blocks) in [
-            (Some(second), 4096, 2..3),
-            (Some(second - 1), 2, 1..3),
-            (Some(999), u64::MAX, 0..11),
-            (None, 8, 10..11),
+            (Some(BLOCK as u64), 4096, 1..2),
+            (Some(BLOCK as u64 - 1), 2, 0..2),
+            (Some(999), u64::MAX, 0..4),
+            (None, 8, 3..4),
             (Some(u64::MAX), u64::MAX, 0..0),
         ] {
             let range = ByteRange { offset, length };
-            let opened = self.files.open_range("/uneven", range).await.unwrap();
+            let opened = self.files.open_range("/large", range).await.unwrap();
             assert_eq!(ids(&opened), ids(&all)[blocks], "{range:?}");
-            for offset in [second as usize - 5, 995, bytes.len() - 10] {
-                assert_eq!(
-                    opened.read_at(offset as u64, 10).await.unwrap(),
-                    bytes[offset..][..10]
-                );
+            // A DataServer may rewrite this one at any time, so only its bytes are known.
+            let bytes = self.bytes("/uneven");
+            let opened = self.files.open_range("/uneven", range).await.unwrap();
+            for offset in [BLOCK + 995, 995, bytes.len() - 10] {
+                let read = opened.read_at(offset as u64, 10).await.unwrap();
+                assert_eq!(read, bytes[offset..][..10]);
             }
         }
     }
