@@ -1,4 +1,4 @@
-//! The progress bar of a copy. `crate::tests::copy` tests the copied files.
+//! The progress bar of a copy. `tests/doors` tests the copied files.
 
 use std::ffi::OsString;
 use std::fs;
@@ -58,5 +58,7 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
         let task = copying.plan(&typed(from), &typed(to), None, true).await.unwrap();
         copying.run([task].into(), &mut report).await;
         assert_eq!(bar.position(), 3000);
+        // Real servers keep the total of a directory.
+        cluster.set_size("/t", 3000, "");
     }
 }

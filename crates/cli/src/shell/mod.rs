@@ -305,9 +305,3 @@ async fn run_command(
         None => session.run(command, out).await,
     }
 }
-
-#[cfg(test)]
-pub(super) async fn piped(session: &Session, lines: &'static str, out: &mut Output) -> Result<Exit, Failure> {
-    let directory = Mutex::new("/".to_string());
-    run_lines(session, Input::Pipe(Box::new(lines.as_bytes())), &directory, out).await
-}

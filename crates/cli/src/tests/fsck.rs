@@ -289,27 +289,3 @@ async fn replicas_prints_a_table_and_the_blocks_on_request() {
         "{printed}"
     );
 }
-
-#[tokio::test]
-async fn replicas_are_set_for_a_file_and_for_all_files_below_a_directory() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    for arguments in [&["mkdir", "-p", "/a/b"][..], &["touch", "/a/1", "/a/b/2", "/3"]] {
-        assert_eq!(minfs(&server, arguments).await.0, Exit::Ok);
-    }
-    let (exit, document) = json(&server, &["replicas", "--set", "2", "/a"]).await;
-    assert_eq!(
-        (exit, &document["changed"]),
-        (Exit::Ok, &serde_json::json!(["/a/1", "/a/b/2"]))
-    );
-    let (exit, document) = json(&server, &["replicas", "--set", "2", "/3"]).await;
-    assert_eq!(
-        (exit, &document["changed"]),
-        (Exit::Ok, &serde_json::json!(["/3"]))
-    );
-    assert_eq!(
-        minfs(&server, &["replicas", "--set", "2", "/4"]).await.0,
-        Exit::NotFound
-    );
-    assert!(Arguments::try_parse_from(["minfs", "replicas", "--set", "2"]).is_err());
-}

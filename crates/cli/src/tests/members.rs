@@ -88,6 +88,8 @@ async fn data_servers_are_drained_stopped_and_forgotten() {
     cluster.state().upkeep.data_servers = vec![DataServerUpkeep {
         id: "ds-1".into(),
         addr: "h:1".into(),
+        draining: true,
+        drained: true,
         ..DataServerUpkeep::default()
     }];
     cluster.state().stop.single_replicas = 3;

@@ -1,18 +1,11 @@
-//! The commands with in-memory servers: output, effects, exit codes.
+//! The commands with servers that fail, stall or give prepared answers. `tests/doors` has them with real servers.
 
 mod cluster;
 mod copy;
-mod edit;
 mod fsck;
 mod members;
-mod migrate;
 mod mirror;
-mod names;
-mod past;
-mod shell;
-mod sync;
 mod transfer;
-mod users;
 
 use std::cell::Cell;
 use std::fs;
@@ -22,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use minfs_client::testing::{Cluster, DeadAddress, Fault, Server};
 use minfs_proto::admin::{GetNodeStatusResponse, Member, Role};
-use minfs_proto::dfs::{ClusterInfo, DataServerMsg, MetaServerMsg};
+use minfs_proto::dfs::{ClusterInfo, MetaServerMsg};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -82,195 +75,11 @@ fn lines(printed: &str) -> Vec<&str> {
     printed.lines().collect()
 }
 
-fn write(root: &Path, file: &str) {
-    let path = root.join(file);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, b"content is not copied").unwrap();
-}
-
-/// a/ a/b/ a/b/f1 a/f2 a-b c/ (the order by name differs from the order by path)
-fn small_tree() -> TempDir {
-    let root = TempDir::new().unwrap();
-    write(root.path(), "a/b/f1");
-    write(root.path(), "a/f2");
-    write(root.path(), "a-b");
-    fs::create_dir(root.path().join("c")).unwrap();
-    root
-}
-
-const SMALL: [&str; 6] = ["a", "a-b", "a/b", "a/b/f1", "a/f2", "c"];
-
 fn local(root: &TempDir) -> &str {
     root.path().to_str().unwrap()
 }
 
-/// The paths below `root`, relative to it, in byte order.
-fn image(cluster: &Cluster, root: &str) -> Vec<String> {
-    let prefix = format!("{root}/");
-    cluster
-        .paths()
-        .iter()
-        .filter_map(|path| path.strip_prefix(&prefix))
-        .map(str::to_string)
-        .collect()
-}
-
-// --- Single paths ---
-
-#[tokio::test]
-async fn directories_and_files_are_created_listed_and_removed() {
-    let server = Cluster::default().serve();
-    assert_eq!(
-        minfs(&server, &["mkdir", "/a", "/b"]).await,
-        (Exit::Ok, String::new())
-    );
-    assert_eq!(minfs(&server, &["mkdir", "-p", "/a/x/y"]).await.0, Exit::Ok);
-    assert_eq!(minfs(&server, &["touch", "/a/f"]).await.0, Exit::Ok);
-    assert_eq!(minfs(&server, &["ls"]).await.1, "a\nb\n");
-    assert_eq!(minfs(&server, &["ls", "/a/"]).await.1, "f\nx\n");
-    assert_eq!(
-        minfs(&server, &["ls", "/a/f"]).await.1,
-        "f\n",
-        "a file is listed as itself"
-    );
-    assert_eq!(minfs(&server, &["rm", "/a/f", "/b"]).await.0, Exit::Ok);
-    assert_eq!(minfs(&server, &["rm", "/a"]).await.0, Exit::Mistake);
-    assert_eq!(minfs(&server, &["rm", "-r", "/a"]).await.0, Exit::Ok);
-    assert_eq!(minfs(&server, &["ls"]).await.1, "");
-}
-
-#[tokio::test]
-async fn long_listings_show_type_size_and_time() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    cluster.put("/d", Kind::Directory);
-    cluster.put("/d/f", Kind::File);
-    cluster.put("/g", Kind::File);
-    cluster.set_size("/d/f", 12345, "abc");
-    let (_, printed) = minfs(&server, &["ls", "-l"]).await;
-    assert_eq!(
-        lines(&printed),
-        [
-            "drwxr-xr-x root:root 12345 2001-09-09T01:46:40.123Z d",
-            "-rw-r--r-- root:root     0 2001-09-09T01:46:40.123Z g"
-        ]
-    );
-    let (_, printed) = minfs(&server, &["ls", "-lR", "/"]).await;
-    assert_eq!(
-        lines(&printed)[2],
-        "-rw-r--r-- root:root 12345 2001-09-09T01:46:40.123Z /d/f"
-    );
-
-    let (_, printed) = minfs(&server, &["stat", "/d/f"]).await;
-    assert_eq!(
-        lines(&printed),
-        [
-            "path:     /d/f",
-            "type:     file",
-            "size:     12345",
-            "modified: 2001-09-09T01:46:40.123Z",
-            "mode:     0644 -rw-r--r--",
-            "owner:    root:root",
-            "since:    2001-09-09T01:46:40.124Z",
-            "md5:      abc",
-        ]
-    );
-}
-
-#[tokio::test]
-async fn json_output_has_the_same_content() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    let (_, document) = json(&server, &["mkdir", "-p", "/a/b"]).await;
-    assert_eq!(document, serde_json::json!({"created": ["/a", "/a/b"]}));
-    json(&server, &["touch", "/a/f"]).await;
-    cluster.set_size("/a/f", 3, "abc");
-
-    let (_, document) = json(&server, &["ls", "/a"]).await;
-    assert_eq!(document["path"], "/a");
-    assert_eq!(document["entries"][0]["type"], "directory");
-    let (_, tree) = json(&server, &["ls", "-R", "/"]).await;
-    let paths: Vec<&str> = tree["entries"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|e| e["path"].as_str().unwrap())
-        .collect();
-    assert_eq!(paths, ["/a", "/a/b", "/a/f"]);
-    let (_, stat) = json(&server, &["stat", "/a/f"]).await;
-    assert_eq!((&stat["size"], &stat["md5"]), (&3.into(), &"abc".into()));
-    assert_eq!(stat["mtime"], "2001-09-09T01:46:40.123Z");
-    assert_eq!(stat["mtime_ms"], client::testing::MTIME);
-    assert_eq!((&stat["mode"], &stat["uid"]), (&"0644".into(), &0.into()));
-    let (_, removed) = json(&server, &["rm", "-r", "/a"]).await;
-    assert_eq!(removed, serde_json::json!({"removed": ["/a"]}));
-}
-
-#[tokio::test]
-async fn control_characters_in_names_are_escaped() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    cluster.put("/two\nlines\u{1b}[2J", Kind::File);
-    assert_eq!(minfs(&server, &["ls"]).await.1, "two\\nlines\\u{1b}[2J\n");
-    assert_eq!(
-        json(&server, &["ls"]).await.1["entries"][0]["name"],
-        "two\nlines\u{1b}[2J"
-    );
-}
-
 // --- Exit codes ---
-
-#[tokio::test]
-async fn a_refusal_has_its_reason() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    cluster.put("/d", Kind::Directory);
-    cluster.put("/d/f", Kind::File);
-    for (arguments, reason) in [
-        (&["mkdir", "/x/y"][..], Some("parent_not_found")),
-        (&["mkdir", "/d/f/g"], Some("not_a_directory")),
-        (&["rm", "/d"], Some("not_empty")),
-        (&["get", "/d", "/dev/null"], Some("is_a_directory")),
-        (&["--server", "nonsense", "ls"], None),
-    ] {
-        let (_, document) = json(&server, arguments).await;
-        assert_eq!(document["error"]["reason"].as_str(), reason, "{document}");
-    }
-}
-
-#[tokio::test]
-async fn every_error_has_its_exit_code_and_kind() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    cluster.put("/f", Kind::File);
-    for (arguments, exit, kind) in [
-        (&["stat", "/x"][..], Exit::NotFound, "not_found"),
-        (&["mkdir", "/x/y"], Exit::NotFound, "not_found"),
-        (&["touch", "/f"], Exit::AlreadyExists, "already_exists"),
-        (&["mkdir", "-p", "/f"], Exit::AlreadyExists, "already_exists"),
-        (&["touch", "f"], Exit::Mistake, "invalid_argument"),
-        (&["rm", "/"], Exit::Mistake, "invalid_argument"),
-        (&["mkdir", "/f/g"], Exit::Mistake, "failed_precondition"),
-        (&["mirror", "/no/such/directory", "/m"], Exit::LocalIo, "local_io"),
-        (&["diff", "/dev/null", "/"], Exit::LocalIo, "local_io"),
-        (&["--server", "nonsense", "ls"], Exit::Usage, "usage"),
-        (&["--server", "a:1", "--etcd", "b:2", "ls"], Exit::Usage, "usage"),
-    ] {
-        let (code, document) = json(&server, arguments).await;
-        assert_eq!(
-            (code, document["error"]["kind"].as_str()),
-            (exit, Some(kind)),
-            "{arguments:?}"
-        );
-        assert!(document["error"]["message"].is_string());
-        let (code, printed) = minfs(&server, arguments).await;
-        assert_eq!(
-            (code, printed.as_str()),
-            (exit, ""),
-            "errors are not for stdout: {arguments:?}"
-        );
-    }
-}
 
 #[tokio::test]
 async fn unavailable_unknown_outcome_and_server_error_have_different_exit_codes() {
@@ -374,20 +183,6 @@ async fn a_closed_pipe_is_not_an_error() {
 }
 
 // --- Walks ---
-
-#[tokio::test]
-async fn a_tree_is_listed_in_order() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    for path in ["/a", "/a/b", "/a/b/c", "/d", "/d/e", "/f", "/f/g"] {
-        cluster.put(path, Kind::Directory);
-    }
-    let (_, printed) = minfs(&server, &["ls", "-R", "/"]).await;
-    assert_eq!(
-        lines(&printed),
-        ["/a", "/d", "/f", "/a/b", "/a/b/c", "/d/e", "/f/g"]
-    );
-}
 
 #[tokio::test]
 async fn directories_are_listed_in_parallel() {

@@ -70,7 +70,7 @@ pub struct DataServer {
 impl DataServer {
     pub fn start() -> Self {
         let mut handler = None;
-        let running = ServerThread::start(|addr| {
+        let running = ServerThread::start(|addr, incoming| {
             let handler = handler.insert(DataHandler {
                 addr: addr.to_string(),
                 held: Arc::default(),
@@ -79,6 +79,7 @@ impl DataServer {
             tonic::transport::Server::builder()
                 .add_service(DataServerServiceServer::new(handler.clone()))
                 .add_service(BlocksServer::new(handler.clone()))
+                .serve_with_incoming(incoming)
         });
         DataServer {
             addr: running.addr.clone(),

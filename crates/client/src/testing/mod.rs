@@ -1,36 +1,30 @@
-//! In-memory MetaServers and DataServers for tests. Each listens on its own port.
+//! Servers in memory that fail, stall or give prepared answers as a test tells them. Each listens on its own port.
 //!
-//! Several [`Server`]s can share one [`Cluster`], as real nodes share their state. A test can make each
-//! [`Server`] and [`DataServer`] fail.
+//! Several [`Server`]s can share one [`Cluster`], as real nodes share their state. They do not know the rules of the
+//! namespace: a test that needs no fault runs against real servers, such as `minfs server`. This module may change in any
+//! release.
 
-#![allow(dead_code)]
-
-mod contract;
+mod calls;
 mod data_server;
-mod files;
-mod operations;
-mod operators;
 mod state;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-use minfs_proto::admin::admin_service_server::AdminServiceServer;
+use futures::FutureExt;
+use futures::future::select;
 use minfs_proto::admin::{GetNodeStatusResponse, VerifyStateResponse};
-use minfs_proto::dfs::meta_server_service_server::MetaServerServiceServer;
-use minfs_proto::v1::file_system_server::FileSystemServer;
+use minfs_proto::metadata;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, oneshot};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::metadata::MetadataMap;
-use tonic::transport::server::Router;
-use tonic::{Response, Status};
+use tonic::{Response, Status, transport};
 
-#[allow(unused_imports)]
 pub use self::data_server::{DataFault, DataServer};
-#[allow(unused_imports)]
-pub use self::state::{Cluster, MTIME};
+pub use self::state::Cluster;
 
 /// A failure of one request.
 #[derive(Debug, Clone)]
@@ -50,9 +44,6 @@ pub enum Fault {
     /// UNIMPLEMENTED: the server has an older release.
     UnknownCall,
 }
-
-/// The largest request in bytes, as at the real servers.
-const MAX_REQUEST: usize = 4 << 20;
 
 /// A request that a server received: the RPC, the path, the request id. A change has the name of its first operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,27 +79,22 @@ struct ServerThread {
 }
 
 impl ServerThread {
-    /// Binds a port and runs the services that `services` creates for its address.
-    fn start(services: impl FnOnce(&str) -> Router) -> Self {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
-        let services = services(&addr);
-        let (stop, stopped) = oneshot::channel::<()>();
+    /// Binds a port, and runs what `serve` makes of its address and its connections.
+    fn start<F>(serve: impl FnOnce(&str, TcpListenerStream) -> F) -> Self
+    where
+        F: Future<Output = Result<(), transport::Error>> + Send + 'static,
+    {
         // With its own runtime, the tasks of all its connections end with the server.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
-        let thread = std::thread::spawn(move || {
-            runtime.block_on(async {
-                let listener = TcpListener::from_std(listener).unwrap();
-                tokio::select! {
-                    result = services.serve_with_incoming(TcpListenerStream::new(listener)) => result.unwrap(),
-                    _ = stopped => (),
-                }
-            });
-        });
+        let entered = runtime.enter();
+        let (socket, addr) = bind();
+        let serving = serve(&addr, TcpListenerStream::new(socket.listen(1024).unwrap()));
+        drop(entered);
+        let (stop, stopped) = oneshot::channel::<()>();
+        let thread = std::thread::spawn(move || drop(runtime.block_on(select(Box::pin(serving), stopped))));
         ServerThread {
             addr,
             stop: Some(stop),
@@ -124,6 +110,14 @@ impl Drop for ServerThread {
     }
 }
 
+/// A socket on a free port of the loopback interface, and its address.
+fn bind() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let addr = socket.local_addr().unwrap().to_string();
+    (socket, addr)
+}
+
 /// One running MetaServer.
 pub struct Server {
     pub addr: String,
@@ -135,15 +129,13 @@ impl Server {
     fn start(cluster: Cluster) -> Self {
         let handler = Handler {
             cluster,
-            behaviour: Arc::default(),
-            opened: Arc::default(),
-            new_request: Arc::default(),
+            ..Handler::default()
         };
-        let running = ServerThread::start(|_| {
-            tonic::transport::Server::builder()
-                .add_service(FileSystemServer::new(handler.clone()).max_decoding_message_size(MAX_REQUEST))
-                .add_service(MetaServerServiceServer::new(handler.clone()))
-                .add_service(AdminServiceServer::new(handler.clone()))
+        let answering = handler.clone();
+        let service =
+            tower::service_fn(move |request| answering.clone().answer(request).map(Ok::<_, Infallible>));
+        let running = ServerThread::start(|_, incoming| {
+            transport::Server::builder().serve_with_incoming(service, incoming)
         });
         Server {
             addr: running.addr.clone(),
@@ -223,12 +215,8 @@ pub struct DeadAddress {
 
 impl DeadAddress {
     pub fn new() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        DeadAddress {
-            addr: socket.local_addr().unwrap().to_string(),
-            _socket: socket,
-        }
+        let (_socket, addr) = bind();
+        DeadAddress { addr, _socket }
     }
 }
 
@@ -241,19 +229,16 @@ pub struct SilentAddress {
 
 impl SilentAddress {
     pub fn new() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let listener = socket.listen(0).unwrap();
-        let addr = listener.local_addr().unwrap();
+        let (socket, addr) = bind();
         SilentAddress {
-            addr: addr.to_string(),
-            _listener: listener,
-            _queued: std::net::TcpStream::connect(addr).unwrap(),
+            _listener: socket.listen(0).unwrap(),
+            _queued: std::net::TcpStream::connect(&addr).unwrap(),
+            addr,
         }
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Handler {
     cluster: Cluster,
     behaviour: Arc<Mutex<Behaviour>>,
@@ -267,24 +252,21 @@ impl Handler {
         self.behaviour.lock().unwrap()
     }
 
-    /// Records the request, waits at the gate, and applies the configured failure. Returns the request id,
-    /// and whether the answer must be lost although the request is executed.
+    /// Records the request, waits at the gate, and applies the configured failure. Returns the status that replaces the
+    /// answer of a request that is executed.
     async fn enter(
         &self,
         rpc: &'static str,
         path: &str,
-        metadata: &MetadataMap,
-    ) -> Result<(Option<String>, bool), Status> {
-        let id = metadata
-            .get("minfs-request-id")
+        headers: &MetadataMap,
+    ) -> Result<Option<Status>, Status> {
+        let id = headers
+            .get(metadata::REQUEST_ID)
             .map(|id| id.to_str().unwrap().to_string());
         let fault = {
             let mut behaviour = self.behaviour();
-            behaviour.asked.push(ReceivedRequest {
-                rpc,
-                path: path.to_string(),
-                id: id.clone(),
-            });
+            let path = path.to_string();
+            behaviour.asked.push(ReceivedRequest { rpc, path, id });
             self.new_request.notify_all();
             let of_rpc = behaviour.of_rpc.clone().filter(|(failing, _)| *failing == rpc);
             let next = of_rpc.map(|(_, fault)| fault);
@@ -293,8 +275,8 @@ impl Handler {
         };
         self.pass_gate(path).await;
         match fault {
-            None => Ok((id, false)),
-            Some(Fault::ExecutedButUnknown) => Ok((id, true)),
+            None => Ok(None),
+            Some(Fault::ExecutedButUnknown) => Ok(Some(unknown_outcome())),
             Some(Fault::Unavailable { leader }) => {
                 let mut status = Status::unavailable("not the leader");
                 if let Some(leader) = leader {

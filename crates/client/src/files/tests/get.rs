@@ -81,49 +81,6 @@ async fn damaged_content_does_not_replace_the_local_file() {
 }
 
 #[tokio::test]
-async fn a_file_without_a_digest_is_read_as_unverified() {
-    let test = TestCluster::with_short_timeouts().await;
-    let content = bytes(10);
-    test.put(&content, "/f").await.unwrap();
-    test.cluster.set_size("/f", 10, "");
-    let fetched = test.files.get("/f", &test.local("f"), &|_| ()).await.unwrap();
-    assert!(!fetched.verified);
-    assert_eq!(fetched.md5, md5(&content));
-    test.cluster.set_size("/f", 10, &md5(&content).to_uppercase());
-    assert!(
-        test.files
-            .get("/f", &test.local("f"), &|_| ())
-            .await
-            .unwrap()
-            .verified
-    );
-}
-
-#[tokio::test]
-async fn a_directory_is_refused() {
-    let test = TestCluster::with_short_timeouts().await;
-    test.cluster.put("/d", Kind::Directory);
-    let error = test.get("/d").await.unwrap_err();
-    assert_eq!(error.to_string(), "is a directory: /d");
-    assert!(matches!(
-        test.get("/x").await,
-        Err(TransferError::Meta(Error::NotFound(_)))
-    ));
-}
-
-#[tokio::test]
-async fn an_earlier_version_is_read() {
-    let test = TestCluster::with_short_timeouts().await;
-    let (old, new) = (bytes(64 * KIB * 3), bytes(10));
-    test.put(&old, "/f").await.unwrap();
-    let then = test.files.client.create_snapshot("then").await.unwrap();
-    test.put(&new, "/f").await.unwrap();
-    let files = Files::new(test.files.client.at(then), test.files.options.clone());
-    files.get("/f", &test.local("f"), &|_| ()).await.unwrap();
-    assert!(fs::read(test.local("f")).unwrap() == old);
-}
-
-#[tokio::test]
 async fn a_file_that_changes_during_the_download_is_downloaded_again_once() {
     let test = TestCluster::with_short_timeouts().await;
     let (old, new) = (bytes(64 * KIB * 3), bytes(64 * KIB * 4));
@@ -179,28 +136,6 @@ async fn a_file_that_changes_again_is_reported_as_changed() {
         .await
         .unwrap_err();
     assert!(matches!(error, TransferError::Changed(_)), "{error}");
-    assert_eq!(test.names(), [""; 0]);
-}
-
-#[tokio::test]
-async fn a_local_write_error_leaves_no_file() {
-    let test = TestCluster::with_short_timeouts().await;
-    test.put(&bytes(64 * KIB * 9), "/f").await.unwrap();
-    let kind = |error| match error {
-        TransferError::Local { source, .. } => source.kind(),
-        other => panic!("{other}"),
-    };
-    let nowhere = test.local("no/f");
-    let error = test.files.get("/f", &nowhere, &|_| ()).await.unwrap_err();
-    assert_eq!(kind(error), io::ErrorKind::NotFound);
-    // A device that is always full.
-    let full = fs::File::options().write(true).open("/dev/full").unwrap();
-    let error = test
-        .files
-        .read_to("/f", full, Path::new("full"), &|_| ())
-        .await
-        .unwrap_err();
-    assert_eq!(kind(error), io::ErrorKind::StorageFull);
     assert_eq!(test.names(), [""; 0]);
 }
 

@@ -1,4 +1,5 @@
-//! Transfers with DataServers that stop, hang, return wrong data or lose blocks.
+//! Transfers with DataServers that stop, hang, return wrong data or lose blocks, and what they ask of the servers.
+//! `tests/doors` has the transfers with real servers.
 
 mod edit;
 mod get;
@@ -15,7 +16,7 @@ use tonic::Code;
 
 use super::*;
 use crate::testing::{Cluster, DataFault, DataServer, DeadAddress, Fault, Server};
-use crate::{Error, Kind, Options, Source as Servers};
+use crate::{Error, Options, Source as Servers};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -109,43 +110,6 @@ fn md5(bytes: &[u8]) -> String {
     hex(&md5::Md5::digest(bytes))
 }
 
-// --- Without failures ---
-
-#[tokio::test]
-async fn files_of_all_sizes_are_read_back_unchanged() {
-    let test = TestCluster::new(4 * MIB).await;
-    for size in [0, 1, 512 * KIB, 4 * MIB, 8 * MIB, 10 * MIB + 1] {
-        let content = bytes(size);
-        let stored = test.put(&content, "/f").await.unwrap();
-        let expected = Stored {
-            size: size as u64,
-            md5: md5(&content),
-            under_replicated_blocks: 0,
-        };
-        assert_eq!(stored, expected);
-        let stat = test.files.stat_file("/f").await.unwrap();
-        assert_eq!((stat.size, stat.md5), (size as u64, md5(&content)));
-        let blocks = test.cluster.blocks("/f");
-        assert_eq!(blocks.len(), size.div_ceil(4 * MIB));
-        assert!(blocks.iter().all(|block| test.replicas(block.id) == 3));
-        assert!(test.get("/f").await.unwrap() == content, "{size} bytes");
-    }
-}
-
-#[tokio::test]
-async fn the_servers_decide_the_block_size() {
-    for block_size in [1, MIB, 3 * MIB, 8 * MIB] {
-        let test = TestCluster::new(block_size).await;
-        let content = bytes(if block_size == 1 { 3 } else { 9 * MIB });
-        test.put(&content, "/f").await.unwrap();
-        assert_eq!(
-            test.cluster.blocks("/f").len(),
-            content.len().div_ceil(block_size)
-        );
-        assert!(test.get("/f").await.unwrap() == content);
-    }
-}
-
 #[tokio::test]
 async fn at_most_eight_blocks_are_in_transfer_at_once() {
     // Larger than those that share a call.
@@ -175,26 +139,6 @@ async fn at_most_eight_blocks_are_in_transfer_at_once() {
         assert_eq!(server.read().len(), 8, "reads are spread over the replicas");
     }
     assert_eq!(test.files.permits.available_permits(), 8);
-}
-
-#[tokio::test]
-async fn an_overwrite_is_visible_only_when_it_is_complete() {
-    let test = TestCluster::new(64 * KIB).await;
-    // The progress of a small file is reported only at its end.
-    let (old, new) = (bytes(100 * KIB), bytes(300 * KIB));
-    test.put(&old, "/f").await.unwrap();
-    let before = test.cluster.blocks("/f");
-    let source = test.local("source");
-    fs::write(&source, &new).unwrap();
-    let check_old_content = |_| assert_eq!(test.cluster.blocks("/f"), before);
-    let content = Content::open(&source).await.unwrap();
-    test.files.put(content, "/f", &check_old_content).await.unwrap();
-    fs::remove_file(&source).unwrap();
-    assert_ne!(test.cluster.blocks("/f"), before);
-    assert!(test.get("/f").await.unwrap() == new);
-    test.put(&[], "/f").await.unwrap();
-    assert_eq!(test.get("/f").await.unwrap(), [0; 0]);
-    assert_eq!(test.cluster.paths(), ["/f"]);
 }
 
 #[tokio::test]

@@ -197,49 +197,6 @@ async fn a_lost_answer_to_finalize_is_reported_as_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn content_with_another_length_than_announced_is_refused() {
-    let test = TestCluster::with_short_timeouts().await;
-    for (size, words) in [(200 * KIB, "shorter"), (64 * KIB, "longer"), (0, "longer")] {
-        let source = Box::new(io::Cursor::new(bytes(100 * KIB)));
-        let content = Content::new(source, Some(size as u64), "log");
-        let error = test.files.put(content, "/f", &|_| ()).await.unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .contains(&format!("log: the file became {words}")),
-            "{error}"
-        );
-    }
-    assert_eq!(test.cluster.paths(), [""; 0]);
-    let kind = async |path: &Path| match Content::open(path).await {
-        Err(TransferError::Local { source, .. }) => source.kind(),
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(kind(&test.local("no")).await, io::ErrorKind::NotFound);
-    assert_eq!(kind(test.directory.path()).await, io::ErrorKind::IsADirectory);
-    assert_eq!(kind(Path::new("/dev/null")).await, io::ErrorKind::InvalidInput);
-}
-
-#[tokio::test]
-async fn a_local_file_keeps_its_permissions_and_its_time_there_and_back() {
-    use std::os::unix::fs::PermissionsExt;
-    let test = TestCluster::with_short_timeouts().await;
-    let (local, back) = (test.local("f"), test.local("g"));
-    fs::write(&local, b"x").unwrap();
-    fs::set_permissions(&local, fs::Permissions::from_mode(0o640)).unwrap();
-    let time = std::time::UNIX_EPOCH + Duration::from_millis(1_234_567_890_123);
-    fs::File::open(&local).unwrap().set_modified(time).unwrap();
-    let content = Content::open(&local).await.unwrap();
-    test.files.put(content, "/f", &|_| ()).await.unwrap();
-    let node = test.cluster.node("/f");
-    assert_eq!((node.mode, node.mtime_ms), (0o640, 1_234_567_890_123));
-    test.files.get("/f", &back, &|_| ()).await.unwrap();
-    let metadata = fs::metadata(&back).unwrap();
-    assert_eq!(metadata.permissions().mode() & 0o7777, 0o640);
-    assert_eq!(metadata.modified().unwrap(), time);
-}
-
-#[tokio::test]
 async fn a_pipe_is_written_whatever_its_length() {
     let mut test = TestCluster::with_short_timeouts().await;
     // Up to 16 KiB are read ahead. Larger content is written in parts of 1, 1, 2, 4 MiB.
@@ -279,27 +236,6 @@ async fn a_pipe_is_written_whatever_its_length() {
     );
     let piped = Content::new(Box::new(io::Cursor::new(bytes(2 * MIB - 1))), None, "pipe");
     test.files.put(piped, "/g", &|_| ()).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_write_can_name_the_version_that_it_replaces() {
-    use minfs_proto::v1::Condition;
-    let test = TestCluster::with_short_timeouts().await;
-    let put = async |condition| {
-        let mut content = Content::new(Box::new(io::Cursor::new(b"x")), Some(1), "x");
-        content.condition = Some(condition);
-        test.files.put(content, "/f", &|_| ()).await
-    };
-    put(Condition::MISSING).await.unwrap();
-    assert!(matches!(
-        put(Condition::MISSING).await,
-        Err(TransferError::Meta(Error::AlreadyExists(_)))
-    ));
-    let version = test.cluster.node("/f").version;
-    put(Condition { version }).await.unwrap();
-    let lost = put(Condition { version }).await.unwrap_err();
-    assert!(matches!(lost, TransferError::Meta(Error::FailedPrecondition(_))));
-    assert_eq!(lost.reason(), Some(crate::Reason::ConditionFailed));
 }
 
 #[cfg(target_os = "linux")]

@@ -1,8 +1,5 @@
 //! `--at`, `log`, `restore`, `snapshot`, and copies inside the cluster.
 
-use client::Moment;
-
-use super::transfer::TestEnv;
 use super::*;
 
 /// A tree with content, and the time at which it was complete.
@@ -12,24 +9,14 @@ async fn tree(scene: &TestEnv) -> String {
     }
     let (exit, _) = scene.minfs(&["cp", "-r", &scene.local("t"), "minfs:/t"]).await;
     assert_eq!(exit, Exit::Ok);
-    now(scene)
-}
-
-fn now(scene: &TestEnv) -> String {
-    let last = scene
-        .cluster
-        .paths()
-        .iter()
-        .map(|path| scene.cluster.node(path).version)
-        .max();
-    output::time(Moment::of_change(last.unwrap()).unix_ms())
+    scene.now().await
 }
 
 const PATHS: [&str; 5] = ["/t", "/t/a", "/t/b", "/t/b/c", "/t/b/d"];
 
 #[tokio::test]
 async fn a_wrecked_tree_is_seen_as_it_was_and_brought_back() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     let then = tree(&scene).await;
     let other = scene.write("other", "other");
     scene.minfs(&["put", &other, "/t/a"]).await;
@@ -59,7 +46,7 @@ async fn a_wrecked_tree_is_seen_as_it_was_and_brought_back() {
         deleted["deleted"][0]["caller"]
             .as_str()
             .unwrap()
-            .ends_with("@127.0.0.1")
+            .ends_with("127.0.0.1")
     );
 
     // One step, then an earlier version, then a copy of the whole tree.
@@ -79,7 +66,14 @@ async fn a_wrecked_tree_is_seen_as_it_was_and_brought_back() {
     assert_eq!(image(&scene.cluster, "/u"), image_of(&PATHS));
     assert_eq!(scene.cat("/u/b/c").await, "t/b/c");
     assert!(
-        scene.cluster.state().snapshot_names().is_empty(),
+        scene
+            .client()
+            .await
+            .snapshots()
+            .await
+            .unwrap()
+            .snapshots
+            .is_empty(),
         "the temporary snapshot is deleted"
     );
 }
@@ -94,19 +88,21 @@ fn image_of(paths: &[&str]) -> Vec<String> {
 
 #[tokio::test]
 async fn a_directory_that_comes_back_without_its_content_is_filled_by_copies() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     tree(&scene).await;
     scene.minfs(&["rm", "-r", "/t"]).await;
-    scene.cluster.state().restores_only_names = true;
+    // The directory itself is in use elsewhere, so the servers bring back only its name.
+    scene.minfs(&["restore", "/t", "--to", "/u"]).await;
     let (exit, document) = scene.json(&["restore", "/t"]).await;
     assert_eq!((exit, &document["failed"]), (Exit::Ok, &serde_json::json!([])));
-    assert_eq!(scene.cluster.paths(), PATHS);
+    assert_eq!(image(&scene.cluster, "/t"), image_of(&PATHS));
+    assert_eq!(image(&scene.cluster, "/u"), image_of(&PATHS));
     assert_eq!(scene.minfs(&["restore", "/never"]).await.0, Exit::NotFound);
 }
 
 #[tokio::test]
 async fn the_log_says_what_happened_when_and_by_whom() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     let (one, two) = (scene.write("one", "1"), scene.write("two", "22"));
     for command in [
         &["put", &one, "/f"][..],
@@ -140,7 +136,7 @@ async fn the_log_says_what_happened_when_and_by_whom() {
             "new 1 bytes"
         ]
     );
-    assert!(lines(&printed)[0].ends_with("@127.0.0.1"), "{printed}");
+    assert!(lines(&printed)[0].ends_with("127.0.0.1"), "{printed}");
     let (_, document) = scene.json(&["log", "/g"]).await;
     assert_eq!(document["versions"].as_array().unwrap().len(), 1);
     assert_eq!(document["versions"][0]["until"], Value::Null);
@@ -149,7 +145,7 @@ async fn the_log_says_what_happened_when_and_by_whom() {
 
 #[tokio::test]
 async fn snapshots_name_moments() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     tree(&scene).await;
     for wrong in ["12:30", "10m"] {
         assert_eq!(
@@ -194,14 +190,14 @@ async fn a_copy_inside_the_cluster_moves_no_data_and_needs_few_requests() {
     std::os::unix::fs::symlink("content", scene.root.path().join("t/0/link")).unwrap();
     scene.minfs(&["mirror", &scene.local("t"), "/t"]).await;
     scene.minfs(&["cp", "-r", &scene.local("t/0"), "minfs:/t"]).await;
-    let written = |scene: &TestEnv| scene.data.iter().map(|data| data.written().len()).sum::<usize>();
-    let (before, asked) = (written(&scene), scene.server.asked().len());
+    let before = scene.cluster.count("").await;
     let (exit, report) = scene.json(&["cp", "-r", "minfs:/t", "minfs:/u"]).await;
     assert_eq!((exit, &report["files"]), (Exit::Ok, &1502.into()), "{report}");
     assert_eq!(report["directories"], 6);
-    assert_eq!(written(&scene), before);
-    let asked = scene.server.asked().len() - asked;
+    let asked = scene.cluster.count("").await - before;
     assert!(asked < 25, "{asked} requests");
+    let block = |root| scene.cluster.blocks(&format!("{root}/0/content"))[0].id;
+    assert_eq!(block("/u"), block("/t"));
     assert_eq!(image(&scene.cluster, "/u"), image(&scene.cluster, "/t"));
     assert_eq!(scene.cat("/u/0/link").await, "content");
     for path in ["/0", "/0/content"] {

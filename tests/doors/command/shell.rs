@@ -1,25 +1,15 @@
 //! `shell` with commands from a pipe.
 
-use super::transfer::TestEnv;
 use super::*;
-use crate::shell::piped;
+use crate::process::{code, shell, stdout};
 
-async fn session(scene: &TestEnv, lines: &'static str, json: bool) -> (Exit, String) {
-    let sink = Sink::default();
-    let mut out = Output::new(Box::new(sink.clone()));
-    out.set_json(json);
-    let connection = Arguments::try_parse_from(["minfs", "--server", &scene.server.addr, "shell"]);
-    let connection = connection.unwrap().connection;
-    let session = Session::open(&connection, &Environment::default()).await.unwrap();
-    let exit = piped(&session, lines, &mut out).await;
-    let exit = print_failure(exit, &mut out);
-    out.finish().unwrap();
-    let printed = std::mem::take(&mut *sink.0.lock().unwrap());
-    (exit, String::from_utf8(printed).unwrap())
+fn session(scene: &TestEnv, lines: &str, json: bool) -> (i32, String) {
+    let output = shell(&scene.cluster.addr, if json { &["--json"] } else { &[] }, lines);
+    (code(&output), stdout(&output).to_owned())
 }
 
-#[tokio::test]
-async fn relative_paths_and_cd_work() {
+#[test]
+fn relative_paths_and_cd_work() {
     let scene = TestEnv::new();
     let lines = "\
 # a comment, and an empty line
@@ -36,9 +26,9 @@ pwd
 stat 'with blank'/.. --json
 mkdir --timeout 5s x/ && nothing
 ";
-    let (exit, printed) = session(&scene, lines, false).await;
+    let (exit, printed) = session(&scene, lines, false);
     // `&&` is an ordinary word: the shell has no operators.
-    assert_eq!(exit, Exit::Ok);
+    assert_eq!(exit, Exit::Ok as i32);
     let printed: Vec<&str> = printed.lines().collect();
     let before = ["/a/b", "f", "two words", "b", "g", "a", "with blank", "/"];
     assert_eq!(printed[..before.len()], before);
@@ -48,8 +38,8 @@ mkdir --timeout 5s x/ && nothing
     assert!(scene.cluster.paths().contains(&"/&&".to_string()));
 }
 
-#[tokio::test]
-async fn all_commands_take_relative_paths() {
+#[test]
+fn all_commands_take_relative_paths() {
     let scene = TestEnv::new();
     let lines = "\
 mkdir d d/e
@@ -70,8 +60,8 @@ cp minfs:h minfs:e/i
 sync minfs:e minfs:../copy
 ls -R
 ";
-    let (exit, printed) = session(&scene, lines, false).await;
-    assert_eq!(exit, Exit::Ok, "{printed}");
+    let (exit, printed) = session(&scene, lines, false);
+    assert_eq!(exit, Exit::Ok as i32, "{printed}");
     assert_eq!(
         scene.cluster.paths(),
         [
@@ -84,16 +74,16 @@ ls -R
     assert_eq!(scene.cluster.node("/d").quota.unwrap().files, Some(9));
 }
 
-#[tokio::test]
-async fn transfers_use_the_current_directory() {
+#[test]
+fn transfers_use_the_current_directory() {
     let scene = TestEnv::new();
     // Local paths do not depend on the current directory of the shell.
     let local = scene.write("f", "content");
     let text = format!(
         "mkdir d\ncd d\nput {local} .\nput {local} g\ncat g f\ncp minfs:g minfs:../h\ncp -r minfs: minfs:/e\n"
     );
-    let (exit, printed) = session(&scene, text.leak(), false).await;
-    assert_eq!(exit, Exit::Ok);
+    let (exit, printed) = session(&scene, &text, false);
+    assert_eq!(exit, Exit::Ok as i32);
     assert!(printed.contains("contentcontent"), "{printed}");
     assert_eq!(
         scene.cluster.paths(),
@@ -101,8 +91,8 @@ async fn transfers_use_the_current_directory() {
     );
 }
 
-#[tokio::test]
-async fn the_first_error_ends_a_session_from_a_pipe() {
+#[test]
+fn the_first_error_ends_a_session_from_a_pipe() {
     let scene = TestEnv::new();
     for (lines, exit) in [
         ("stat x\nmkdir never\n", Exit::NotFound),
@@ -118,21 +108,21 @@ async fn the_first_error_ends_a_session_from_a_pipe() {
         ("quit", Exit::Ok),
         ("", Exit::Ok),
     ] {
-        assert_eq!(session(&scene, lines, false).await.0, exit, "{lines}");
+        assert_eq!(session(&scene, lines, false).0, exit as i32, "{lines}");
     }
     assert_eq!(scene.cluster.paths(), ["/f"]);
 }
 
-#[tokio::test]
-async fn help_and_json_output_work() {
+#[test]
+fn help_and_json_output_work() {
     let scene = TestEnv::new();
-    let (exit, printed) = session(&scene, "help\nhelp put\nput --help\n", false).await;
-    assert_eq!(exit, Exit::Ok);
+    let (exit, printed) = session(&scene, "help\nhelp put\nput --help\n", false);
+    assert_eq!(exit, Exit::Ok as i32);
     for words in ["cd [PATH]", "Exit codes:", "Upload a local file"] {
         assert!(printed.contains(words), "{words}: {printed}");
     }
-    let (exit, printed) = session(&scene, "mkdir a\ncd a\npwd\nstat x\n", true).await;
-    assert_eq!(exit, Exit::NotFound);
+    let (exit, printed) = session(&scene, "mkdir a\ncd a\npwd\nstat x\n", true);
+    assert_eq!(exit, Exit::NotFound as i32);
     let documents: Vec<Value> = printed
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())

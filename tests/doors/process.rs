@@ -1,37 +1,48 @@
-//! Tests of the `minfs` command as a process: exit codes, stdout and stderr, as a script sees them. The servers run
-//! in the test's own memory.
-
-#![allow(clippy::unwrap_used)]
+//! Tests of the `minfs` command as a process: exit codes, stdout and stderr, as a script sees them.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use minfs_client::testing::{Cluster, DataFault, DataServer, DeadAddress, Fault, Server};
-use minfs_proto::dfs::{FileType, MetaServerMsg};
+use minfs_client::Kind;
+use minfs_client::testing::{self, DataFault, DataServer, DeadAddress, Fault};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::servers::{Cluster, create};
+
 /// The command, without the environment variables of the test run.
-fn command(server: &Server, arguments: &[&str]) -> Command {
+pub fn command(server: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_minfs"));
     command
         .args(arguments)
-        .env("MINFS_SERVER", &server.addr)
+        .env("MINFS_SERVER", server)
         .env_remove("MINFS_ETCD")
         .env_remove("RUST_LOG");
     command
 }
 
-fn minfs(server: &Server, arguments: &[&str]) -> Output {
+fn minfs(server: &str, arguments: &[&str]) -> Output {
     command(server, arguments).output().unwrap()
 }
 
-fn code(output: &Output) -> i32 {
+/// Runs `minfs shell` with these lines from a pipe.
+pub fn shell(server: &str, options: &[&str], lines: &str) -> Output {
+    let mut child = command(server, &[options, &["shell"]].concat())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
+    child.wait_with_output().unwrap()
+}
+
+pub fn code(output: &Output) -> i32 {
     output.status.code().unwrap()
 }
 
-fn stdout(output: &Output) -> &str {
+pub fn stdout(output: &Output) -> &str {
     std::str::from_utf8(&output.stdout).unwrap()
 }
 
@@ -41,7 +52,7 @@ fn stderr(output: &Output) -> &str {
 
 #[test]
 fn exit_codes_match_the_help_text() {
-    let server = Cluster::default().serve();
+    let server = Cluster::shared();
     let tree = tempfile::tempdir().unwrap();
     std::fs::write(tree.path().join("f"), b"").unwrap();
     let tree = tree.path().to_str().unwrap();
@@ -60,7 +71,7 @@ fn exit_codes_match_the_help_text() {
         (&["--help"], 0),
         (&["--version"], 0),
     ] {
-        let output = minfs(&server, arguments);
+        let output = minfs(&server.addr, arguments);
         assert_eq!(code(&output), expected, "{arguments:?}: {output:?}");
         let told = stderr(&output).lines().any(|line| !line.contains("names only"));
         assert_eq!(
@@ -69,7 +80,7 @@ fn exit_codes_match_the_help_text() {
             "errors, and only they, are on stderr: {arguments:?}: {output:?}"
         );
     }
-    let help = minfs(&server, &["--help"]);
+    let help = minfs(&server.addr, &["--help"]);
     for line in ["0  done", "6  unavailable", "9  any other"] {
         assert!(stdout(&help).contains(line), "{}", stdout(&help));
     }
@@ -77,21 +88,21 @@ fn exit_codes_match_the_help_text() {
 
 #[test]
 fn mirror_and_diff_say_that_they_look_at_names_only_and_are_not_advertised() {
-    let server = Cluster::default().serve();
+    let server = Cluster::shared();
     let tree = tempfile::tempdir().unwrap();
-    let help = minfs(&server, &["--help"]);
+    let help = minfs(&server.addr, &["--help"]);
     for name in ["mirror", "diff"] {
-        let output = minfs(&server, &[name, tree.path().to_str().unwrap(), "/a"]);
+        let output = minfs(&server.addr, &[name, tree.path().to_str().unwrap(), "/a"]);
         assert_eq!(code(&output), 0, "{output:?}");
         assert!(stderr(&output).contains("names only"), "{output:?}");
         assert!(!stdout(&help).split_whitespace().any(|word| word == name));
-        assert!(stdout(&minfs(&server, &[name, "--help"])).contains("<LOCAL> <REMOTE>"));
+        assert!(stdout(&minfs(&server.addr, &[name, "--help"])).contains("<LOCAL> <REMOTE>"));
     }
 }
 
 #[test]
 fn a_capital_m_in_a_duration_is_refused_as_ambiguous() {
-    let server = Cluster::default().serve();
+    let server = Cluster::shared();
     let dir = tempfile::tempdir().unwrap();
     for duration in ["30M", "1h30M", "30M 5s", "1.5 M"] {
         for before in [
@@ -102,16 +113,16 @@ fn a_capital_m_in_a_duration_is_refused_as_ambiguous() {
             &["node", "maintenance", "d1", "--for"],
             &["security", "issue", "user", "anna", "--valid"],
         ] {
-            let mut command = command(&server, before);
+            let mut command = command(&server.addr, before);
             let output = command.arg(duration).current_dir(&dir).output().unwrap();
             assert_eq!(code(&output), 2, "{before:?} {duration}: {output:?}");
             assert!(stderr(&output).contains("ambiguous"), "{before:?}: {output:?}");
         }
     }
-    assert_eq!(code(&minfs(&server, &["ls", "--at", "30M ago"])), 2);
+    assert_eq!(code(&minfs(&server.addr, &["ls", "--at", "30M ago"])), 2);
     for duration in ["30m", "2months", "1month 30min"] {
         assert_eq!(
-            code(&minfs(&server, &["ls", "--timeout", duration])),
+            code(&minfs(&server.addr, &["ls", "--timeout", duration])),
             0,
             "{duration}"
         );
@@ -120,28 +131,23 @@ fn a_capital_m_in_a_duration_is_refused_as_ambiguous() {
 
 #[test]
 fn a_failed_and_an_unknown_result_have_different_exit_codes() {
-    let server = Cluster::default().serve();
+    let server = testing::Cluster::default().serve();
     let create = ["--timeout", "2s", "touch", "/f"];
     server.fail_always(Fault::Unavailable { leader: None });
-    assert_eq!(code(&minfs(&server, &create)), 6);
+    assert_eq!(code(&minfs(&server.addr, &create)), 6);
     server.fail_always(Fault::Lost);
-    assert_eq!(code(&minfs(&server, &create)), 7);
+    assert_eq!(code(&minfs(&server.addr, &create)), 7);
     server.fail_always(Fault::Broken);
-    assert_eq!(code(&minfs(&server, &create)), 9);
+    assert_eq!(code(&minfs(&server.addr, &create)), 9);
     let dead = DeadAddress::new();
-    let output = minfs(&server, &[&["--server", &dead.addr], &create[..]].concat());
+    let output = minfs(&server.addr, &[&["--server", &dead.addr], &create[..]].concat());
     assert_eq!(code(&output), 6);
     assert!(stderr(&output).contains(&dead.addr), "{}", stderr(&output));
 }
 
 #[test]
 fn with_json_every_output_is_json_including_errors() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    cluster.state().leader = Some(MetaServerMsg {
-        host: "meta".into(),
-        port: 1,
-    });
+    let server = Cluster::shared();
     let tree = tempfile::tempdir().unwrap();
     let tree = tree.path().to_str().unwrap();
     for arguments in [
@@ -158,7 +164,7 @@ fn with_json_every_output_is_json_including_errors() {
         &["--json", "frobnicate"],
         &["--json", "--timeout", "soon", "ls"],
     ] {
-        let output = minfs(&server, arguments);
+        let output = minfs(&server.addr, arguments);
         let document: Value = serde_json::from_slice(&output.stdout)
             .unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output:?}"));
         assert_eq!(
@@ -172,12 +178,13 @@ fn with_json_every_output_is_json_including_errors() {
 
 #[test]
 fn a_closed_pipe_ends_the_command_without_an_error() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    for i in 0..3000 {
-        cluster.put(&format!("/{i:0100}"), FileType::File);
-    }
-    let mut child = command(&server, &["ls"])
+    let server = Cluster::shared();
+    // More than a pipe holds.
+    server.put("/d", Kind::Directory);
+    server.change(Vec::from_iter(
+        (0..1000).map(|i| create(&format!("/d/{i:0250}"), Kind::File)),
+    ));
+    let mut child = command(&server.addr, &["ls", "/d"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -189,29 +196,28 @@ fn a_closed_pipe_ends_the_command_without_an_error() {
 
 #[test]
 fn put_and_get_work_and_stdout_contains_only_the_result() {
-    let cluster = Cluster::default();
-    let (server, _data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
+    let server = Cluster::shared();
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_string();
     let content: Vec<u8> = (0..9_000_000u32)
         .map(|i| (i.wrapping_mul(i) >> 7) as u8)
         .collect();
     std::fs::write(path("f"), &content).unwrap();
-    let output = minfs(&server, &["put", &path("f"), "/f"]);
+    let output = minfs(&server.addr, &["put", &path("f"), "/f"]);
     assert_eq!((code(&output), stderr(&output)), (0, ""));
     assert_eq!(stdout(&output).lines().count(), 1);
-    let output = minfs(&server, &["get", "/f", &path("g")]);
+    let output = minfs(&server.addr, &["get", "/f", &path("g")]);
     assert_eq!((code(&output), stderr(&output)), (0, ""));
     assert!(std::fs::read(path("g")).unwrap() == content);
-    let output = minfs(&server, &["cat", "/f"]);
+    let output = minfs(&server.addr, &["cat", "/f"]);
     assert!(output.stdout == content, "every byte as it is");
     assert_eq!((code(&output), stderr(&output)), (0, ""));
-    let output = minfs(&server, &["put", "-n", &path("g"), "/f"]);
+    let output = minfs(&server.addr, &["put", "-n", &path("g"), "/f"]);
     assert_eq!(code(&output), 4);
-    let output = minfs(&server, &["get", "/f", &path("no/f")]);
+    let output = minfs(&server.addr, &["get", "/f", &path("no/f")]);
     assert_eq!(code(&output), 8);
-    cluster.set_size("/f", 9_000_000, "00000000000000000000000000000000");
-    let output = minfs(&server, &["get", "/f", &path("g")]);
+    server.set_md5("/f", "00000000000000000000000000000000");
+    let output = minfs(&server.addr, &["get", "/f", &path("g")]);
     assert_eq!(code(&output), 10);
     assert!(
         stderr(&output).contains("/f: damaged: MD5 "),
@@ -222,20 +228,23 @@ fn put_and_get_work_and_stdout_contains_only_the_result() {
 
 #[test]
 fn an_interrupted_get_leaves_no_file() {
-    let cluster = Cluster::default();
+    let cluster = testing::Cluster::default();
     let (server, data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
     let directory = tempfile::tempdir().unwrap();
     // It is there already, so the temporary file has a name. A smaller one is read before that is made.
     let local = directory.path().join("f");
     std::fs::write(&local, vec![7; 300_000]).unwrap();
-    assert_eq!(code(&minfs(&server, &["put", local.to_str().unwrap(), "/f"])), 0);
+    assert_eq!(
+        code(&minfs(&server.addr, &["put", local.to_str().unwrap(), "/f"])),
+        0
+    );
     std::fs::write(&local, "old").unwrap();
     let names = || std::fs::read_dir(directory.path()).unwrap().count();
     for (signal, expected) in [(Signal::INT, 130), (Signal::TERM, 143)] {
         for server in &data {
             server.fail_always(DataFault::Hang);
         }
-        let child = command(&server, &["get", "/f", directory.path().to_str().unwrap()])
+        let child = command(&server.addr, &["get", "/f", directory.path().to_str().unwrap()])
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -254,18 +263,8 @@ fn an_interrupted_get_leaves_no_file() {
 
 #[test]
 fn a_shell_reads_commands_from_a_pipe() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
-    let shell = |lines: &str| {
-        let mut child = command(&server, &["shell"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
-        child.wait_with_output().unwrap()
-    };
+    let server = Cluster::shared();
+    let shell = |lines| shell(&server.addr, &[], lines);
     let output = shell("mkdir a\ncd a\ntouch 'b c'\nls\n");
     assert_eq!(
         (code(&output), stdout(&output), stderr(&output)),
@@ -274,5 +273,5 @@ fn a_shell_reads_commands_from_a_pipe() {
     let output = shell("ls a\nstat nothing\nmkdir never\n");
     assert_eq!((code(&output), stdout(&output)), (3, "b c\n"));
     assert_eq!(stderr(&output), "minfs: not found: /nothing\n");
-    assert_eq!(cluster.paths(), ["/a", "/a/b c"]);
+    assert_eq!(server.paths(), ["/a", "/a/b c"]);
 }

@@ -1,9 +1,12 @@
 //! `mv`, `ln`, `chmod`, `chown`, patterns, and the sizes of directories.
 
-use client::proto::v1::Quota;
+use std::time::Duration;
 
-use super::transfer::TestEnv;
+use minfs_client::proto::v1::Quota;
+
 use super::*;
+use crate::servers::EVENTUALLY;
+use crate::support::wait::until;
 
 /// Runs commands that must succeed.
 async fn done(scene: &TestEnv, commands: &[&[&str]]) {
@@ -56,26 +59,15 @@ async fn files_are_renamed_as_with_mv() {
         .filter(|case| !case.is_empty())
     {
         let root = TempDir::new().unwrap();
-        for name in ["/s", "/d"] {
-            if scene.cluster.paths().contains(&name.to_owned()) {
-                scene.cluster.remove(name);
-            }
-        }
+        scene.begin_with(&BEFORE.map(|path| (path, path)));
         for path in BEFORE {
-            let (file, directory) = (path.strip_suffix('/').is_none(), path.trim_end_matches('/'));
-            let above = directory.rsplit_once('/').unwrap().0;
-            done(&scene, &[&["mkdir", "-p", &format!("/{above}")]]).await;
+            let (above, name) = path.rsplit_once('/').unwrap();
             fs::create_dir_all(root.path().join(above)).unwrap();
-            if file {
+            if !name.is_empty() {
                 fs::write(root.path().join(path), path).unwrap();
-                scene.cluster.put(&format!("/{path}"), Kind::File);
-                // The name of the file that it was.
-                scene.cluster.set_size(&format!("/{path}"), 0, path);
-            } else {
-                fs::create_dir(root.path().join(directory)).unwrap();
-                scene.cluster.put(&format!("/{directory}"), Kind::Directory);
             }
         }
+        let before = scene.cluster.tree("");
         let words: Vec<&str> = case.split(' ').collect();
         let typed = words.iter().map(|word| match word.starts_with('-') {
             true => (*word).to_owned(),
@@ -88,15 +80,18 @@ async fn files_are_renamed_as_with_mv() {
         let (exit, _) = scene.minfs(&arguments).await;
         let mut mv = std::process::Command::new("mv");
         let model = mv.args(&words).current_dir(root.path()).output().unwrap();
-        let mut paths = scene.cluster.paths();
-        paths
-            .iter_mut()
-            .for_each(|path| match scene.cluster.is_directory(path) {
-                true => path.push('/'),
-                false => *path = format!("{path}={}", scene.cluster.node(path).md5),
+        // A local file has its first path as its content.
+        let first_path = |inode| &before.iter().find(|(_, node)| node.inode == inode).unwrap().0;
+        let paths = scene
+            .cluster
+            .tree("")
+            .into_iter()
+            .map(|(path, node)| match node.kind() {
+                Kind::Directory => format!("{path}/"),
+                _ => format!("{path}={}", first_path(node.inode)),
             });
+        let mut paths: Vec<String> = paths.collect();
         paths.sort();
-        let paths: Vec<&str> = paths.iter().map(|path| &path[1..]).collect();
         assert_eq!(paths, tree(root.path()), "mv {case}");
         assert_eq!(exit == Exit::Ok, model.status.success(), "mv {case}: {model:?}");
     }
@@ -162,7 +157,11 @@ async fn links_are_created_followed_and_replaced() {
     assert_eq!((link_to("/e/f"), link_to("/l")), ("/e".into(), "e".into()));
     assert_eq!(scene.minfs(&["ln", "-sfn", "/x", "/d/.."]).await.0, Exit::Ok);
     assert_eq!(link_to("/x"), "/x", "in the root");
-    assert_eq!(scene.minfs(&["cat", "/x"]).await.0, Exit::Mistake, "a circle");
+    assert_eq!(
+        scene.minfs(&["cat", "/x"]).await.0,
+        Exit::NotFound,
+        "a circle leads to nothing"
+    );
 }
 
 #[tokio::test]
@@ -258,19 +257,20 @@ async fn patterns_stand_for_the_paths_that_match() {
 
 #[tokio::test]
 async fn sizes_and_limits_of_directories_are_shown() {
-    let scene = TestEnv::new();
-    for path in ["/d", "/d/e"] {
-        scene.cluster.put(path, Kind::Directory);
-    }
-    for (path, size) in [("/d/f", 100), ("/d/e/g", 5000)] {
-        scene.cluster.put(path, Kind::File);
-        scene.cluster.set_size(path, size, "");
-    }
+    let scene = TestEnv::of(Cluster::own(|config| {
+        config.scheduler.fsck_interval = Duration::from_millis(100)
+    }));
+    scene.begin_with(&[
+        ("d/f", &"f".repeat(100)),
+        ("d/e/g", &"g".repeat(5000)),
+        ("past", &"p".repeat(900)),
+    ]);
+    scene.cluster.remove("/past");
     assert_eq!(scene.minfs(&["du", "/d"]).await.1, "5000    /d/e\n5100    /d\n");
-    let lists = scene.server.count("List");
+    let lists = scene.cluster.count("List").await;
     assert_eq!(scene.minfs(&["du", "-sh", "/d"]).await.1, "5.0K    /d\n");
-    assert_eq!(scene.server.count("List"), lists, "no directory was read");
-    let (_, document) = scene.json(&["du", "-s", "--at", "1m ago", "/d"]).await;
+    assert_eq!(scene.cluster.count("List").await, lists, "no directory was read");
+    let (_, document) = scene.json(&["du", "-s", "--at", &scene.now().await, "/d"]).await;
     assert_eq!(
         document["totals"],
         serde_json::json!([{"path": "/d", "bytes": 5100, "files": 3}])
@@ -288,15 +288,21 @@ async fn sizes_and_limits_of_directories_are_shown() {
     assert_eq!(scene.cluster.node("/d").quota, Some(Quota::default()));
     assert_eq!(scene.minfs(&["quota", "/d/f"]).await.0, Exit::Mistake);
 
-    scene.cluster.state().cluster.data_server = vec![DataServerMsg {
-        capacity: 2048,
-        use_capacity: 512,
-        ..DataServerMsg::default()
-    }];
-    scene.cluster.state().upkeep.stored_bytes = Some(6000);
-    let (_, document) = scene.json(&["df"]).await;
-    assert_eq!(document["past"], 900);
-    let numbers = ["capacity", "used", "free"].map(|name| document[name].as_u64().unwrap() >> 20);
-    assert_eq!(numbers, [2048, 512, 1536]);
+    let document = until("the past is counted", EVENTUALLY, async || {
+        Some(scene.json(&["df"]).await.1).filter(|document| document["past"] == 900)
+    })
+    .await;
+    let servers = scene.client().await.cluster_info().await.unwrap().data_server;
+    let [capacity, used, free] =
+        ["capacity", "used", "free"].map(|name| document[name].as_u64().unwrap() >> 20);
+    assert_eq!(
+        capacity,
+        servers.iter().map(|server| server.capacity as u64).sum::<u64>()
+    );
+    // Other tests write to the same disk.
+    assert!(
+        used > 0 && used < capacity && free == capacity - used,
+        "{document}"
+    );
     assert_eq!(document["files"], serde_json::json!({"bytes": 5100, "count": 4}));
 }

@@ -2,9 +2,7 @@
 
 use futures::stream::{self, StreamExt};
 
-use super::transfer::TestEnv;
 use super::*;
-use crate::size_change::SizeChange;
 
 #[tokio::test]
 async fn a_part_of_a_file_changes() {
@@ -81,7 +79,7 @@ async fn truncate_gives_the_bytes_that_coreutils_gives() {
         let (name, remote) = (n.to_string(), format!("/{n}"));
         let local = scene.write(&name, &"0123456789".repeat(150));
         scene.minfs(&["put", &local, &remote]).await;
-        let done = SizeChange::parse(&size).is_ok()
+        let done = parse(&["truncate", "-s", &size, &remote]).is_ok()
             && scene.minfs(&["truncate", "-s", &size, &remote]).await.0 == Exit::Ok;
         assert_eq!(done, truncate(&["-s", &size, &local]), "{size:?}");
         assert_eq!(scene.cat(&remote).await, scene.read(&name), "{size:?}");
@@ -114,7 +112,7 @@ async fn truncate_creates_a_missing_file_as_coreutils_does() {
 
 #[tokio::test]
 async fn what_is_deleted_forever_does_not_come_back() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     let local = scene.write("f", "secret");
     for delete in [true, false] {
         scene.minfs(&["put", &local, "/f"]).await;

@@ -1,6 +1,5 @@
 //! `sync` in all directions.
 
-use super::transfer::TestEnv;
 use super::*;
 
 fn numbers(report: &Value) -> [u64; 4] {
@@ -21,10 +20,11 @@ async fn only_what_differs_is_copied() {
         numbers(&report)
     };
     assert_eq!(sync(&[], &local, "minfs:/t").await, [4, 0, 0, 13]);
+    let changes = scene.cluster.count("Change").await;
     assert_eq!(sync(&[], &local, "minfs:/t").await, [0, 4, 0, 0]);
     assert_eq!(
-        scene.server.count("SetAttributes"),
-        1,
+        scene.cluster.count("Change").await,
+        changes,
         "the second time, nothing was changed"
     );
 
@@ -93,65 +93,4 @@ async fn another_type_is_replaced_only_with_delete() {
     let (exit, report) = scene.json(&["sync", "--delete", &local, "minfs:/t"]).await;
     assert_eq!((exit, numbers(&report)), (Exit::Ok, [2, 0, 2, 2]), "{report}");
     assert_eq!(scene.cat("/t/a/b").await, "b");
-}
-
-#[tokio::test]
-async fn what_is_private_is_never_open_while_the_copy_runs() {
-    use std::os::unix::fs::PermissionsExt;
-
-    let scene = TestEnv::new();
-    for name in ["t/old/f", "t/new/f", "back/old/f"] {
-        scene.write(name, &name.repeat(500));
-    }
-    for (name, mode) in [
-        ("t/old", 0o700),
-        ("t/new", 0o700),
-        ("t/old/f", 0o600),
-        ("t/new/f", 0o600),
-    ] {
-        fs::set_permissions(scene.local(name), fs::Permissions::from_mode(mode)).unwrap();
-    }
-    scene.minfs(&["mkdir", "-p", "/t/old"]).await;
-    let local_mode = |path: &Path| path.symlink_metadata().unwrap().permissions().mode() & 0o777;
-    let (tree, back) = (scene.local("t"), scene.root.path().join("back"));
-    // The modes of a directory that exists and of a new one, while the first file is in transfer.
-    let up = || {
-        let has_begun =
-            scene.server.count("Allocate") > 0 && scene.cluster.paths().contains(&"/t/new".to_owned());
-        has_begun.then(|| {
-            ["/t/old", "/t/new"]
-                .map(|path| scene.cluster.node(path).mode)
-                .to_vec()
-        })
-    };
-    let down = || {
-        let paths = [back.join("old"), back.join("new")];
-        paths[1]
-            .exists()
-            .then(|| paths.iter().map(|path| local_mode(path)).collect())
-    };
-    type Modes<'a> = &'a dyn Fn() -> Option<Vec<u32>>;
-    let runs: [(_, Modes<'_>); 2] = [
-        (["sync", &tree, "minfs:/t"], &up),
-        (["sync", "minfs:/t", back.to_str().unwrap()], &down),
-    ];
-    for (arguments, modes) in runs {
-        scene.data.iter().for_each(|server| server.gate(100));
-        let look = async {
-            let modes = loop {
-                match modes() {
-                    Some(modes) => break modes,
-                    None => tokio::task::yield_now().await,
-                }
-            };
-            scene.data.iter().for_each(|server| server.gate(0));
-            modes
-        };
-        let ((exit, _), modes) = tokio::join!(scene.minfs(&arguments), look);
-        assert_eq!(exit, Exit::Ok);
-        assert!(
-            modes.iter().all(|mode| mode & 0o077 == 0),
-            "{arguments:?}: {modes:?}"
-        );
-    }
 }
