@@ -24,9 +24,8 @@
 //! 13. [`node`]: creates, connects, starts and stops the actors.
 //! 14. [`standalone`]: all servers in one process, for `minfs server`.
 //! 15. [`convert`]: converts a stopped cluster of format 3.
-//! 16. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
-//!
-//! `src/bin/metaserver.rs` reads the command line and runs a [`node`].
+//! 16. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
+//! 17. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
 //!
 //! # Other crates of the workspace
 //!
@@ -59,6 +58,7 @@ pub mod monitoring;
 pub mod node;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+pub mod program;
 pub mod raft;
 pub mod space;
 pub mod standalone;

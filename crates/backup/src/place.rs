@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use minfs_client::{Client, StateStream};
 use object_store::local::LocalFileSystem;
@@ -161,15 +162,17 @@ impl Place {
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::Place`], [`Error::Damaged`].
-    pub async fn find(&self, name: Option<String>) -> Result<Manifest> {
-        let name = match name {
-            Some(name) => name,
-            None => {
-                let newest = self.newest().await?;
-                newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))?
-            }
-        };
-        self.manifest(&name).await
+    pub fn find(&self, name: Option<String>) -> BoxFuture<'_, Result<Manifest>> {
+        Box::pin(async move {
+            let name = match name {
+                Some(name) => name,
+                None => {
+                    let newest = self.newest().await?;
+                    newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))?
+                }
+            };
+            self.manifest(&name).await
+        })
     }
 
     /// The name of the newest backup.
@@ -196,19 +199,21 @@ impl Place {
     /// # Errors
     /// [`Error::Usage`]: another cluster makes its backups here. Each would delete those of the other. [`Error::Place`],
     /// [`Error::Damaged`].
-    pub async fn newest_of(&self, cluster: &str) -> Result<Option<Manifest>> {
-        let Some(newest) = self.newest().await? else {
-            return Ok(None);
-        };
-        let newest = self.manifest(&newest).await?;
-        let number = |id: &str| id.split('.').next().map(str::to_owned);
-        match number(&newest.cluster) == number(cluster) {
-            true => Ok(Some(newest)),
-            false => Err(Error::Usage(format!(
-                "{self} has backups of cluster {}, and this is cluster {cluster}: use another place",
-                newest.cluster
-            ))),
-        }
+    pub fn newest_of<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<Option<Manifest>>> {
+        Box::pin(async move {
+            let Some(newest) = self.newest().await? else {
+                return Ok(None);
+            };
+            let newest = self.manifest(&newest).await?;
+            let number = |id: &str| id.split('.').next().map(str::to_owned);
+            match number(&newest.cluster) == number(cluster) {
+                true => Ok(Some(newest)),
+                false => Err(Error::Usage(format!(
+                    "{self} has backups of cluster {}, and this is cluster {cluster}: use another place",
+                    newest.cluster
+                ))),
+            }
+        })
     }
 
     async fn manifest(&self, name: &str) -> Result<Manifest> {
@@ -231,19 +236,21 @@ impl Place {
     ///
     /// # Errors
     /// All of [`Error`]. Nothing of the backup is left then, as far as the place and the cluster still answer.
-    pub async fn create(&self, client: &Client) -> Result<Manifest> {
-        let state = client.read_state().await?;
-        let name = state.summary.snapshot.clone();
-        let made = match self.newest_of(&state.summary.cluster_id).await {
-            Ok(_) => self.write(state).await,
-            Err(error) => Err(error),
-        };
-        if made.is_err() {
-            // What is left does no harm: without its manifest it is no backup, and the schedule removes it one day.
-            let _ = self.store.delete(&self.state_of(&name)).await;
-            let _ = client.delete_snapshot(&name).await;
-        }
-        made
+    pub fn create<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
+        Box::pin(async move {
+            let state = client.read_state().await?;
+            let name = state.summary.snapshot.clone();
+            let made = match self.newest_of(&state.summary.cluster_id).await {
+                Ok(_) => self.write(state).await,
+                Err(error) => Err(error),
+            };
+            if made.is_err() {
+                // What is left does no harm: without its manifest it is no backup, and the schedule removes it one day.
+                let _ = self.store.delete(&self.state_of(&name)).await;
+                let _ = client.delete_snapshot(&name).await;
+            }
+            made
+        })
     }
 
     async fn write(&self, state: StateStream) -> Result<Manifest> {
@@ -373,28 +380,34 @@ impl Place {
     ///
     /// # Errors
     /// Those of [`Place::delete`].
-    pub async fn delete_before(&self, client: &Client, time: DateTime<Utc>) -> Result<Vec<String>> {
-        let is_old = |name: &str| time_of(name).is_some_and(|begun| begun < time);
-        let manifests = self.manifests().await?;
-        let newest = [
-            newest_by_log(&manifests).map(|newest| newest.name.clone()),
-            self.newest().await?,
-        ];
-        let is_outlived = |name: &str| {
-            let own = manifests.iter().find(|own| own.name == name);
-            own.is_some_and(|own| {
-                manifests
-                    .iter()
-                    .any(|later| is_old(&later.name) && later.is_after(own))
-            })
-        };
-        let mut old = self.names_with(".state").await?;
-        old.retain(|name| is_old(name) || (is_in_future(name) && is_outlived(name)));
-        old.retain(|name| !newest.iter().flatten().any(|newest| newest == name));
-        for name in &old {
-            self.delete(client, name).await?;
-        }
-        Ok(old)
+    pub fn delete_before<'a>(
+        &'a self,
+        client: &'a Client,
+        time: DateTime<Utc>,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let is_old = |name: &str| time_of(name).is_some_and(|begun| begun < time);
+            let manifests = self.manifests().await?;
+            let newest = [
+                newest_by_log(&manifests).map(|newest| newest.name.clone()),
+                self.newest().await?,
+            ];
+            let is_outlived = |name: &str| {
+                let own = manifests.iter().find(|own| own.name == name);
+                own.is_some_and(|own| {
+                    manifests
+                        .iter()
+                        .any(|later| is_old(&later.name) && later.is_after(own))
+                })
+            };
+            let mut old = self.names_with(".state").await?;
+            old.retain(|name| is_old(name) || (is_in_future(name) && is_outlived(name)));
+            old.retain(|name| !newest.iter().flatten().any(|newest| newest == name));
+            for name in &old {
+                self.delete(client, name).await?;
+            }
+            Ok(old)
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 //! Every change is an [`Operation`]. [`Client::change`] sends one, [`Client::change_each`] and
 //! [`Client::change_all`] send many in one request. The other functions here build the usual operations.
 
+use futures::future::BoxFuture;
 use minfs_proto::path::CleanPath;
 use minfs_proto::v1::{
     Allocate, Allocated, AttributeChange, ChangeRequest, ChangeResponse, Compose, Copy, Create,
@@ -13,7 +14,7 @@ use minfs_proto::v1::{
 
 use super::client::{Client, missing_content};
 use super::moment::Moment;
-use super::retry::OperationKind;
+use super::rpc;
 use super::{Error, Operation, Outcome, Result};
 
 /// The most operations of one request.
@@ -64,31 +65,29 @@ impl Client {
     }
 
     /// Sends a request. Returns the result of each operation.
-    pub(super) async fn send(
+    pub(super) fn send(
         &self,
         operations: Vec<Operation>,
         atomic: bool,
-    ) -> Result<Vec<Result<Outcome>>> {
-        let count = operations.len();
-        if count == 0 {
-            return Ok(Vec::new());
-        }
-        let operations = operations.into_iter().map(|operation| OperationMessage {
-            operation: Some(operation),
-        });
-        let request = ChangeRequest {
-            operations: operations.collect(),
-            atomic,
-        };
-        let ChangeResponse { results } = self
-            .call(OperationKind::Write, request, |server, request| {
-                Box::pin(async move { server.files().change(request).await })
-            })
-            .await?;
-        if results.len() != count {
-            return Err(missing_content("Change"));
-        }
-        Ok(results.into_iter().map(result_of).collect())
+    ) -> BoxFuture<'_, Result<Vec<Result<Outcome>>>> {
+        Box::pin(async move {
+            let count = operations.len();
+            if count == 0 {
+                return Ok(Vec::new());
+            }
+            let operations = operations.into_iter().map(|operation| OperationMessage {
+                operation: Some(operation),
+            });
+            let request = ChangeRequest {
+                operations: operations.collect(),
+                atomic,
+            };
+            let ChangeResponse { results } = rpc::change(self, request).await?;
+            if results.len() != count {
+                return Err(missing_content("Change"));
+            }
+            Ok(results.into_iter().map(result_of).collect())
+        })
     }
 
     /// Creates an empty file or a directory. The parent directory must exist.

@@ -8,8 +8,8 @@ use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Tls, Token};
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::{Request, Response, Status};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::{Extensions, Request, Response, Status};
 
 use super::endpoints::{self, Source};
 use super::moment::Moment;
@@ -188,24 +188,37 @@ impl Client {
     /// Runs one operation. A write carries a request id and the name of the user.
     pub(super) async fn call<Q, A, F>(&self, kind: OperationKind, message: Q, send: F) -> Result<A>
     where
-        Q: Clone,
-        F: Fn(Server, Request<Q>) -> BoxFuture<'static, std::result::Result<Response<A>, Status>>,
+        Q: Clone + Sync,
+        A: Send,
+        F: Fn(Server, Request<Q>) -> BoxFuture<'static, std::result::Result<Response<A>, Status>> + Sync,
     {
-        let id = match kind {
-            OperationKind::Write => Some(request_id()?),
-            OperationKind::Read => None,
+        let headers = self.headers(kind)?;
+        let answer = Mutex::new(None);
+        let slot = &answer;
+        let attempt = |server| {
+            let request = Request::from_parts(headers.clone(), Extensions::new(), message.clone());
+            let sent = send(server, request);
+            Box::pin(async move {
+                let answer = sent.await?.into_inner();
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+                Ok(())
+            }) as BoxFuture<'_, _>
         };
-        retry::run(self, kind, |server| {
-            let mut request = self.request(message.clone());
-            if let Some(id) = &id {
-                request.metadata_mut().insert(metadata::REQUEST_ID, id.clone());
-                if let Some(user) = self.inner.user.as_ref().filter(|_| self.acts_for.is_none()) {
-                    request.metadata_mut().insert(metadata::USER, user.clone());
-                }
+        retry::run(self, kind, &attempt).await?;
+        let answer = answer.into_inner().unwrap_or_else(PoisonError::into_inner);
+        answer.ok_or_else(|| missing_content("a call"))
+    }
+
+    /// The metadata of all attempts of one operation.
+    fn headers(&self, kind: OperationKind) -> Result<MetadataMap> {
+        let (mut headers, _, ()) = self.request(()).into_parts();
+        if kind == OperationKind::Write {
+            headers.insert(metadata::REQUEST_ID, request_id()?);
+            if let Some(user) = self.inner.user.as_ref().filter(|_| self.acts_for.is_none()) {
+                headers.insert(metadata::USER, user.clone());
             }
-            send(server, request)
-        })
-        .await
+        }
+        Ok(headers)
     }
 
     pub(super) fn unknown_calls(&self) -> &OldServers {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::read_state_response::Content as StateContent;
@@ -20,6 +21,7 @@ use tonic::{Response, Status};
 
 use super::client::{Client, DISCOVERY_INTERVAL, MEMBERS_INTERVAL, missing_content};
 use super::retry::{self, OperationKind};
+use super::rpc;
 use super::servers::Server;
 use super::{Error, Result};
 
@@ -40,13 +42,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn cluster_info(&self) -> Result<ClusterInfo> {
-        let answer = self
-            .call(
-                OperationKind::Read,
-                GetClusterInfoRequest {},
-                |server, request| Box::pin(async move { server.meta().get_cluster_info(request).await }),
-            )
-            .await?;
+        let answer = rpc::get_cluster_info(self, GetClusterInfoRequest {}).await?;
         answer
             .cluster_info
             .ok_or_else(|| missing_content("GetClusterInfo"))
@@ -61,10 +57,7 @@ impl Client {
         let request = GetReplicationInfoRequest {
             path: path.to_string(),
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.meta().get_replication_info(request).await })
-        })
-        .await
+        rpc::get_replication_info(self, request).await
     }
 
     /// Sends a DataServer's heartbeat to the leader. The answer holds the commands for the DataServer.
@@ -72,55 +65,62 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] when the heartbeat has no id or no address.
     pub async fn heartbeat(&self, heartbeat: HeartbeatRequest) -> Result<HeartbeatResponse> {
-        self.call(OperationKind::Read, heartbeat, |server, request| {
-            Box::pin(async move { server.meta().heartbeat(request).await })
-        })
-        .await
+        rpc::heartbeat(self, heartbeat).await
     }
 
     /// The leader and the followers. Asks one server after the other until one of them knows a leader.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when none knows a leader within the timeout.
-    pub async fn leader(&self) -> Result<GetLeaderResponse> {
-        self.call(OperationKind::Read, GetLeaderRequest {}, |server, request| {
-            Box::pin(async move {
-                let answer = server.meta().get_leader(request).await?;
-                match answer.get_ref().leader {
-                    Some(_) => Ok(answer),
-                    None => Err(Status::unavailable("no leader is known")),
-                }
+    pub fn leader(&self) -> BoxFuture<'_, Result<GetLeaderResponse>> {
+        Box::pin(async move {
+            self.call(OperationKind::Read, GetLeaderRequest {}, |server, request| {
+                Box::pin(async move {
+                    let answer = server.meta().get_leader(request).await?;
+                    match answer.get_ref().leader {
+                        Some(_) => Ok(answer),
+                        None => Err(Status::unavailable("no leader is known")),
+                    }
+                })
             })
+            .await
         })
-        .await
     }
 
     /// Sends requests to the leader first from now on, if it is one of the known servers. This saves the hop
     /// from a follower to the leader. Does nothing when no leader is known.
-    pub async fn prefer_leader(&self) {
-        let asked = async {
-            let server = self.servers().get(self.servers().first_to_connect().await);
-            server.meta().get_leader(GetLeaderRequest {}).await
-        };
-        if let Ok(Ok(answer)) = tokio::time::timeout(DISCOVERY_INTERVAL, asked).await
-            && let Some(leader) = answer.into_inner().leader
-            && let Some(index) = self.servers().find(&host_port(&leader))
-        {
-            self.servers().prefer(index);
-        }
+    pub fn prefer_leader(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let asked = async {
+                let server = self.servers().get(self.servers().first_to_connect().await);
+                server.meta().get_leader(GetLeaderRequest {}).await
+            };
+            if let Ok(Ok(answer)) = tokio::time::timeout(DISCOVERY_INTERVAL, asked).await
+                && let Some(leader) = answer.into_inner().leader
+                && let Some(index) = self.servers().find(&host_port(&leader))
+            {
+                self.servers().prefer(index);
+            }
+        })
     }
 
     /// The status of the MetaServer at `addr`, answered by that server itself. One attempt, at most `limit`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the server does not answer.
-    pub async fn node_status(&self, addr: &str, limit: Duration) -> Result<GetNodeStatusResponse> {
-        let mut admin = self.node(addr)?.admin();
-        single_attempt(
-            limit,
-            admin.get_node_status(self.request(GetNodeStatusRequest {})),
-        )
-        .await
+    pub fn node_status<'a>(
+        &'a self,
+        addr: &'a str,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<GetNodeStatusResponse>> {
+        Box::pin(async move {
+            let mut admin = self.node(addr)?.admin();
+            single_attempt(
+                limit,
+                admin.get_node_status(self.request(GetNodeStatusRequest {})),
+            )
+            .await
+        })
     }
 
     /// The progress of the state verification of the MetaServer at `addr`. With `begin`, a verification
@@ -128,18 +128,20 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the server does not answer.
-    pub async fn verify_state(
-        &self,
-        addr: &str,
+    pub fn verify_state<'a>(
+        &'a self,
+        addr: &'a str,
         begin: bool,
         limit: Duration,
-    ) -> Result<VerifyStateResponse> {
-        let mut admin = self.node(addr)?.admin();
-        single_attempt(
-            limit,
-            admin.verify_state(self.request(VerifyStateRequest { begin })),
-        )
-        .await
+    ) -> BoxFuture<'a, Result<VerifyStateResponse>> {
+        Box::pin(async move {
+            let mut admin = self.node(addr)?.admin();
+            single_attempt(
+                limit,
+                admin.verify_state(self.request(VerifyStateRequest { begin })),
+            )
+            .await
+        })
     }
 
     fn node(&self, addr: &str) -> Result<Server> {
@@ -157,16 +159,18 @@ impl Client {
     ///
     /// # Errors
     /// Those of the last MetaServer that was asked.
-    pub async fn read_state(&self) -> Result<StateStream> {
-        let GetLeaderResponse { leader, followers } = self.leader().await?;
-        let mut failed = Error::Unavailable("no MetaServer is known".to_owned());
-        for member in followers.iter().chain(&leader) {
-            match self.read_state_of(&host_port(member)).await {
-                Ok(state) => return Ok(state),
-                Err(error) => failed = error,
+    pub fn read_state(&self) -> BoxFuture<'_, Result<StateStream>> {
+        Box::pin(async move {
+            let GetLeaderResponse { leader, followers } = self.leader().await?;
+            let mut failed = Error::Unavailable("no MetaServer is known".to_owned());
+            for member in followers.iter().chain(&leader) {
+                match self.read_state_of(&host_port(member)).await {
+                    Ok(state) => return Ok(state),
+                    Err(error) => failed = error,
+                }
             }
-        }
-        Err(failed)
+            Err(failed)
+        })
     }
 
     async fn read_state_of(&self, addr: &str) -> Result<StateStream> {
@@ -205,10 +209,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`], [`Error::InvalidArgument`].
     pub async fn check_files(&self, request: CheckFilesRequest) -> Result<CheckFilesResponse> {
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().check_files(request).await })
-        })
-        .await
+        rpc::check_files(self, request).await
     }
 
     /// The state of the leader's upkeep: DataServers, garbage, repairs.
@@ -216,10 +217,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn upkeep(&self) -> Result<GetUpkeepResponse> {
-        self.call(OperationKind::Read, GetUpkeepRequest {}, |server, request| {
-            Box::pin(async move { server.admin().get_upkeep(request).await })
-        })
-        .await
+        rpc::get_upkeep(self, GetUpkeepRequest {}).await
     }
 
     /// How many bytes of each block belong to a file. For DataServers and administrators.
@@ -227,11 +225,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`], [`Error::InvalidArgument`] (more than 4,096 blocks).
     pub async fn block_sizes(&self, block_ids: Vec<u64>) -> Result<Vec<BlockSize>> {
-        let answer = self.call(
-            OperationKind::Read,
-            GetBlockSizesRequest { block_ids },
-            |server, request| Box::pin(async move { server.admin().get_block_sizes(request).await }),
-        );
+        let answer = rpc::get_block_sizes(self, GetBlockSizesRequest { block_ids });
         Ok(answer.await?.sizes)
     }
 
@@ -240,11 +234,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn allow_mass_delete(&self) -> Result<u64> {
-        let answer = self.call(
-            OperationKind::Read,
-            AllowMassDeleteRequest {},
-            |server, request| Box::pin(async move { server.admin().allow_mass_delete(request).await }),
-        );
+        let answer = rpc::allow_mass_delete(self, AllowMassDeleteRequest {});
         Ok(answer.await?.blocks)
     }
 
@@ -258,10 +248,7 @@ impl Client {
         let request = AdmitDataServerRequest {
             data_server: name.to_owned(),
         };
-        let answer = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().admit_data_server(request).await })
-        });
-        answer.await.map(drop)
+        rpc::admit_data_server(self, request).await.map(drop)
     }
 }
 
@@ -272,10 +259,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`] (no such member), [`Error::FailedPrecondition`]: the message names what is in the way.
     pub async fn change_members(&self, request: ChangeMembersRequest) -> Result<()> {
-        let answer = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().change_members(request).await })
-        });
-        answer.await.map(drop)
+        rpc::change_members(self, request).await.map(drop)
     }
 
     /// Drains a DataServer, begins or ends its maintenance, or forgets it. Returns its id when the decision is recorded;
@@ -288,10 +272,9 @@ impl Client {
             data_server: name.to_owned(),
             change: Some(change),
         };
-        let answer = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().change_data_server(request).await })
-        });
-        answer.await.map(|answer| answer.id)
+        rpc::change_data_server(self, request)
+            .await
+            .map(|answer| answer.id)
     }
 
     /// Says what would be unavailable or less safe without a MetaServer or DataServer. Returns one page.
@@ -299,10 +282,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`].
     pub async fn check_stop(&self, request: CheckStopRequest) -> Result<CheckStopResponse> {
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().check_stop(request).await })
-        })
-        .await
+        rpc::check_stop(self, request).await
     }
 
     /// Learns the present MetaServers from `server`, in the background and at most once in [`MEMBERS_INTERVAL`]. So the

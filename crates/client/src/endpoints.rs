@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use etcd_client::GetOptions;
+use futures::future::BoxFuture;
 use minfs_proto::address::{self, HostPort};
 use minfs_proto::etcd::{META_SERVERS, connect_options};
 use minfs_security::Tls;
@@ -57,28 +58,30 @@ struct Registration {
 ///
 /// # Errors
 /// [`Error::Unavailable`] when etcd does not answer or has no MetaServer.
-pub(super) async fn discover(etcd: &[String], tls: &Tls) -> Result<Vec<String>, Error> {
-    let asked = tokio::time::timeout(ETCD_TIMEOUT, read_nodes(etcd, tls)).await;
-    let values = match asked {
-        Ok(Ok(values)) => values,
-        Ok(Err(error)) => {
-            return Err(Error::Unavailable(format!("etcd at {}: {error}", etcd.join(","))));
-        }
-        Err(_) => {
+pub(super) fn discover<'a>(etcd: &'a [String], tls: &'a Tls) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+    Box::pin(async move {
+        let asked = tokio::time::timeout(ETCD_TIMEOUT, read_nodes(etcd, tls)).await;
+        let values = match asked {
+            Ok(Ok(values)) => values,
+            Ok(Err(error)) => {
+                return Err(Error::Unavailable(format!("etcd at {}: {error}", etcd.join(","))));
+            }
+            Err(_) => {
+                return Err(Error::Unavailable(format!(
+                    "etcd at {} does not answer",
+                    etcd.join(",")
+                )));
+            }
+        };
+        let found = leader_first(&values);
+        if found.is_empty() {
             return Err(Error::Unavailable(format!(
-                "etcd at {} does not answer",
+                "no MetaServer is registered in etcd at {} below {META_SERVERS}",
                 etcd.join(",")
             )));
         }
-    };
-    let found = leader_first(&values);
-    if found.is_empty() {
-        return Err(Error::Unavailable(format!(
-            "no MetaServer is registered in etcd at {} below {META_SERVERS}",
-            etcd.join(",")
-        )));
-    }
-    Ok(found)
+        Ok(found)
+    })
 }
 
 async fn read_nodes(etcd: &[String], tls: &Tls) -> Result<Vec<Vec<u8>>, etcd_client::Error> {

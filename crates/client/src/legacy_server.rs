@@ -1,6 +1,7 @@
 //! Reads from the servers of the old contract: the first MinFS server (Go), which `migrate` copies from. Their
 //! faults are corrected as their own clients do.
 
+use futures::future::BoxFuture;
 use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
     BlockLocations, FileType, GetBlockLocationsRequest, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
@@ -10,59 +11,59 @@ use minfs_proto::v1::{Block, Kind, LocateResponse, Node};
 
 use super::Result;
 use super::client::{Client, missing_content};
-use super::retry::OperationKind;
+use super::rpc;
 
 /// The size of a block in bytes. All clients of these servers use it.
 const BLOCK_SIZE: u64 = 4 << 20;
 
-pub(super) async fn stat(client: &Client, path: &str) -> Result<Node> {
-    let request = GetNodeInfoRequest {
-        path: path.to_owned(),
-    };
-    let answer = client.call(OperationKind::Read, request, |server, request| {
-        Box::pin(async move { server.meta().get_node_info(request).await })
-    });
-    let stat = answer.await?.stat_info;
-    stat.map(node).ok_or_else(|| missing_content("GetNodeInfo"))
-}
-
-pub(super) async fn list(client: &Client, path: &str) -> Result<Vec<Node>> {
-    let request = ListDirectoryRequest {
-        path: path.to_owned(),
-    };
-    let answer = client.call(OperationKind::Read, request, |server, request| {
-        Box::pin(async move { server.meta().list_directory(request).await })
-    });
-    let mut nodes: Vec<Node> = answer.await?.nodes.into_iter().map(node).collect();
-    nodes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    Ok(nodes)
-}
-
-pub(super) async fn locate(client: &Client, path: &str) -> Result<LocateResponse> {
-    let node = stat(client, path).await?;
-    if node.kind() == Kind::Directory {
-        return Err(refusals::is_a_directory(path).into());
-    }
-    let mut located = LocateResponse {
-        block_size: BLOCK_SIZE,
-        ..LocateResponse::default()
-    };
-    // A file that is not finalized has size 0, even if it has blocks.
-    if node.size > 0 {
-        let request = GetBlockLocationsRequest {
+pub(super) fn stat<'a>(client: &'a Client, path: &'a str) -> BoxFuture<'a, Result<Node>> {
+    Box::pin(async move {
+        let request = GetNodeInfoRequest {
             path: path.to_owned(),
-            ..GetBlockLocationsRequest::default()
         };
-        let answer = client.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.meta().get_block_locations(request).await })
-        });
-        let addresses = client.addresses();
-        let hosts = addresses.iter().filter_map(|addr| HostPort::split(addr));
-        let hosts: Vec<&str> = hosts.map(|address| address.host).collect();
-        located.blocks = blocks_of(node.size, answer.await?.block_locations, &hosts);
-    }
-    located.node = Some(node);
-    Ok(located)
+        let answer = rpc::get_node_info(client, request);
+        let stat = answer.await?.stat_info;
+        stat.map(node).ok_or_else(|| missing_content("GetNodeInfo"))
+    })
+}
+
+pub(super) fn list<'a>(client: &'a Client, path: &'a str) -> BoxFuture<'a, Result<Vec<Node>>> {
+    Box::pin(async move {
+        let request = ListDirectoryRequest {
+            path: path.to_owned(),
+        };
+        let answer = rpc::list_directory(client, request);
+        let mut nodes: Vec<Node> = answer.await?.nodes.into_iter().map(node).collect();
+        nodes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Ok(nodes)
+    })
+}
+
+pub(super) fn locate<'a>(client: &'a Client, path: &'a str) -> BoxFuture<'a, Result<LocateResponse>> {
+    Box::pin(async move {
+        let node = stat(client, path).await?;
+        if node.kind() == Kind::Directory {
+            return Err(refusals::is_a_directory(path).into());
+        }
+        let mut located = LocateResponse {
+            block_size: BLOCK_SIZE,
+            ..LocateResponse::default()
+        };
+        // A file that is not finalized has size 0, even if it has blocks.
+        if node.size > 0 {
+            let request = GetBlockLocationsRequest {
+                path: path.to_owned(),
+                ..GetBlockLocationsRequest::default()
+            };
+            let answer = rpc::get_block_locations(client, request);
+            let addresses = client.addresses();
+            let hosts = addresses.iter().filter_map(|addr| HostPort::split(addr));
+            let hosts: Vec<&str> = hosts.map(|address| address.host).collect();
+            located.blocks = blocks_of(node.size, answer.await?.block_locations, &hosts);
+        }
+        located.node = Some(node);
+        Ok(located)
+    })
 }
 
 fn node(stat: StatInfo) -> Node {

@@ -91,6 +91,7 @@ mod moment;
 pub mod names;
 mod namespace;
 mod retry;
+mod rpc;
 mod servers;
 mod stand_ins;
 #[cfg(any(test, feature = "testing"))]

@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
+use super::rpc;
 use super::servers::Server;
 use super::{Error, MAX_OPERATIONS, Result, legacy_server};
 
@@ -67,22 +68,20 @@ impl Client {
         self.stat_node(checked(target)?, true).await
     }
 
-    async fn stat_node(&self, target: Target, keep_link: bool) -> Result<Node> {
-        if self.options().legacy_server {
-            return legacy_server::stat(self, &target.path).await;
-        }
-        let request = StatRequest {
-            target: Some(target.clone()),
-            at: self.moment().number(),
-            keep_link,
-        };
-        let node = self
-            .call(OperationKind::Read, request, |server, request| {
-                Box::pin(async move { server.files().stat(request).await })
-            })
-            .await?;
-        self.check_for_stand_in(&node, || target);
-        Ok(node)
+    fn stat_node(&self, target: Target, keep_link: bool) -> BoxFuture<'_, Result<Node>> {
+        Box::pin(async move {
+            if self.options().legacy_server {
+                return legacy_server::stat(self, &target.path).await;
+            }
+            let request = StatRequest {
+                target: Some(target.clone()),
+                at: self.moment().number(),
+                keep_link,
+            };
+            let node = rpc::stat(self, request).await?;
+            self.check_for_stand_in(&node, || target);
+            Ok(node)
+        })
     }
 
     /// The content of a directory in byte order of the names. Use [`Self::pages`] for a directory that may not
@@ -127,22 +126,24 @@ impl Client {
         self.locate_one((target.into(), None), Extent::All).await
     }
 
-    async fn locate_one(&self, (target, range): Wanted, extent: Extent) -> Result<LocateResponse> {
-        let target = checked(target)?;
-        if self.options().legacy_server {
-            return legacy_server::locate(self, &target.path).await;
-        }
-        let request = LocateRequest {
-            target: Some(target),
-            at: self.moment().number(),
-            contents: true,
-            range,
-        };
-        let file = request.target.clone();
-        let located = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().locate(extent.of(request)).await })
-        });
-        Ok(self.with_file(located.await?, file))
+    fn locate_one(&self, (target, range): Wanted, extent: Extent) -> BoxFuture<'_, Result<LocateResponse>> {
+        Box::pin(async move {
+            let target = checked(target)?;
+            if self.options().legacy_server {
+                return legacy_server::locate(self, &target.path).await;
+            }
+            let request = LocateRequest {
+                target: Some(target),
+                at: self.moment().number(),
+                contents: true,
+                range,
+            };
+            let file = request.target.clone();
+            let located = self.call(OperationKind::Read, request, |server, request| {
+                Box::pin(async move { server.files().locate(extent.of(request)).await })
+            });
+            Ok(self.with_file(located.await?, file))
+        })
     }
 
     /// Reports a stand-in, and notes in blocks with tickets which file they are of. A new ticket needs that.
@@ -175,9 +176,7 @@ impl Client {
             size: node.size,
             offset,
         };
-        let page = self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().locate_page(request).await })
-        });
+        let page = rpc::locate_page(self, request);
         match page.await {
             // During an upgrade the first page may have come from a newer server.
             Err(Error::Server {
@@ -215,10 +214,7 @@ impl Client {
             at: block.at,
             ..Block::default()
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().renew_ticket(request).await })
-        })
-        .await
+        rpc::renew_ticket(self, request).await
     }
 
     /// The same for several files, with few requests. Returns a result for each.
@@ -261,39 +257,45 @@ impl Client {
     }
 
     /// Locates the first of these files, as many as fit into an answer.
-    async fn locate_some(&self, targets: &[Wanted], extent: Extent) -> Result<Vec<Result<LocateResponse>>> {
-        let files = targets
-            .iter()
-            .take(MAX_OPERATIONS)
-            .cloned()
-            .map(|(target, range)| LocateRequest {
-                target: Some(target),
-                at: self.moment().number(),
-                contents: true,
-                range,
-            });
-        let request = LocateEachRequest {
-            files: files.collect(),
-        };
-        let LocateEachResponse { results } = self
-            .call(OperationKind::Read, request, |server, request| {
-                Box::pin(async move { server.files().locate_each(extent.of(request)).await })
-            })
-            .await?;
-        if results.is_empty() || results.len() > targets.len() {
-            return Err(missing_content("LocateEach"));
-        }
-        let results = results
-            .into_iter()
-            .zip(targets)
-            .map(|(result, (file, _))| match result.result {
-                Some(locate_result::Result::Located(located)) => {
-                    Ok(self.with_file(located, Some(file.clone())))
-                }
-                Some(locate_result::Result::Refusal(refusal)) => Err(refusal.into()),
-                None => Err(missing_content("LocateEach")),
-            });
-        Ok(results.collect())
+    fn locate_some<'a>(
+        &'a self,
+        targets: &'a [Wanted],
+        extent: Extent,
+    ) -> BoxFuture<'a, Result<Vec<Result<LocateResponse>>>> {
+        Box::pin(async move {
+            let files = targets
+                .iter()
+                .take(MAX_OPERATIONS)
+                .cloned()
+                .map(|(target, range)| LocateRequest {
+                    target: Some(target),
+                    at: self.moment().number(),
+                    contents: true,
+                    range,
+                });
+            let request = LocateEachRequest {
+                files: files.collect(),
+            };
+            let LocateEachResponse { results } = self
+                .call(OperationKind::Read, request, |server, request| {
+                    Box::pin(async move { server.files().locate_each(extent.of(request)).await })
+                })
+                .await?;
+            if results.is_empty() || results.len() > targets.len() {
+                return Err(missing_content("LocateEach"));
+            }
+            let results = results
+                .into_iter()
+                .zip(targets)
+                .map(|(result, (file, _))| match result.result {
+                    Some(locate_result::Result::Located(located)) => {
+                        Ok(self.with_file(located, Some(file.clone())))
+                    }
+                    Some(locate_result::Result::Refusal(refusal)) => Err(refusal.into()),
+                    None => Err(missing_content("LocateEach")),
+                });
+            Ok(results.collect())
+        })
     }
 
     /// Every version that a name had, as far as the past is kept: the oldest first, the present one last.
@@ -341,10 +343,7 @@ impl Client {
             target: Some(checked(request.target.unwrap_or_default())?),
             ..request
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().list_objects(request).await })
-        })
-        .await
+        rpc::list_objects(self, request).await
     }
 
     /// A page of the versions and delete markers in a bucket, by key and the newest first.
@@ -356,10 +355,7 @@ impl Client {
             target: Some(checked(request.target.unwrap_or_default())?),
             ..request
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().list_versions(request).await })
-        })
-        .await
+        rpc::list_versions(self, request).await
     }
 
     /// One version or delete marker of the object `key` in `bucket`. An empty `id` means the newest. To read its content, use
@@ -378,10 +374,7 @@ impl Client {
             key: key.to_owned(),
             id: id.to_owned(),
         };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.files().stat_version(request).await })
-        })
-        .await
+        rpc::stat_version(self, request).await
     }
 
     /// All snapshots, and since when every moment is readable.
@@ -389,10 +382,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn snapshots(&self) -> Result<ListSnapshotsResponse> {
-        self.call(OperationKind::Read, ListSnapshotsRequest {}, |server, request| {
-            Box::pin(async move { server.files().list_snapshots(request).await })
-        })
-        .await
+        rpc::list_snapshots(self, ListSnapshotsRequest {}).await
     }
 }
 
@@ -410,28 +400,34 @@ impl Pages {
     /// # Errors
     /// Those of [`Client::list`].
     pub async fn next(&mut self) -> Result<Option<Vec<Node>>> {
-        while !self.ended {
-            let client = &self.answers.client;
-            if client.options().legacy_server {
-                self.ended = true;
-                let target = self.answers.request.target.clone().unwrap_or_default();
-                return legacy_server::list(client, &target.path).await.map(Some);
-            }
-            match self.answers.next().await? {
-                Answer::Page(ListPage { nodes }) => {
-                    // In the past, a page may have no names.
-                    if let Some(last) = nodes.last() {
-                        self.answers.breaks = 0;
-                        self.answers.request.after.clone_from(&last.name);
-                        self.check_for_stand_ins(&nodes);
-                        return Ok(Some(nodes));
-                    }
+        self.next_page().await
+    }
+
+    fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Vec<Node>>>> {
+        Box::pin(async move {
+            while !self.ended {
+                let client = &self.answers.client;
+                if client.options().legacy_server {
+                    self.ended = true;
+                    let target = self.answers.request.target.clone().unwrap_or_default();
+                    return legacy_server::list(client, &target.path).await.map(Some);
                 }
-                Answer::Broken => (),
-                Answer::End => self.ended = true,
+                match self.answers.next().await? {
+                    Answer::Page(ListPage { nodes }) => {
+                        // In the past, a page may have no names.
+                        if let Some(last) = nodes.last() {
+                            self.answers.breaks = 0;
+                            self.answers.request.after.clone_from(&last.name);
+                            self.check_for_stand_ins(&nodes);
+                            return Ok(Some(nodes));
+                        }
+                    }
+                    Answer::Broken => (),
+                    Answer::End => self.ended = true,
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 
     fn check_for_stand_ins(&self, nodes: &[Node]) {
@@ -471,7 +467,7 @@ impl<Q: std::fmt::Debug, A> std::fmt::Debug for Answers<Q, A> {
     }
 }
 
-impl<Q: Clone + Send + 'static, A: Send + 'static> Answers<Q, A> {
+impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
     fn new(client: &Client, request: Q, send: Ask<Q, A>) -> Self {
         Self {
             client: client.clone(),

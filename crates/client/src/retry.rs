@@ -10,12 +10,12 @@
 
 use std::collections::HashSet;
 use std::error::Error as _;
-use std::future::Future;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use minfs_proto::metadata;
 use tokio::time::Instant;
-use tonic::{Code, ConnectError, Response, Status};
+use tonic::{Code, ConnectError, Status};
 
 use super::Client;
 use super::error::Error;
@@ -171,12 +171,19 @@ pub(super) fn backoff(rounds: u32, new_round: bool, jitter: f64) -> Duration {
     Duration::from_millis(longest).mul_f64(0.5 + jitter / 2.0)
 }
 
+/// Sends the operation to one server, and keeps the answer. It has no type parameter, so that all calls share one loop.
+pub(super) type Attempt<'a> = &'a (dyn Fn(Server) -> BoxFuture<'a, Result<(), Status>> + Sync);
+
 /// Runs `attempt` on one server after the other until one answers or the client's timeout passes.
-pub(super) async fn run<A, F, Fut>(client: &Client, kind: OperationKind, attempt: F) -> Result<A, Error>
-where
-    F: Fn(Server) -> Fut,
-    Fut: Future<Output = Result<Response<A>, Status>>,
-{
+pub(super) fn run<'a>(
+    client: &'a Client,
+    kind: OperationKind,
+    attempt: Attempt<'a>,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(until_answered(client, kind, attempt))
+}
+
+async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'_>) -> Result<(), Error> {
     let options = client.options();
     let servers = client.servers();
     let deadline = Instant::now() + options.timeout;
@@ -190,10 +197,10 @@ where
         let server = servers.get(rotation.current);
         let limit = attempt_limit.min(deadline.saturating_duration_since(Instant::now()));
         let (outcome, leader, message) = match tokio::time::timeout(limit, attempt(server.clone())).await {
-            Ok(Ok(answer)) => {
+            Ok(Ok(())) => {
                 servers.prefer_instead(preferred, rotation.current);
                 client.follow_members(&server, any_failed);
-                return Ok(answer.into_inner());
+                return Ok(());
             }
             Ok(Err(status)) => match classify(&status, options.legacy_server) {
                 Decision::Final(Error::Server { code, message }) if outcome_unknown => {

@@ -10,7 +10,7 @@ use minfs_security::Token;
 
 use super::Result;
 use super::client::Client;
-use super::retry::OperationKind;
+use super::rpc;
 
 /// A new key of a user. S3 clients call the two parts access key id and secret access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -55,10 +55,7 @@ impl Client {
                 change: Some(change),
             }),
         };
-        let answer = self.call(OperationKind::Write, request, |server, request| {
-            Box::pin(async move { server.admin().change_user(request).await })
-        });
-        answer.await.map(drop)
+        rpc::change_user(self, request).await.map(drop)
     }
 
     /// All users. Whoever does not administer the cluster gets only itself.
@@ -66,10 +63,9 @@ impl Client {
     /// # Errors
     /// [`Error::Denied`](super::Error::Denied).
     pub async fn users(&self) -> Result<Vec<User>> {
-        let answer = self.call(OperationKind::Read, ListUsersRequest {}, |server, request| {
-            Box::pin(async move { server.admin().list_users(request).await })
-        });
-        answer.await.map(|answer| answer.users)
+        rpc::list_users(self, ListUsersRequest {})
+            .await
+            .map(|answer| answer.users)
     }
 
     /// Gives a user a new key. Nobody can read its secret later.
@@ -83,10 +79,7 @@ impl Client {
             id: key.id.clone(),
             secret: key.secret.clone(),
         };
-        let answer = self.call(OperationKind::Write, request, |server, request| {
-            Box::pin(async move { server.admin().add_key(request).await })
-        });
-        answer.await.map(|_| key)
+        rpc::add_key(self, request).await.map(|_| key)
     }
 
     /// A token with all rights of `user`, and the id of the new key behind it: who deletes the key ends the token, and
@@ -105,9 +98,6 @@ impl Client {
     /// [`Error::NotFound`](super::Error::NotFound), and [`Error::Denied`](super::Error::Denied) for everybody else.
     pub async fn key(&self, id: &str) -> Result<GetKeyResponse> {
         let request = GetKeyRequest { id: id.to_owned() };
-        self.call(OperationKind::Read, request, |server, request| {
-            Box::pin(async move { server.admin().get_key(request).await })
-        })
-        .await
+        rpc::get_key(self, request).await
     }
 }

@@ -55,6 +55,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use minfs_client::Source;
 use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::ListenError;
@@ -158,7 +159,15 @@ impl DataServer {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start_for(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
+    pub fn start_for(
+        settings: Settings,
+        owner: Option<Owner>,
+    ) -> BoxFuture<'static, Result<DataServer, StartError>> {
+        // Boxed, so that the server is compiled here, and not in each program that starts it.
+        Box::pin(Self::starting(settings, owner))
+    }
+
+    async fn starting(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
             (false, _) => Source::Servers(meta_servers::recall(&settings.data_dir, &settings.metaservers)),
             (true, false) => Source::Etcd(settings.etcd.clone()),

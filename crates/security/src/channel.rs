@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::error::Error;
 use std::io;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hyper_util::rt::TokioIo;
@@ -20,6 +21,8 @@ use crate::{Expected, Role, Stream, Tls};
 /// The maximum number of connections, more than a cluster needs. When it is reached, all are closed and
 /// opened again on demand.
 const MAX_CHANNELS: usize = 1024;
+
+type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send + 'a>>;
 
 impl Tls {
     /// A connection to a server of this role. It opens at the first request.
@@ -39,9 +42,14 @@ impl Tls {
         endpoint: &Endpoint,
         role: Role,
     ) -> Result<Channel, tonic::transport::Error> {
+        self.connecting(endpoint, role).await
+    }
+
+    /// Boxed, so that HTTP/2 and TLS are not compiled again in each crate that connects.
+    fn connecting<'a>(&'a self, endpoint: &'a Endpoint, role: Role) -> Connecting<'a> {
         match self.is_off() {
-            true => endpoint.connect().await,
-            false => endpoint.connect_with_connector(self.connector(role)).await,
+            true => Box::pin(endpoint.connect()),
+            false => Box::pin(endpoint.connect_with_connector(self.connector(role))),
         }
     }
 

@@ -1,0 +1,240 @@
+//! The program `metaserver --config config.yaml --port 9090 --raft-port 10090 [--bootstrap]`.
+//!
+//! It is in the library, because the crate that polls a future compiles it: in `src/bin/`, the whole node would be compiled twice.
+
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Parser;
+use minfs_daemon::logging::{self, Logging};
+use minfs_security::{Tls, settings as security};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::config::arguments::{Arguments, Command, NodeArguments};
+use crate::config::{self, Config, NodeSettings, Overrides};
+use crate::convert::Conversion;
+use crate::node::recover::Remains;
+use crate::node::restore::Restoration;
+use crate::node::{Node, NodeError};
+
+/// The exit code when the disk is full: `EX_TEMPFAIL` of sysexits.h. After a restart the server waits until there is
+/// space.
+const DISK_FULL: u8 = 75;
+
+/// Reads the command line, and runs a node or a command.
+pub fn main() -> ExitCode {
+    let Arguments {
+        node,
+        bootstrap,
+        bootstrap_with_peers,
+        command,
+    } = Arguments::parse();
+    minfs_daemon::private::set_umask();
+    let system = actix_rt::System::new();
+    let done = match command {
+        None => {
+            let settings = match settings(node).and_then(start_logging) {
+                Ok(settings) => settings,
+                Err(error) => {
+                    eprintln!("metaserver: {error}");
+                    return ExitCode::from(2);
+                }
+            };
+            let bootstrap = bootstrap || bootstrap_with_peers && settings.config.raft.peers.len() > 1;
+            return system.block_on(serve(settings, bootstrap));
+        }
+        Some(Command::Recover {
+            data_dir,
+            security,
+            yes,
+        }) => ("recover", system.block_on(recover(&data_dir, &security, yes))),
+        Some(Command::Restore { node, yes, backup }) => match settings_for("restore", node) {
+            Some(settings) => ("restore", system.block_on(restore(settings, yes, &backup))),
+            None => return ExitCode::from(2),
+        },
+        Some(Command::Convert {
+            node,
+            yes,
+            without_majority,
+            old,
+        }) => match settings_for("convert", node) {
+            Some(settings) => (
+                "convert",
+                system.block_on(convert(settings, yes, &old, without_majority)),
+            ),
+            None => return ExitCode::from(2),
+        },
+    };
+    match done {
+        (_, Ok(exit)) => exit,
+        (command, Err(error)) => {
+            eprintln!("metaserver {command}: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Reads the settings. Also returns warnings for the log.
+fn settings(arguments: NodeArguments) -> Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>> {
+    let NodeArguments {
+        config,
+        port,
+        raft_port,
+        node_id,
+        data_dir,
+        monitoring_port,
+    } = arguments;
+    let loaded = Config::load(&config)?;
+    let settings = loaded.config.for_node(Overrides {
+        port,
+        raft_port,
+        node_id,
+        data_dir,
+        monitoring_port,
+    })?;
+    let warnings = loaded.warnings.into_iter().chain(settings.warnings()).collect();
+    Ok((settings, warnings))
+}
+
+/// The same for a command without a log: prints the warnings, or the error.
+fn settings_for(command: &str, arguments: NodeArguments) -> Option<NodeSettings> {
+    let read = settings(arguments).inspect_err(|error| eprintln!("metaserver {command}: {error}"));
+    let (settings, warnings) = read.ok()?;
+    for warning in warnings {
+        eprintln!("metaserver {command}: warning: {warning}");
+    }
+    Some(settings)
+}
+
+fn start_logging(
+    (settings, warnings): (NodeSettings, Vec<String>),
+) -> Result<NodeSettings, Box<dyn std::error::Error>> {
+    let config::Logging { level, file, .. } = settings.config.logging.clone();
+    logging::init(&Logging {
+        level,
+        file,
+        stderr: true,
+    })?;
+    for warning in warnings {
+        log::warn!("{warning}");
+    }
+    Ok(settings)
+}
+
+/// Asks the operator whether to go on.
+fn confirmed(yes: bool) -> io::Result<bool> {
+    if yes {
+        return Ok(true);
+    }
+    print!("\nGo on? Type yes: ");
+    io::stdout().flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    let confirmed = answer.trim() == "yes";
+    if !confirmed {
+        println!("nothing was changed");
+    }
+    Ok(confirmed)
+}
+
+/// Says how the operator goes on after a recovery, a restore or a conversion.
+fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
+    println!(
+        "\nThis is cluster {cluster} now. Start this MetaServer. Then start the others with empty data directories."
+    );
+    ExitCode::SUCCESS
+}
+
+/// Shows what is left, asks, and makes it a cluster of its own.
+async fn recover(data_dir: &Path, security: &security::Arguments, yes: bool) -> io::Result<ExitCode> {
+    let security = security.settings(&security::Environment::read());
+    let tls = Tls::open(&security.map_err(io::Error::other)?).map_err(io::Error::other)?;
+    let remains = Remains::open(data_dir, &tls).await?;
+    println!("{remains}");
+    if !confirmed(yes)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    let cluster = remains.recover().await?;
+    Ok(cluster_began(cluster))
+}
+
+/// Shows the backup, asks, and makes the data of the cluster's first node.
+async fn restore(settings: NodeSettings, yes: bool, backup: &str) -> io::Result<ExitCode> {
+    let restoration = Restoration::prepare(settings, backup).await?;
+    println!("{restoration}");
+    if !confirmed(yes)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    let cluster = restoration.run().await?;
+    Ok(cluster_began(cluster))
+}
+
+/// Shows the old directories, asks, and makes the data of the cluster's first node.
+async fn convert(
+    settings: NodeSettings,
+    yes: bool,
+    old: &[PathBuf],
+    without_majority: bool,
+) -> io::Result<ExitCode> {
+    let conversion = Conversion::prepare(settings, old, without_majority).await?;
+    println!("{conversion}");
+    if !confirmed(yes)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    Ok(cluster_began(conversion.run().await?))
+}
+
+fn failure(error: &NodeError) -> ExitCode {
+    log::error!("{error}");
+    match error {
+        NodeError::DiskFull { .. } => ExitCode::from(DISK_FULL),
+        NodeError::Data { source, .. } if source.kind() == ErrorKind::StorageFull => {
+            ExitCode::from(DISK_FULL)
+        }
+        NodeError::Data { .. }
+        | NodeError::Listen { .. }
+        | NodeError::Monitoring(_)
+        | NodeError::Record(_)
+        | NodeError::Secrets(_)
+        | NodeError::Threads(_)
+        | NodeError::Tls(_)
+        | NodeError::Raft(_)
+        | NodeError::Fatal(_) => ExitCode::FAILURE,
+    }
+}
+
+async fn serve(settings: NodeSettings, bootstrap: bool) -> ExitCode {
+    let (Ok(mut terminate), Ok(mut interrupt)) =
+        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        log::error!("cannot listen for signals");
+        return ExitCode::FAILURE;
+    };
+    let stop_signal = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let mut stop_signal = std::pin::pin!(stop_signal);
+    // The start can take long: it waits for disk space.
+    let started = tokio::select! {
+        started = Node::start(settings, bootstrap) => started,
+        () = &mut stop_signal => return ExitCode::SUCCESS,
+    };
+    let mut node = match started {
+        Ok(node) => node,
+        Err(error) => return failure(&error),
+    };
+    let removed = node.removed();
+    tokio::select! {
+        () = stop_signal => {}
+        () = removed => log::info!(
+            "this node belongs to no cluster any more, so it stops. Its data directory can be deleted"
+        ),
+        error = node.failed() => return failure(&error),
+    }
+    node.stop().await;
+    ExitCode::SUCCESS
+}
