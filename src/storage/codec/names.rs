@@ -314,13 +314,11 @@ fn md5_text(bytes: &[u8], unusual: String) -> String {
     if bytes.is_empty() {
         return unusual;
     }
-    let digit = |digit: u8| char::from(DIGITS[usize::from(digit)]);
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        text.push(digit(byte >> 4));
-        text.push(digit(byte & 15));
+    let mut text = vec![0; 2 * bytes.len()];
+    for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
+        pair.copy_from_slice(&[byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)]));
     }
-    text
+    String::from_utf8(text).unwrap_or_default()
 }
 
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {

@@ -70,7 +70,10 @@ impl StateView<'_> {
     pub fn spend(&self, work: u64) -> Result<(), StorageError> {
         let mut left = self.meter.0.get();
         let ticks = left.work / UNITS_PER_TICK;
-        left.work = left.work.checked_sub(work).ok_or(StorageError::OverBudget)?;
+        if left.work < work {
+            return Err(StorageError::OverBudget);
+        }
+        left.work -= work;
         if left.work / UNITS_PER_TICK != ticks && left.until.is_some_and(|until| Instant::now() >= until) {
             return Err(StorageError::OverBudget);
         }

@@ -79,8 +79,9 @@ impl Encoded {
     /// # Errors
     /// The budget is exhausted.
     pub fn push(&mut self, tag: u32, message: &impl Message) -> Result<(), Exhausted> {
-        self.begin_field(tag, message.encoded_len())?;
-        self.merge(message)
+        let len = message.encoded_len();
+        message.encode_raw(self.begin_field(tag, len, len)?);
+        Ok(())
     }
 
     /// The same for a message that is encoded already.
@@ -88,7 +89,7 @@ impl Encoded {
     /// # Errors
     /// The budget is exhausted.
     pub fn nest(&mut self, tag: u32, inner: Encoded) -> Result<(), Exhausted> {
-        self.begin_field(tag, inner.len)?;
+        self.begin_field(tag, inner.len, 0)?;
         drop(inner.share);
         if !inner.closed.is_empty() {
             self.count(inner.len - inner.open.len())?;
@@ -109,12 +110,13 @@ impl Encoded {
         Ok(outer)
     }
 
-    fn begin_field(&mut self, tag: u32, len: usize) -> Result<(), Exhausted> {
+    /// Writes the key and the length of a field. Returns room for `next` bytes of it.
+    fn begin_field(&mut self, tag: u32, len: usize, next: usize) -> Result<&mut Vec<u8>, Exhausted> {
         let bytes = prost::encoding::key_len(tag) + prost::length_delimiter_len(len);
-        let room = self.room(bytes)?;
+        let room = self.room(bytes + next)?;
         encode_key(tag, WireType::LengthDelimited, room);
         encode_varint(len as u64, room);
-        Ok(())
+        Ok(room)
     }
 
     fn count(&mut self, bytes: usize) -> Result<(), Exhausted> {
