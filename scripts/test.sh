@@ -16,6 +16,27 @@ banner() {
     printf '%s\n' "############################################################" ""
 }
 
+# The cluster tests leave the processors idle for a part of their time. The other tests are built meanwhile, with low priority.
+run_all() {
+    # What a second build would need is not worth its cost for one run.
+    export CARGO_INCREMENTAL=0
+    local others=(--lib) test
+    for test in tests/*.rs tests/*/main.rs; do
+        test="$(basename "${test%/main.rs}" .rs)"
+        [[ "$test" == cluster ]] || others+=(--test "$test")
+    done
+    local cargo=(cargo test --locked --workspace) cluster
+    # Its program is run without cargo, which would wait for the other build.
+    cluster="$("${cargo[@]}" --test cluster --no-run --message-format json-render-diagnostics |
+        sed -n 's|.*"executable":"\([^"]*/cluster-[^"]*\)".*|\1|p')"
+    nice -n 19 "${cargo[@]}" "${others[@]}" --no-run --quiet &
+    trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+    (set -x && "$cluster")
+    wait $!
+    (set -x && "${cargo[@]}" "${others[@]}")
+    (set -x && "${cargo[@]}" --doc)
+}
+
 scripts/setup.sh build
 # The tests with network partitions also need root. Without it they are skipped, and say so. In CI they fail.
 scripts/setup.sh network || true
@@ -43,8 +64,7 @@ fi
 if (($# > 0)); then
     (set -x && cargo test --locked "$@")
 else
-    (set -x && cargo test --locked --workspace --lib --bins --tests)
-    (set -x && cargo test --locked --workspace --doc)
+    run_all
 fi
 
 [[ -z "${MINFS_SKIP_ETCD:-}" ]] || banner "Passed, but THE TESTS WITH A REAL ETCD WERE SKIPPED."

@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
+use minfs_client::{Kind, Operation};
 use minfs_proto::dfs::FileType;
+use minfs_proto::v1::Create;
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 
@@ -27,21 +28,23 @@ async fn deleting_a_large_tree_is_answered_at_once_and_other_requests_stay_fast(
     client.create("/beside", FileType::File).await.unwrap();
     client.create("/tree", FileType::Directory).await.unwrap();
     for d in 0..files.div_ceil(WIDTH) {
+        let create = |path: String, kind: Kind| {
+            Operation::Create(Create {
+                target: Some(path.as_str().into()),
+                kind: kind.into(),
+                ..Create::default()
+            })
+        };
         client
-            .create(&format!("/tree/{d}"), FileType::Directory)
+            .change(create(format!("/tree/{d}"), Kind::Directory))
             .await
             .unwrap();
-    }
-    let made = futures::stream::iter(0..files).map(|n| {
-        let client = client.clone();
-        async move {
-            let path = format!("/tree/{}/{n}", n / WIDTH);
-            client.create(&path, FileType::File).await
+        let names =
+            (d * WIDTH..files.min((d + 1) * WIDTH)).map(|n| create(format!("/tree/{d}/{n}"), Kind::File));
+        for created in client.change_each(names.collect()).await.unwrap() {
+            created.unwrap();
         }
-    });
-    made.buffer_unordered(256)
-        .for_each(async |made| made.unwrap())
-        .await;
+    }
 
     let undisturbed = stats(&client, 200, async || true).await;
     let begun = Instant::now();

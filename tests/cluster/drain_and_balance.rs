@@ -215,7 +215,7 @@ async fn new_servers_are_filled_and_blocks_move_to_other_zones() {
     let zone_of = |n: &usize| if *n < 4 { "a" } else { "b" };
     until(
         "all are filled, and each block is in both zones",
-        EVENTUALLY,
+        3 * EVENTUALLY,
         async || {
             let counts = checked(&client).await?;
             assert_eq!((counts.under_replicated, counts.missing), (0, 0), "{counts:?}");

@@ -469,7 +469,11 @@ async fn impatient(meta: &MetaServer) -> (Node, Vec<u8>) {
     let short = |settings: &mut Settings| settings.stall_timeout = Duration::from_millis(200);
     let node = Node::with(meta, short).await;
     let data = some_bytes(24 << 20, 0);
-    assert!(write(&node.peer, metadata(1, &[]), &data).await.unwrap().success);
+    // Not through the server, whose short timeout a busy machine would reach.
+    let block = minfs_proto::ids::BlockId(1);
+    let writer = node.server.store().write(block, data.len() as u64).unwrap();
+    let writer = writer.append(vec![data.clone().into()]).await.unwrap();
+    writer.finish().await.unwrap();
     (node, data)
 }
 
