@@ -5,7 +5,7 @@
 #   scripts/bench.sh --verify-flush
 #
 # A full run takes about forty minutes and needs a machine that does nothing else. The results (tables, every round as
-# CSV, plots) go to target/bench, to DIR, or with --save to docs/performance. The README.md there says what is measured
+# CSV, plots) go to target/bench, to DIR, or with --save to docs/performance. methods.md there says what is measured
 # and how to read it. --quick checks in half a minute that everything works. --verify-flush only counts every node's
 # flushes with strace while creates are acknowledged. A full run does this, too, before it measures.
 #
@@ -18,7 +18,8 @@
 #   --systems S,...     minfs minfs-lease etcd                         [all]
 #   --files N           from which stat chooses                        [10000]
 #
-# Environment: MINFS_BENCH_DATA is the directory for all servers' data [target]. The script always ends its processes and
+# It measures the programs of `cargo build --release`, or those in MINFS_BIN_DIR.
+# MINFS_BENCH_DATA is the directory for all servers' data [target]. The script always ends its processes and
 # deletes these data, also when the run fails or is interrupted.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -46,7 +47,8 @@ if ! command -v strace >/dev/null; then
     [[ -z "$verify" ]] || die "strace is missing: install Debian's strace"
     echo "bench.sh: strace is missing (Debian's strace): flushes will not be counted" >&2
 fi
-scripts/setup.sh build
+MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}"
+export MINFS_BIN_DIR
 
 cargo bench --locked --bench metadata --no-run
 

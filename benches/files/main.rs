@@ -5,11 +5,12 @@
 //! - the time until all blocks have three replicas again after the loss of a DataServer: with large blocks, and with
 //!   many small ones;
 //! - how much a client notices when two new DataServers are filled;
-//! - how many files are written and read in a second, beside SeaweedFS; and how many objects through S3.
+//! - how many files are written and read in a second, beside SeaweedFS; and how many objects through S3;
+//! - how many ranges of an object are read in a second, beside MinIO.
 //!
 //!     scripts/bench-files.sh
 //!
-//! `MINFS_BENCH_MIB` (1,024) is the size of the file. `MINFS_BENCH_ROUNDS` (5) is the number of rounds; each round does
+//! `MINFS_BENCH_MIB` (400) is the size of the file. `MINFS_BENCH_ROUNDS` (5) is the number of rounds; each round does
 //! every transfer once, and the medians are printed. Three MetaServers and four DataServers run on this machine.
 //! The DataServers have the short intervals of the tests.
 //! A write counts as done when it is flushed. `MINFS_BENCH_SMALL` (5,000) is the number of small
@@ -17,10 +18,12 @@
 //! size of the files in MiB when the new DataServers come. `MINFS_BENCH_MANY` (3,000) is the number of files that are
 //! written and read. `MINFS_BENCH_OBJECTS` (100,000) is the number of objects that are written through S3 and listed. A part whose
 //! number is 0 is left out. `MINFS_BENCH_SECURED` (3,000) is the number of files in a secured cluster beside an open one.
+//! `MINFS_BENCH_RANGES` (3,000) is the number of range requests in a round.
 //! `MINFS_BENCH_CASES` chooses rows by parts of their names, such as `60 kB|1 client`.
 #![allow(clippy::unwrap_used)]
 
 mod objects;
+mod ranges;
 mod seaweed;
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -97,7 +100,13 @@ async fn measure() {
     if objects > 0 {
         objects::measure(&weed(), objects).await;
     }
-    let (mib, rounds) = (setting("MINFS_BENCH_MIB", 1024), setting("MINFS_BENCH_ROUNDS", 5));
+    let ranges = setting("MINFS_BENCH_RANGES", 3000);
+    match std::env::var("MINFS_BENCH_MINIO") {
+        Ok(minio) if ranges > 0 => ranges::measure(&minio, ranges).await,
+        Ok(_) => (),
+        Err(_) => println!("\nRanges are not measured: MINFS_BENCH_MINIO does not name MinIO's program."),
+    }
+    let (mib, rounds) = (setting("MINFS_BENCH_MIB", 400), setting("MINFS_BENCH_ROUNDS", 5));
     if rounds > 0 {
         large_files(mib, rounds).await;
     }

@@ -10,7 +10,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use super::seaweed::Seaweed;
 use super::support::blocks::content;
 use super::support::s3_gateway::{Gateway, KEY, client};
-use super::table::{self, Round, Rounds, Table, turns};
+use super::table::{self, Round, Rounds, turns};
 use super::transfers::{System, TOP};
 
 const ROUNDS: usize = 5;
@@ -32,7 +32,7 @@ pub async fn measure(weed: &str, count: usize) {
     ];
     let seaweed = System::SeaweedFs(seaweed);
     let used: [&dyn Fn() -> Duration; 2] = [&|| minfs.used() + gateway.processor_time(), &|| seaweed.used()];
-    let mut table = Table::begin("objects", ["MinFS", "SeaweedFS"]);
+    table::begin("objects", ["MinFS", "SeaweedFS"]);
     // The last case is written in one round only: that takes 24 GiB of the disk.
     let cases = [
         ("4 KiB, 1 client", 4 << 10, count / 100, 1, ROUNDS),
@@ -65,8 +65,8 @@ pub async fn measure(weed: &str, count: usize) {
                 gets[index].push(table::round(count, at_once, used[index], get).await);
             }
         }
-        table.row(format!("put {case}"), &puts);
-        table.row(format!("get {case}"), &gets);
+        table::row(&format!("put {case}"), &puts);
+        table::row(&format!("get {case}"), &gets);
     }
     let mut lists = Rounds::default();
     for index in (0..ROUNDS).flat_map(turns) {
@@ -86,7 +86,6 @@ pub async fn measure(weed: &str, count: usize) {
             used: used / keys.get(),
         });
     }
-    table.row("list all keys".to_owned(), &lists);
-    table.plot("objects.svg");
+    table::row("list all keys", &lists);
     gateway.stop();
 }

@@ -39,8 +39,12 @@ impl Seaweed {
             ports: Vec::new(),
             dir: tempfile::tempdir().unwrap(),
         };
-        let places = ["-defaultReplication=002", "-volumeSizeLimitMB=1024"];
-        let port = seaweed.start(weed, "master", Some("mdir"), &places);
+        let options = [
+            "-defaultReplication=002",
+            "-volumeSizeLimitMB=1024",
+            "-telemetry=false",
+        ];
+        let port = seaweed.start(weed, "master", Some("mdir"), &options);
         // SeaweedFS's way to name a server with both ports.
         let master = format!("-master=127.0.0.1:{port}.{}", port + GRPC_OFFSET);
         for _ in 0..4 {

@@ -15,7 +15,7 @@ use super::seaweed::Seaweed;
 use super::support::blocks::{DataServers, content};
 use super::support::cluster::{Cluster, Setup};
 use super::support::process::processor_time;
-use super::table::{self, Rounds, Table, turns};
+use super::table::{self, Rounds, turns};
 
 const ROUNDS: usize = 5;
 
@@ -135,17 +135,16 @@ pub async fn beside_seaweedfs(weed: &str, count: usize) {
         System::minfs().await,
         System::SeaweedFs(Seaweed::started(weed).await),
     ];
-    let mut table = Table::begin("files", ["MinFS", "SeaweedFS"]);
+    table::begin("files", ["MinFS", "SeaweedFS"]);
     for case in cases(count) {
-        compare(&systems, &case, &mut table).await;
+        compare(&systems, &case).await;
     }
-    table.plot("files.svg");
 }
 
 /// Compares a secured cluster with an open one.
 pub async fn secured_beside_open(count: usize) {
     let systems = [System::secured().await, System::minfs().await];
-    let mut table = Table::begin("files", ["secured", "open"]);
+    table::begin("files", ["secured", "open"]);
     let (mut creates, mut stats) = (Rounds::default(), Rounds::default());
     for round in 0..ROUNDS {
         for index in turns(round) {
@@ -157,12 +156,11 @@ pub async fn secured_beside_open(count: usize) {
             stats[index].push(table::round(5 * count, 64, used, stat).await);
         }
     }
-    table.row("create, 64 at once".to_owned(), &creates);
-    table.row("stat, 64 at once".to_owned(), &stats);
+    table::row("create, 64 at once", &creates);
+    table::row("stat, 64 at once", &stats);
     for case in cases(count) {
-        compare(&systems, &case, &mut table).await;
+        compare(&systems, &case).await;
     }
-    table.plot("secured.svg");
 }
 
 fn cases(count: usize) -> [Case; 4] {
@@ -180,7 +178,7 @@ fn cases(count: usize) -> [Case; 4] {
     ]
 }
 
-async fn compare(systems: &[System; 2], case: &Case, table: &mut Table) {
+async fn compare(systems: &[System; 2], case: &Case) {
     if !super::is_wanted(case.name) {
         return;
     }
@@ -215,6 +213,6 @@ async fn compare(systems: &[System; 2], case: &Case, table: &mut Table) {
             gets[index].push(table::round(case.count, case.at_once, || system.used(), get).await);
         }
     }
-    table.row(format!("put {}", case.name), &puts);
-    table.row(format!("get {}", case.name), &gets);
+    table::row(&format!("put {}", case.name), &puts);
+    table::row(&format!("get {}", case.name), &gets);
 }

@@ -4,7 +4,7 @@
 //!     cargo bench --bench interference                        (or: -- --help)
 //!     cargo bench --bench interference -- --cases failover
 //!
-//! `main` runs the cases and prints a table for each. `docs/performance/interference.md` and `failover.md` say what is
+//! `main` runs the cases and prints a table for each. `docs/performance/methods.md` says what is
 //! measured. This process makes the load: one thread sends the timed requests, another one makes the disturbance. The
 //! servers are its children and end with it.
 #![allow(clippy::unwrap_used)]

@@ -3,7 +3,7 @@
 //!     scripts/bench.sh            (or: cargo bench --bench metadata -- --help)
 //!
 //! For each round, `main` starts new systems and measures all cells. It writes the results after each round.
-//! `docs/performance/README.md` says what is measured. This process alone makes the load, on one thread. The servers
+//! `docs/performance/methods.md` says what is measured. This process alone makes the load, on one thread. The servers
 //! are its children. They end with it: at a normal end, after an error, and after an interruption.
 #![allow(clippy::unwrap_used)]
 

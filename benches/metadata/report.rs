@@ -28,7 +28,7 @@ impl Report<'_> {
     pub fn markdown(&self) -> String {
         let mut text = String::from(
             "# MinFS beside etcd: results\n\n\
-             Written by `scripts/bench.sh`; [README.md](README.md) says what is measured and how to read it. \
+             Written by `scripts/bench.sh`; [methods.md](methods.md) says what is measured and how to read it. \
              Every round of every cell is in `results.csv`.\n\n",
         );
         self.machine(&mut text);

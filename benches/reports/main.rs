@@ -7,7 +7,7 @@
 //! part has a thousand DataServers with 10,000 blocks each, which send a heartbeat every five seconds.
 //! `MINFS_BENCH_SERVERS`, `MINFS_BENCH_BLOCKS` and `MINFS_BENCH_SECONDS` change the thousand, the 10,000 and the length
 //! of the window (60 s, which include one pass of garbage collection and two of FSCK). With the argument `few` or
-//! `many`, only the first or the second part runs. `docs/performance/reports.md` has the method and the results.
+//! `many`, only the first or the second part runs. `docs/performance/methods.md` has the method.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../metadata/cpu.rs"]

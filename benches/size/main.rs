@@ -3,7 +3,7 @@
 //!     cargo bench --bench size -- --help
 //!
 //! `main` runs the selected phases; each prints its result at once. With `--dir` the data stay, so that the phases can
-//! run one by one. `docs/performance/size.md` and `cores.md` say what is measured. The servers are children of this
+//! run one by one. `docs/performance/methods.md` says what is measured. The servers are children of this
 //! process. They end with it: at a normal end, after an error, and after an interruption.
 #![allow(clippy::unwrap_used)]
 

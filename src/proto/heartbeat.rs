@@ -5,7 +5,7 @@
 //! changed. `build.rs` replaces the generated message with this one, and `super::dfs` exports it.
 //!
 //! prost cannot do this. Its `repeated uint64` always decodes the ids, which took a quarter of the leader's
-//! time with a thousand DataServers (`docs/performance/reports.md`). Its `bytes` for the same field keeps
+//! time with a thousand DataServers. Its `bytes` for the same field keeps
 //! only the last part of a split list and refuses an unpacked list, but protobuf allows both.
 
 use bytes::{Buf, BufMut, Bytes};

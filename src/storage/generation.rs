@@ -92,7 +92,7 @@ impl Generation {
     }
 
     /// Reads the file into the page cache, before all of it is needed. LMDB reads missing pages one by one in the order of their
-    /// keys, which takes many times as long (`docs/performance/size.md`). The kernel copies nothing for this.
+    /// keys, which takes many times as long. The kernel copies nothing for this.
     fn preload(&self) {
         let read = || {
             let (data, null) = (

@@ -55,7 +55,7 @@ impl Threads {
     }
 
     /// The best number of threads for a node with this many processors: half as many, or none on a small machine. See
-    /// `docs/performance/`.
+    /// `docs/design/scaling.md`.
     pub fn count_for(processors: usize) -> usize {
         match processors {
             0..MIN_PROCESSORS => 0,
