@@ -142,7 +142,7 @@ impl Encoded {
         Ok(&mut self.open)
     }
 
-    /// A response that [`Limited`](super::Limited) sends with these bytes in place of its message, which is an `M`.
+    /// A response that [`Limited`](super::admission::Limited) sends with these bytes in place of its message, which is an `M`.
     pub fn into_response<M: Message + Default>(self) -> tonic::Response<M> {
         let mut response = tonic::Response::new(M::default());
         let replacement = Replacement(Arc::new(Mutex::new(Some(self))));
