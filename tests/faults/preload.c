@@ -240,11 +240,12 @@ static int flush(long call, int file) {
     enter(how == YES);
     struct stat64 stat;
     int result = fstat64(file, &stat);
-    int fails = orders[3] != WORKS;
+    int64_t failure = orders[3];
+    int fails = failure != WORKS;
     struct record head = {.kind = fails ? NOT_FLUSHED : FLUSHED, .file = stat.st_ino};
     if (result == 0) write_down(head, NULL, NULL, 0, 0);
     leave();
-    if (fails) errno = EIO;
+    if (fails) errno = failure == READ_ONLY ? EROFS : EIO;
     return fails ? -1 : result;
 }
 
