@@ -991,8 +991,14 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
             "WriteBlockResponse",
             "1: bool success, 2: repeated string failed_replicas",
         ),
-        ("ReadBlockRequest", "1: uint64 block_id, 2: bytes ticket"),
-        ("ReadBlockResponse", "1: bytes chunk_data"),
+        (
+            "ReadBlockRequest",
+            "1: uint64 block_id, 2: bytes ticket, 3: uint64 offset, 4: uint64 length",
+        ),
+        (
+            "ReadBlockResponse",
+            "1: bytes chunk_data, 2: optional uint64 offset, 3: optional fixed32 crc32c",
+        ),
         ("DeleteBlockRequest", "1: uint64 block_id, 2: bytes ticket"),
         ("DeleteBlockResponse", "1: bool success"),
         (
