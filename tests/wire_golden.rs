@@ -780,6 +780,7 @@ fn field_text(message: &DescriptorProto, field: &FieldDescriptorProto) -> String
         Type::Int64 => text("int64"),
         Type::Uint32 => text("uint32"),
         Type::Uint64 => text("uint64"),
+        Type::Fixed32 => text("fixed32"),
         other => format!("{other:?}"),
     };
     let how = match (field.label(), field.oneof_index) {
