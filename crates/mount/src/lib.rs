@@ -1,0 +1,1 @@
+//! Mounts a MinFS cluster as a POSIX file system, through FUSE.
