@@ -61,6 +61,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".minfs.v1.Block.ticket")
         .bytes(".minfs.v1.Block.content")
         .bytes(".minfs.v1.Put.content")
+        .bytes(".minfs.v1.WriteRange.content")
         // Avoid copies of log entries and snapshot chunks: share the bytes.
         .bytes(".minfs.raft.Entry")
         .bytes(".minfs.raft.SnapshotChunk")

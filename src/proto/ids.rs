@@ -42,3 +42,13 @@ impl InodeId {
 
 /// The limit for [`InodeId`] and [`BlockId`] (exclusive): clients store them in signed 64-bit integers.
 pub const ID_LIMIT: u64 = 1 << 63;
+
+/// The first number of a patched block. Such a block has no replicas: its bytes are extents of stored blocks, and zeros.
+pub const PATCHED_FROM: u64 = 7 << 60;
+
+impl BlockId {
+    /// Whether it is a patched block, see [`PATCHED_FROM`].
+    pub fn is_patched(self) -> bool {
+        self.0 >= PATCHED_FROM
+    }
+}

@@ -18,3 +18,12 @@ pub const STREAM_PART: u64 = 1 << 30;
 
 /// A client reads so many bytes of content whose size is not known before it allocates.
 pub const STREAM_START: u64 = STREAM_PART / 64;
+
+/// The most extents of a patched block.
+pub const MAX_EXTENTS: usize = 128;
+
+/// The most ranges of one `Write`.
+pub const MAX_RANGES: usize = 1024;
+
+/// The most hard links of a file.
+pub const MAX_NAMES: usize = 1024;

@@ -17,6 +17,9 @@ pub const PROCESS: &str = "minfs-process";
 /// the others with `LocatePage`.
 pub const PAGED: &str = "minfs-paged";
 
+/// From a client, with any value: the read sees every acknowledged change, whatever the server's setting `reads` says.
+pub const LINEARIZABLE: &str = "minfs-linearizable";
+
 /// To a client, in a trailer: the gRPC address of the leader.
 pub const LEADER: &str = "minfs-leader";
 

@@ -39,6 +39,7 @@ wordings! {
         ParentNotFound: parent_not_found(path) = "parent directory not found: {path}";
         WriteNotOpen: no_staged_write(inode, block, path) =
             "no staged write of inode {inode} begins with block {block}: {path}";
+        StaleHandle: stale_handle(inode, path) = "inode {inode} is gone, last seen at {path}";
     }
     InvalidArgument {
         NameTooLong: path_too_long(path) = "path is longer than 4096 bytes: {path}";
@@ -84,6 +85,14 @@ wordings! {
             "no write is open, and the file has {has} bytes, not {size}: {path}";
         NeedsRewrite: uneven_blocks(path) =
             "its blocks have different sizes until a DataServer has written it anew: {path}";
+        WriteMismatch: not_whole_blocks(path) = "only whole blocks can be shared: {path}";
+        Fragmented: fragmented(offset, path) = "the block at byte {offset} has too many extents: {path}";
+
+        SessionEnded: session_ended(session) = "session {session} has ended";
+        TooManyNames: too_many_names(most, path) = "a file can have at most {most} hard links: {path}";
+        NotSupported: link_to_directory(path) = "a directory cannot have hard links: {path}";
+        NotSupported: link_with_versioning(path) = "a bucket with versioning cannot have hard links: {path}";
+        NotSupported: has_no_content(path) = "only a regular file has content: {path}";
 
         TooFewDataServers: too_few_healthy(need, have) = "need {need} healthy DataServers, have {have}";
         TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
@@ -102,6 +111,8 @@ wordings! {
         LimitReached: too_many_snapshots(most, text) =
             "there are {most} snapshots: delete one before {text} is created";
         LimitReached: too_many_of_user(most, what, text) = "a user can have at most {most} {what}: {text}";
+        LimitReached: too_many_sessions(most) = "there can be at most {most} sessions";
+        LimitReached: too_many_of_session(most, what) = "a session can have at most {most} {what}";
         LimitReached: too_deep(most, path) = "a tree can have at most {most} levels of directories: {path}";
         LimitReached: too_much_work() =
             "the change needs too much work for one step: send fewer operations, or use fewer levels, pieces or versions";

@@ -77,6 +77,7 @@ impl Client {
                 target: Some(target.clone()),
                 at: self.moment().number(),
                 keep_link,
+                ..StatRequest::default()
             };
             let node = rpc::stat(self, request).await?;
             self.check_for_stand_in(&node, || target);
@@ -137,6 +138,7 @@ impl Client {
                 at: self.moment().number(),
                 contents: true,
                 range,
+                ..LocateRequest::default()
             };
             let file = request.target.clone();
             let located = self.call(OperationKind::Read, request, |server, request| {
@@ -175,6 +177,7 @@ impl Client {
             stored: node.stored,
             size: node.size,
             offset,
+            ..LocatePageRequest::default()
         };
         let page = rpc::locate_page(self, request);
         match page.await {
@@ -272,6 +275,7 @@ impl Client {
                     at: self.moment().number(),
                     contents: true,
                     range,
+                    ..LocateRequest::default()
                 });
             let request = LocateEachRequest {
                 files: files.collect(),
