@@ -377,6 +377,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             zone: text("z"),
             disk_failure: text("e"),
             blank: true,
+            assembles: true,
         },
         &[
             b"\x0a\x02ds",                           // 1 dataServer_id
@@ -393,6 +394,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x5a\x01z",                            // 11 zone
             b"\x62\x01e",                            // 12 disk_failure
             b"\x68\x01",                             // 13 blank
+            b"\x70\x01",                             // 14 assembles
         ],
     );
     let unpacked = HeartbeatRequest::decode(&b"\x28\x01\x28\xac\x02"[..]).unwrap();
@@ -915,7 +917,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
             "1: string dataServer_id, 2: string dataServer_addr, 3: uint64 block_count, \
              4: uint64 free_space, 5: repeated uint64 block_ids_report, 6: uint64 total_capacity, \
              7: repeated uint64 corrupt_block_ids, 8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone, \
-             12: string disk_failure, 13: bool blank",
+             12: string disk_failure, 13: bool blank, 14: bool assembles",
         ),
         (
             "Command",

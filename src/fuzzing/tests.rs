@@ -324,6 +324,7 @@ fn requests() -> Vec<Vec<u8>> {
         zone: "z".to_owned(),
         disk_failure: "EIO".to_owned(),
         blank: true,
+        assembles: true,
     };
     let finalize = dfs::FinalizeWriteRequest {
         path: path(),

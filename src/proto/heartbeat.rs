@@ -48,10 +48,12 @@ pub struct HeartbeatRequest {
     /// The data directory has no blocks, and no cluster has accepted it. Such a heartbeat registers nothing. An answer
     /// accepts the directory.
     pub blank: bool,
+    /// The DataServer serves patched blocks: it assembles them from their extents.
+    pub assembles: bool,
 }
 
 /// The field names by tag, from 1 on, for decoding errors.
-const FIELDS: [&str; 13] = [
+const FIELDS: [&str; 14] = [
     "data_server_id",
     "data_server_addr",
     "block_count",
@@ -65,6 +67,7 @@ const FIELDS: [&str; 13] = [
     "zone",
     "disk_failure",
     "blank",
+    "assembles",
 ];
 
 impl Message for HeartbeatRequest {
@@ -103,6 +106,9 @@ impl Message for HeartbeatRequest {
         if self.blank {
             bool::encode(13, &self.blank, buf);
         }
+        if self.assembles {
+            bool::encode(14, &self.assembles, buf);
+        }
     }
 
     fn merge_field(
@@ -126,6 +132,7 @@ impl Message for HeartbeatRequest {
             11 => string::merge(wire_type, &mut self.zone, buf, ctx),
             12 => string::merge(wire_type, &mut self.disk_failure, buf, ctx),
             13 => bool::merge(wire_type, &mut self.blank, buf, ctx),
+            14 => bool::merge(wire_type, &mut self.assembles, buf, ctx),
             _ => return prost::encoding::skip_field(wire_type, tag, buf, ctx),
         };
         merged.map_err(|mut error| {
@@ -156,6 +163,7 @@ impl Message for HeartbeatRequest {
             + text(11, &self.zone)
             + text(12, &self.disk_failure)
             + number(13, u64::from(self.blank))
+            + number(14, u64::from(self.assembles))
     }
 
     fn clear(&mut self) {
@@ -327,6 +335,8 @@ mod tests {
         disk_failure: String,
         #[prost(bool, tag = "13")]
         blank: bool,
+        #[prost(bool, tag = "14")]
+        assembles: bool,
     }
 
     impl From<HeartbeatRequest> for Generated {
@@ -345,6 +355,7 @@ mod tests {
                 zone: heartbeat.zone,
                 disk_failure: heartbeat.disk_failure,
                 blank: heartbeat.blank,
+                assembles: heartbeat.assembles,
             }
         }
     }
@@ -437,7 +448,7 @@ mod tests {
             shift in prop::collection::vec((any::<u64>(), 0..64u32), 0..20),
             corrupt in prop::collection::vec(any::<u64>(), 0..3),
             cluster_id in ".{0,3}", leaving in any::<bool>(), connection in 0..300u64, zone in ".{0,3}",
-            disk_failure in ".{0,3}", blank in any::<bool>(),
+            disk_failure in ".{0,3}", blank in any::<bool>(), assembles in any::<bool>(),
         ) {
             let generated = Generated {
                 data_server_id: id,
@@ -453,6 +464,7 @@ mod tests {
                 zone,
                 disk_failure,
                 blank,
+                assembles,
             };
             let bytes = generated.encode_to_vec();
             let ours = HeartbeatRequest::decode(&bytes[..]).unwrap();

@@ -217,6 +217,7 @@ impl HeartbeatSender {
             zone: self.zone.clone(),
             disk_failure: failure.map(|failure| failure.why).unwrap_or_default(),
             blank: self.blank.is_blank(),
+            assembles: true,
         };
         // The client has its own timeout. This one is a safeguard.
         match timeout(HEARTBEAT_TIMEOUT * 2, client.heartbeat(heartbeat)).await {
