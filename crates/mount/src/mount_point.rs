@@ -1,0 +1,86 @@
+//! Attaches a file system to a directory, and names what is missing for that. All of it blocks.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
+
+use crate::{Error, Options};
+
+/// The options for the kernel.
+pub(crate) fn config(options: &Options) -> Result<Config, Error> {
+    let mut flags = vec![
+        MountOption::FSName(format!("minfs:{}", options.path)),
+        // fuser passes `Subtype` only to fusermount3, and not to the kernel.
+        MountOption::CUSTOM("subtype=minfs".to_owned()),
+        MountOption::DefaultPermissions,
+    ];
+    flags.extend(options.read_only.then_some(MountOption::RO));
+    for option in &options.mount_options {
+        let flag = match option.as_str() {
+            "dev" => MountOption::Dev,
+            "nodev" => MountOption::NoDev,
+            "suid" => MountOption::Suid,
+            "nosuid" => MountOption::NoSuid,
+            "exec" => MountOption::Exec,
+            "noexec" => MountOption::NoExec,
+            "sync" => MountOption::Sync,
+            "async" => MountOption::Async,
+            "noatime" => MountOption::NoAtime,
+            // These hold anyway.
+            "dirsync" | "default_permissions" | "nodiratime" | "relatime" => continue,
+            _ => return Err(Error::Option(option.clone())),
+        };
+        flags.push(flag);
+    }
+    let mut config = Config::default();
+    config.mount_options = flags;
+    if options.allow_other {
+        config.acl = SessionACL::All;
+    }
+    Ok(config)
+}
+
+/// Mounts `file_system` at `directory`.
+pub(crate) fn attach<F: Filesystem>(
+    file_system: F,
+    directory: &Path,
+    config: &Config,
+) -> Result<Session<F>, Error> {
+    let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
+    device.map_err(Error::Device)?;
+    check(directory)?;
+    Session::new(file_system, directory, config).map_err(|source| match source.to_string() {
+        text if text.contains("user_allow_other") => Error::AllowOther,
+        text if text.contains("no FUSE mount helper") => Error::NoFusermount,
+        _ => refused(directory, source),
+    })
+}
+
+pub(crate) fn refused(directory: &Path, source: io::Error) -> Error {
+    let directory = directory.to_owned();
+    Error::Kernel { directory, source }
+}
+
+fn check(directory: &Path) -> Result<(), Error> {
+    let busy = || Error::Busy(directory.display().to_string());
+    let there = match fs::metadata(directory) {
+        Ok(there) if there.is_dir() => there,
+        Err(error) if error.kind() == ErrorKind::NotConnected => return Err(busy()),
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Err(refused(directory, error));
+        }
+        Ok(_) | Err(_) => return Err(Error::NoMountPoint(directory.to_owned())),
+    };
+    let is_mount_point = fs::metadata(directory.join("..")).is_ok_and(|above| above.dev() != there.dev());
+    let (major, minor) = (rustix::fs::major(there.dev()), rustix::fs::minor(there.dev()));
+    let device = format!("{major}:{minor}");
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let is_minfs = |line: &str| line.split(' ').nth(2) == Some(&device) && line.contains(" - fuse.minfs ");
+    match is_mount_point && String::from_utf8_lossy(&mounts).lines().any(is_minfs) {
+        true => Err(busy()),
+        false => Ok(()),
+    }
+}
