@@ -68,6 +68,8 @@ pub struct Client {
     moment: Moment,
     /// See [`Client::acting_for`].
     acts_for: Option<MetadataValue<Ascii>>,
+    /// See [`Client::linearizable`].
+    is_linearizable: bool,
     /// See [`Client::on_stand_in`].
     pub(super) stand_ins: Option<Observer>,
     inner: Arc<Inner>,
@@ -108,6 +110,7 @@ impl Client {
         Ok(Self {
             moment: Moment::PRESENT,
             acts_for: None,
+            is_linearizable: false,
             stand_ins: None,
             inner: Arc::new(Inner {
                 source,
@@ -164,12 +167,23 @@ impl Client {
         }
     }
 
+    /// The same client, whose reads see every acknowledged change, whatever the servers' setting `reads` says.
+    pub fn linearizable(&self) -> Self {
+        Self {
+            is_linearizable: true,
+            ..self.clone()
+        }
+    }
+
     /// A request that says who asks.
     pub(super) fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         let headers = request.metadata_mut();
         if let Some(token) = &self.inner.token {
             headers.insert(metadata::TOKEN, token.clone());
+        }
+        if self.is_linearizable {
+            headers.insert(metadata::LINEARIZABLE, MetadataValue::from_static("1"));
         }
         if let Some(user) = &self.acts_for {
             headers.insert(metadata::USER, user.clone());

@@ -5,7 +5,7 @@
 
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
-    Block, ByteRange, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage,
+    Block, ByteRange, Handle, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage,
     ListRequest, ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest,
     LocateEachResponse, LocatePageRequest, LocatePageResponse, LocateRequest, LocateResponse, Node,
     ObjectVersion, StatRequest, StatVersionRequest, Target, Version, locate_result,
@@ -28,8 +28,62 @@ const LOCATE_EACH: &str = "LocateEach";
 /// How often a stream may break without progress.
 const MAX_BREAKS: u32 = 3;
 
-/// A file to locate, and the bytes whose blocks are wanted if not all are.
-pub(crate) type Wanted = (Target, Option<ByteRange>);
+/// A file to locate.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) target: Target,
+    /// Not 0: with the target, it is a [`Handle`].
+    pub(crate) inode: u64,
+    /// The bytes whose blocks are wanted, if not all are.
+    pub(crate) range: Option<ByteRange>,
+    /// Patched blocks come with their extents, not with DataServers that assemble them.
+    pub(crate) extents: bool,
+}
+
+impl Wanted {
+    /// For the reader of this crate.
+    pub(crate) fn to_read(file: Handle, range: Option<ByteRange>) -> Self {
+        Self {
+            target: file.target.unwrap_or_default(),
+            inode: file.inode,
+            range,
+            extents: true,
+        }
+    }
+
+    /// For a program that reads the blocks itself.
+    fn with_locations(target: Target) -> Self {
+        Self {
+            target,
+            ..Self::default()
+        }
+    }
+
+    fn request(&self, client: &Client) -> LocateRequest {
+        LocateRequest {
+            target: Some(self.target.clone()),
+            at: client.moment().number(),
+            contents: true,
+            range: self.range,
+            inode: self.inode,
+            extents: self.extents,
+        }
+    }
+}
+
+/// Whichever file has this name.
+pub(crate) fn by_name(target: impl Into<Target>) -> Handle {
+    Handle {
+        target: Some(target.into()),
+        inode: 0,
+    }
+}
+
+/// Whether a block, or a stored block of its extents, needs a ticket.
+pub(crate) fn has_tickets(block: &Block) -> bool {
+    let mut stored = block.extents.iter().filter_map(|extent| extent.stored.as_ref());
+    !block.ticket.is_empty() || stored.any(has_tickets)
+}
 
 /// Which blocks of a file are asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +111,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`], [`Error::FailedPrecondition`] (the moment has expired).
     pub async fn stat(&self, target: impl Into<Target>) -> Result<Node> {
-        self.stat_node(checked(target)?, false).await
+        self.stat_node(checked(target)?, 0, false).await
     }
 
     /// The same, but a symbolic link at the end of the path is not followed.
@@ -65,10 +119,20 @@ impl Client {
     /// # Errors
     /// Those of [`Self::stat`].
     pub async fn stat_link(&self, target: impl Into<Target>) -> Result<Node> {
-        self.stat_node(checked(target)?, true).await
+        self.stat_node(checked(target)?, 0, true).await
     }
 
-    fn stat_node(&self, target: Target, keep_link: bool) -> BoxFuture<'_, Result<Node>> {
+    /// The same for the file, link or directory with the inode of `handle`, whatever its name is by now.
+    ///
+    /// # Errors
+    /// Those of [`Self::stat`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).
+    pub async fn stat_handle(&self, handle: Handle) -> Result<Node> {
+        // A directory needs no target.
+        let target = checked(handle.target.unwrap_or_else(|| "/".into()))?;
+        self.stat_node(target, handle.inode, true).await
+    }
+
+    fn stat_node(&self, target: Target, inode: u64, keep_link: bool) -> BoxFuture<'_, Result<Node>> {
         Box::pin(async move {
             if self.options().legacy_server {
                 return legacy_server::stat(self, &target.path).await;
@@ -77,7 +141,7 @@ impl Client {
                 target: Some(target.clone()),
                 at: self.moment().number(),
                 keep_link,
-                ..StatRequest::default()
+                inode,
             };
             let node = rpc::stat(self, request).await?;
             self.check_for_stand_in(&node, || target);
@@ -119,57 +183,58 @@ impl Client {
     }
 
     /// The blocks of a file in order, each with the addresses of its DataServers, or with its content if a MetaServer has it.
+    /// The DataServers of a patched block are those that assemble it.
     ///
     /// # Errors
     /// [`Error::NotFound`], [`Error::FailedPrecondition`] (a directory, or the moment has expired), [`Error::Unavailable`]
     /// (also: it has too many blocks for one answer; [`Files`](crate::files::Files) reads such a file).
     pub async fn locate(&self, target: impl Into<Target>) -> Result<LocateResponse> {
-        self.locate_one((target.into(), None), Extent::All).await
+        self.locate_one(Wanted::with_locations(target.into()), Extent::All)
+            .await
     }
 
-    fn locate_one(&self, (target, range): Wanted, extent: Extent) -> BoxFuture<'_, Result<LocateResponse>> {
+    /// The same with the extents of patched blocks.
+    pub(crate) async fn locate_to_read(&self, file: Handle) -> Result<LocateResponse> {
+        self.locate_one(Wanted::to_read(file, None), Extent::All).await
+    }
+
+    fn locate_one(&self, mut wanted: Wanted, extent: Extent) -> BoxFuture<'_, Result<LocateResponse>> {
         Box::pin(async move {
-            let target = checked(target)?;
+            wanted.target = checked(wanted.target)?;
             if self.options().legacy_server {
-                return legacy_server::locate(self, &target.path).await;
+                return legacy_server::locate(self, &wanted.target.path).await;
             }
-            let request = LocateRequest {
-                target: Some(target),
-                at: self.moment().number(),
-                contents: true,
-                range,
-                ..LocateRequest::default()
-            };
-            let file = request.target.clone();
+            let request = wanted.request(self);
             let located = self.call(OperationKind::Read, request, |server, request| {
                 Box::pin(async move { server.files().locate(extent.of(request)).await })
             });
-            Ok(self.with_file(located.await?, file))
+            Ok(self.with_file(located.await?, &wanted))
         })
     }
 
     /// Reports a stand-in, and notes in blocks with tickets which file they are of. A new ticket needs that.
-    fn with_file(&self, mut located: LocateResponse, file: Option<Target>) -> LocateResponse {
+    fn with_file(&self, mut located: LocateResponse, file: &Wanted) -> LocateResponse {
         if let Some(node) = &located.node {
-            self.check_for_stand_in(node, || file.clone().unwrap_or_default());
+            self.check_for_stand_in(node, || file.target.clone());
         }
-        self.note_file(&mut located.blocks, file.as_ref());
+        self.note_file(&mut located.blocks, &file.target, file.inode);
         located
     }
 
-    fn note_file(&self, blocks: &mut [Block], file: Option<&Target>) {
-        for block in blocks.iter_mut().filter(|block| !block.ticket.is_empty()) {
-            (block.file, block.at) = (file.cloned(), self.moment().number());
+    fn note_file(&self, blocks: &mut [Block], file: &Target, inode: u64) {
+        for block in blocks.iter_mut().filter(|block| has_tickets(block)) {
+            (block.file, block.at, block.inode) = (Some(file.clone()), self.moment().number(), inode);
         }
     }
 
     /// The blocks of the file that was located as `node`, from that with the byte `offset` on, or from an earlier one.
     pub(crate) async fn locate_page(
         &self,
-        target: Target,
+        file: &Handle,
         node: &Node,
         offset: u64,
     ) -> Result<LocatePageResponse> {
+        let target = file.target.clone().unwrap_or_default();
         let request = LocatePageRequest {
             target: Some(target.clone()),
             at: self.moment().number(),
@@ -177,7 +242,8 @@ impl Client {
             stored: node.stored,
             size: node.size,
             offset,
-            ..LocatePageRequest::default()
+            inode: file.inode,
+            extents: true,
         };
         let page = rpc::locate_page(self, request);
         match page.await {
@@ -185,7 +251,7 @@ impl Client {
             Err(Error::Server {
                 code: Code::Unimplemented,
                 ..
-            }) => match self.locate(target.clone()).await? {
+            }) => match self.locate_to_read(file.clone()).await? {
                 LocateResponse {
                     node: Some(now),
                     blocks,
@@ -199,7 +265,7 @@ impl Client {
             },
             page => {
                 let mut page = page?;
-                self.note_file(&mut page.blocks, Some(&target));
+                self.note_file(&mut page.blocks, &target, file.inode);
                 Ok(page)
             }
         }
@@ -215,17 +281,31 @@ impl Client {
             ticket: block.ticket.clone(),
             file: block.file.clone(),
             at: block.at,
+            inode: block.inode,
             ..Block::default()
         };
         rpc::renew_ticket(self, request).await
     }
 
-    /// The same for several files, with few requests. Returns a result for each.
+    /// The extents of the patched block `id`, for a DataServer that assembles it. `ticket`: that of the reader.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`]: no file has this block. [`Error::Denied`], [`Error::Server`]: the ticket is not valid for it.
+    pub async fn locate_patched(&self, id: u64, ticket: bytes::Bytes) -> Result<Block> {
+        let request = Block {
+            id,
+            ticket,
+            ..Block::default()
+        };
+        rpc::locate_patched(self, request).await
+    }
+
+    /// [`Self::locate`] for several files, with few requests. Returns a result for each.
     ///
     /// # Errors
     /// A request as a whole failed, see [the crate documentation](crate#errors).
     pub async fn locate_each(&self, targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
-        let wanted = targets.into_iter().map(|target| (target, None));
+        let wanted = targets.into_iter().map(Wanted::with_locations);
         self.locate_all(wanted.collect(), Extent::All).await
     }
 
@@ -269,14 +349,7 @@ impl Client {
             let files = targets
                 .iter()
                 .take(MAX_OPERATIONS)
-                .cloned()
-                .map(|(target, range)| LocateRequest {
-                    target: Some(target),
-                    at: self.moment().number(),
-                    contents: true,
-                    range,
-                    ..LocateRequest::default()
-                });
+                .map(|wanted| wanted.request(self));
             let request = LocateEachRequest {
                 files: files.collect(),
             };
@@ -291,10 +364,8 @@ impl Client {
             let results = results
                 .into_iter()
                 .zip(targets)
-                .map(|(result, (file, _))| match result.result {
-                    Some(locate_result::Result::Located(located)) => {
-                        Ok(self.with_file(located, Some(file.clone())))
-                    }
+                .map(|(result, file)| match result.result {
+                    Some(locate_result::Result::Located(located)) => Ok(self.with_file(located, file)),
                     Some(locate_result::Result::Refusal(refusal)) => Err(refusal.into()),
                     None => Err(missing_content("LocateEach")),
                 });

@@ -26,6 +26,7 @@ calls! {
     Read files.stat(v1::StatRequest) -> v1::Node;
     Read files.locate_page(v1::LocatePageRequest) -> v1::LocatePageResponse;
     Read files.renew_ticket(v1::Block) -> v1::Block;
+    Read files.locate_patched(v1::Block) -> v1::Block;
     Read files.list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
     Read files.list_versions(v1::ListObjectsRequest) -> v1::ListVersionsResponse;
     Read files.stat_version(v1::StatVersionRequest) -> v1::ObjectVersion;

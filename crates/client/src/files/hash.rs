@@ -25,6 +25,18 @@ pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
     }
 }
 
+/// The bytes of all holes, and their CRC-32C.
+static ZEROS: LazyLock<(Bytes, u32)> = LazyLock::new(|| {
+    let zeros = Bytes::from(vec![0; 16 * CHUNK]);
+    let crc32c = crc32c::crc32c(&zeros);
+    (zeros, crc32c)
+});
+
+/// Whether `bytes` come from [`BlockData::push_zeros`].
+pub(super) fn is_hole(bytes: &[u8]) -> bool {
+    ZEROS.0.as_ptr_range().contains(&bytes.as_ptr())
+}
+
 /// A block that was read, in the chunks in which it arrived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct BlockData {
@@ -40,6 +52,22 @@ impl BlockData {
         self.crc32c = combined(self.crc32c, crc32c, chunk.len());
         self.length += chunk.len() as u64;
         self.chunks.push(chunk);
+    }
+
+    /// Adds a hole. It allocates none of its bytes.
+    pub(super) fn push_zeros(&mut self, count: u64) {
+        let (zeros, crc32c) = &*ZEROS;
+        let length = zeros.len() as u64;
+        for _ in 0..count / length {
+            self.append(BlockData {
+                chunks: vec![zeros.clone()],
+                length,
+                crc32c: *crc32c,
+            });
+        }
+        if !count.is_multiple_of(length) {
+            self.push(zeros.slice(..(count % length) as usize));
+        }
     }
 
     /// Adds the next bytes.

@@ -47,7 +47,7 @@ use self::data_servers::DataServers;
 pub use self::error::TransferError;
 pub use self::local_path::{LocalPath, set_attributes};
 pub use self::open_writes::writes_given_up;
-pub use self::read::{Fetched, Opened, Verified, Verifier};
+pub use self::read::{BlockPlace, Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::temporary::Preserve;
 pub use self::write::{Begun, Committed, Destination, Stored, WriteOptions, Writer, Written};

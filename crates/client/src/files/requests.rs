@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use minfs_proto::v1::{Allocated, ByteRange, LocateResponse, Target};
+use minfs_proto::v1::{Allocated, LocateResponse, Target};
 use tokio::time::{Duration, Instant};
 
 use super::open_writes::OpenWrite;
@@ -90,22 +90,11 @@ impl Requests {
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
-    /// [`Client::locate`], but of a large file only the first page of blocks, or of those that have `range`.
-    pub(super) async fn locate(
-        &self,
-        client: &Client,
-        target: Target,
-        range: Option<ByteRange>,
-    ) -> Result<LocateResponse> {
-        let bytes = target.path.len();
-        let answer = ask(
-            &self.locations,
-            client,
-            (checked(target)?, range),
-            bytes,
-            locate_each,
-        )
-        .await;
+    /// [`Client::locate`], but of a large file only the first page of blocks, or of those that have the range.
+    pub(super) async fn locate(&self, client: &Client, wanted: Wanted) -> Result<LocateResponse> {
+        let (bytes, target) = (wanted.target.path.len(), checked(wanted.target)?);
+        let wanted = Wanted { target, ..wanted };
+        let answer = ask(&self.locations, client, wanted, bytes, locate_each).await;
         answer.unwrap_or_else(|| Err(Error::Unavailable("the request was given up".to_owned())))
     }
 }

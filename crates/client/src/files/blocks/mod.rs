@@ -1,13 +1,99 @@
 //! The block layer: moves one block, or a range of it, between this process and its replicas.
 //!
 //! - `read`: chooses the transport of a read, and has the retry over replicas
-//! - `write`: the same for a write, with its quorum
+//! - `patched`: reads a patched block from its extents
+//! - `write`: chooses the transport of a write, and has its quorum
 //! - `direct`: reads without gRPC
 
 mod direct;
+mod patched;
 mod read;
 mod write;
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use minfs_proto::ids::BlockId;
+use minfs_proto::v1::Block;
+
 pub(super) use self::direct::DirectReads;
-pub(super) use self::read::{BlockRead, Piece};
+use self::patched::PatchedRead;
+pub(super) use self::read::{Piece, StoredRead};
 pub(super) use self::write::Payload;
+use super::{Files, TransferError};
+
+/// A range of any block that is being read. [`StoredRead`] explains the methods.
+pub(super) enum BlockRead {
+    Stored(Box<StoredRead>),
+    Patched(Box<PatchedRead>),
+}
+
+impl Files {
+    /// Whether the bytes of `block` are its extents and zeros. The numbers of the first server mean nothing, and its lost blocks
+    /// are no holes.
+    pub(super) fn has_extents(&self, block: &Block) -> bool {
+        let is_patched = BlockId(block.id).is_patched() && !self.client.options().legacy_server;
+        is_patched && block.locations.is_empty() && block.content.is_empty()
+    }
+}
+
+impl BlockRead {
+    pub(super) fn new(files: Arc<Files>, block: &Block, wanted: Range<u64>) -> Self {
+        match files.has_extents(block) {
+            true => Self::Patched(Box::new(PatchedRead::new(files, block, wanted))),
+            false => Self::Stored(Box::new(StoredRead::new(files, block.clone(), wanted))),
+        }
+    }
+
+    /// Of a patched block it has only the extents that are read.
+    pub(super) fn block(&self) -> &Block {
+        match self {
+            Self::Stored(read) => &read.block,
+            Self::Patched(read) => &read.block,
+        }
+    }
+
+    pub(super) fn left(&self) -> u64 {
+        match self {
+            Self::Stored(read) => read.left(),
+            Self::Patched(read) => read.left(),
+        }
+    }
+
+    pub(super) async fn reserve(&mut self) -> Result<(), TransferError> {
+        match self {
+            Self::Stored(read) => read.reserve().await,
+            Self::Patched(read) => read.reserve().await,
+        }
+    }
+
+    pub(super) async fn request(&mut self) {
+        match self {
+            Self::Stored(read) => read.request().await,
+            Self::Patched(read) => read.request().await,
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Piece, TransferError> {
+        match self {
+            Self::Stored(read) => read.next().await,
+            Self::Patched(read) => read.next().await,
+        }
+    }
+
+    pub(super) async fn rest(&mut self) -> Result<Piece, TransferError> {
+        match self {
+            Self::Stored(read) => read.rest().await,
+            // With a permit, one piece has all.
+            Self::Patched(read) => {
+                read.reserve().await?;
+                read.next().await
+            }
+        }
+    }
+}
+
+/// The stored blocks of the extents of `block`. One may come several times.
+pub(super) fn stored_blocks(block: &Block) -> impl Iterator<Item = &Block> {
+    block.extents.iter().filter_map(|extent| extent.stored.as_ref())
+}

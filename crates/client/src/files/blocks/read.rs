@@ -1,4 +1,4 @@
-//! Reads a range of one block: chooses the transport, and goes on at another replica when one fails.
+//! Reads a range of one stored block: chooses the transport, and goes on at another replica when one fails.
 //!
 //! | what is read | transport |
 //! |---|---|
@@ -35,14 +35,16 @@ pub(in crate::files) struct Piece {
     pub(in crate::files) permit: Option<Permit>,
 }
 
-/// A range of a block that is being read.
-pub(in crate::files) struct BlockRead {
+/// A range of a stored block that is being read.
+pub(in crate::files) struct StoredRead {
     files: Arc<Files>,
     pub(in crate::files) block: Block,
     /// The bytes that were not delivered yet.
     wanted: Range<u64>,
     /// For all of `wanted`.
     permit: Option<Permit>,
+    /// The caller accounts for the memory, so no permit is needed.
+    is_within_memory: bool,
     /// What the first of `replicas` is sending.
     direct: Option<DirectRead>,
     /// Those that have not failed in this round, and what the others said.
@@ -51,7 +53,7 @@ pub(in crate::files) struct BlockRead {
     round: u32,
 }
 
-impl BlockRead {
+impl StoredRead {
     /// Sends nothing yet. `wanted` is inside the block, and not empty.
     pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
         Self {
@@ -60,10 +62,17 @@ impl BlockRead {
             block,
             wanted,
             permit: None,
+            is_within_memory: false,
             direct: None,
             failures: Vec::new(),
             round: 1,
         }
+    }
+
+    /// The same for a caller that has reserved the memory.
+    pub(super) fn within_memory(mut self) -> Self {
+        self.is_within_memory = true;
+        self
     }
 
     /// The number of bytes that were not delivered yet.
@@ -73,7 +82,7 @@ impl BlockRead {
 
     /// Waits until the rest may be in memory.
     pub(in crate::files) async fn reserve(&mut self) -> Result<(), TransferError> {
-        if self.permit.is_none() {
+        if self.permit.is_none() && !self.is_within_memory {
             self.permit = Some(self.files.permit(self.left()).await?);
         }
         Ok(())

@@ -2,7 +2,8 @@
 //!
 //! The content must match the CRC-32C of the file; its MD5, if the cluster has no CRC-32C.
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Seek, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -20,9 +21,12 @@ use super::located::{Located, changed};
 use super::pieces::{ReadAhead, pieces};
 use crate::Error;
 use crate::files::blocks::Piece;
-use crate::files::hash::ContentHash;
+use crate::files::hash::{ContentHash, is_hole};
 use crate::files::temporary::TemporaryFile;
 use crate::files::{Files, LocalPath, Preserve, Progress, TransferError, joined};
+
+/// How often a download starts again because the file has changed. A mount changes a file that it writes about once a second.
+const RESTARTS: u32 = 3;
 
 type Fetching<'f> = BoxFuture<'f, Result<Fetched, TransferError>>;
 
@@ -40,8 +44,8 @@ pub struct Fetched {
 impl Files {
     /// Downloads the file at `path`, as it is at the moment of the client, to `local`. `local` appears, or is
     /// replaced, when the file is complete. A new local file gets the permissions of the file; its modification time
-    /// is always kept. If another client replaces the remote file during the download, the download starts again
-    /// once.
+    /// is always kept, and so are holes. If another client changes the remote file during the download, the download starts
+    /// again, up to three times.
     ///
     /// # Errors
     /// `local` is unchanged then. [`TransferError::Local`], [`TransferError::DataServers`] (no replica of a
@@ -80,7 +84,7 @@ impl Files {
     ) -> Fetching<'f> {
         Box::pin(async move {
             let mut opened = self.open_paged(path).await?;
-            let mut restarted = false;
+            let mut restarts = 0;
             loop {
                 let moved = AtomicI64::new(0);
                 let counted = |bytes| {
@@ -96,11 +100,11 @@ impl Files {
                 if now.node() == opened.node() {
                     return Err(error);
                 }
-                if restarted {
+                if restarts == RESTARTS {
                     return Err(changed(path));
                 }
                 progress(-moved.into_inner());
-                (opened, restarted) = (now, true);
+                (opened, restarts) = (now, restarts + 1);
             }
         })
     }
@@ -184,7 +188,9 @@ impl Opened {
             Ok((temporary.file()?, temporary))
         });
         let (sink, temporary) = joined(made.await).map_err(TransferError::local(&name))?;
-        let fetched = self.write_to(Box::new(sink), &name, progress).await?;
+        let fetched = self
+            .write_to(Box::new(Sparse::new(sink)), &name, progress)
+            .await?;
         let persisted = spawn_blocking(move || temporary.persist(&file.node, preserve)).await;
         joined(persisted).map_err(TransferError::local(&name))?;
         Ok(fetched)
@@ -225,6 +231,39 @@ impl Opened {
             let hash = joined(writing.await).map_err(TransferError::local(name))?;
             sent.and_then(|()| verified(&self.file, hash))
         })
+    }
+}
+
+/// A new local file, in which holes take no space.
+struct Sparse {
+    file: File,
+    ends_with_hole: bool,
+}
+
+impl Sparse {
+    fn new(file: File) -> Self {
+        Self {
+            file,
+            ends_with_hole: false,
+        }
+    }
+}
+
+impl Write for Sparse {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.ends_with_hole = is_hole(bytes);
+        match self.ends_with_hole {
+            true => self.file.seek_relative(bytes.len() as i64).map(|()| bytes.len()),
+            false => self.file.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.ends_with_hole {
+            let size = self.file.stream_position()?;
+            self.file.set_len(size)?;
+        }
+        self.file.flush()
     }
 }
 

@@ -6,10 +6,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use minfs_proto::v1::{Block, LocateResponse, Node, Target};
+use minfs_proto::v1::{Block, Handle, LocateResponse, Node};
 
 use crate::client::missing_content;
 use crate::files::TransferError;
+use crate::files::blocks::stored_blocks;
+use crate::namespace::has_tickets;
 use crate::{Client, Reason};
 
 /// The largest block, in bytes: blocks are held in memory.
@@ -31,8 +33,8 @@ pub(super) struct Located {
     pub(super) first: Arc<Page>,
     /// The page that was asked for last.
     recent: Mutex<Arc<Page>>,
-    /// Who knows other pages, and of which file.
-    origin: Option<(Client, Target)>,
+    /// Who knows other pages, and of which file. The inode is 0 if it was opened by its name.
+    origin: Option<(Client, Handle)>,
 }
 
 /// Consecutive blocks of a file.
@@ -43,7 +45,8 @@ pub(super) struct Page {
     bounds: Vec<u64>,
     /// The number of the first block in the file, from 0.
     index: u64,
-    since: Instant,
+    /// When its tickets came, if it has any.
+    ticketed: Option<Instant>,
 }
 
 /// A block and its place in the file.
@@ -64,12 +67,12 @@ impl Page {
             }
             bounds.push(bounds[bounds.len() - 1].saturating_add(*size));
         }
-        let since = Instant::now();
+        let ticketed = blocks.iter().any(has_tickets).then(Instant::now);
         Ok(Arc::new(Page {
             blocks,
             bounds,
             index,
-            since,
+            ticketed,
         }))
     }
 
@@ -92,8 +95,7 @@ impl Page {
     }
 
     fn has_old_tickets(&self) -> bool {
-        self.blocks.iter().take(1).any(|block| !block.ticket.is_empty())
-            && self.since.elapsed() > TICKETS_VALID
+        self.ticketed.is_some_and(|since| since.elapsed() > TICKETS_VALID)
     }
 }
 
@@ -102,7 +104,7 @@ impl Located {
     pub(super) fn new(
         name: String,
         answer: LocateResponse,
-        origin: Option<(Client, Target)>,
+        origin: Option<(Client, Handle)>,
     ) -> Result<Located, TransferError> {
         let first = Page::new(&name, answer.blocks, answer.index, answer.offset)?;
         Ok(Located {
@@ -136,22 +138,22 @@ impl Located {
     /// # Errors
     /// [`TransferError::Changed`]: the cluster does not have this version any more.
     pub(super) async fn has_moved(&self, byte: u64, block: &Block) -> Result<bool, TransferError> {
-        let is_other = |now: &Block| {
-            now.id != block.id || now.locations.iter().any(|addr| !block.locations.contains(addr))
-        };
         match self.ask(byte).await {
-            Ok(page) => Ok(page.block_at(byte).is_some_and(|now| is_other(now.block))),
+            Ok(page) => Ok(page
+                .block_at(byte)
+                .is_some_and(|now| is_elsewhere(block, now.block))),
             Err(changed @ TransferError::Changed(_)) => Err(changed),
+            Err(stale) if stale.reason() == Some(Reason::StaleHandle) => Err(stale),
             // The error of the read says more.
             Err(_) => Ok(false),
         }
     }
 
     async fn ask(&self, byte: u64) -> Result<Arc<Page>, TransferError> {
-        let Some((client, target)) = &self.origin else {
+        let Some((client, file)) = &self.origin else {
             return Ok(self.first.clone());
         };
-        let page = match client.locate_page(target.clone(), &self.node, byte).await {
+        let page = match client.locate_page(file, &self.node, byte).await {
             Ok(page) => Page::new(&self.name, page.blocks, page.index, page.offset)?,
             Err(error) if error.reason() == Some(Reason::ConditionFailed) => return Err(changed(&self.name)),
             Err(error) => return Err(error.into()),
@@ -171,6 +173,17 @@ impl Located {
             None => Ok(()),
         }
     }
+}
+
+/// Whether the bytes that were in `block` can be read at a new place.
+fn is_elsewhere(block: &Block, now: &Block) -> bool {
+    let has_moved = |stored: &Block| {
+        let same = stored_blocks(now).find(|now| now.id == stored.id);
+        same.is_none_or(|now| is_elsewhere(stored, now))
+    };
+    now.id != block.id
+        || now.locations.iter().any(|addr| !block.locations.contains(addr))
+        || stored_blocks(block).any(has_moved)
 }
 
 pub(super) fn changed(name: &str) -> TransferError {

@@ -19,15 +19,16 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use minfs_proto::blocks::PAGE_BLOCKS;
-use minfs_proto::v1::{Block, ByteRange, LocateResponse, Node, Target};
+use minfs_proto::v1::{Block, ByteRange, Handle, LocateResponse, Node, Target};
 
 use self::cursor::Cursor;
 pub use self::get::Fetched;
-use self::located::Located;
+use self::located::{Located, Placed};
 use self::pieces::{ReadAhead, pieces};
 pub use self::verify::{Verified, Verifier};
-use super::blocks::Piece;
+use super::blocks::{BlockRead, Piece};
 use super::{Files, TransferError};
+use crate::namespace::{Wanted, by_name};
 
 /// The most blocks that [`Files::open`] lists: about what fits into one answer of a MetaServer.
 const MAX_LISTED: u64 = 1 << 21;
@@ -35,7 +36,8 @@ const MAX_LISTED: u64 = 1 << 21;
 /// A file that is open for reading: at any offset, as a stream, or through tokio's `AsyncRead` and `AsyncSeek`.
 ///
 /// It reads the version that was opened, also after the file is replaced, renamed or deleted. When the cluster does not keep that
-/// version any more, reads fail with [`TransferError::Changed`]. They never return bytes of another version.
+/// version any more, reads fail with [`TransferError::Changed`]. They never return bytes of another version. The cluster does not keep
+/// the versions between the writes of a mount to an open file.
 ///
 /// A read moves only the chunks of 64 KiB that cover it, and their checksums are verified. When a replica fails or is damaged,
 /// another one is read.
@@ -62,6 +64,22 @@ impl std::fmt::Debug for Opened {
     }
 }
 
+/// A block and its place in a file, see [`Opened::block_at`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockPlace {
+    /// The number of the block.
+    pub id: u64,
+    /// Where it begins in the file, in bytes.
+    pub offset: u64,
+    /// In bytes.
+    pub size: u64,
+    /// The number of its extents. 0 for a stored block and for a hole.
+    pub extents: usize,
+    /// Whether all its bytes are zeros that take no space.
+    pub is_hole: bool,
+}
+
 /// Which blocks are located when a file is opened. Reads ask for the others.
 #[derive(Clone, Copy)]
 pub(super) enum Listing {
@@ -77,7 +95,7 @@ impl Files {
     /// [`Error::NotFound`](crate::Error::NotFound), [`Error::FailedPrecondition`](crate::Error::FailedPrecondition) (`target` is
     /// a directory).
     pub async fn open(&self, target: impl Into<Target>) -> Result<Opened, TransferError> {
-        self.open_with(target.into(), Listing::UpTo(MAX_LISTED)).await
+        self.open_with(by_name(target), Listing::UpTo(MAX_LISTED)).await
     }
 
     /// The same, but it locates only the first 1,024 blocks. So its time and memory do not depend on the size of the file.
@@ -85,7 +103,15 @@ impl Files {
     /// # Errors
     /// Those of [`Self::open`].
     pub async fn open_paged(&self, target: impl Into<Target>) -> Result<Opened, TransferError> {
-        self.open_with(target.into(), Listing::UpTo(0)).await
+        self.open_with(by_name(target), Listing::UpTo(0)).await
+    }
+
+    /// The same for the file with the inode of `handle`, whatever its name is by now. Later pages follow the inode, too.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).
+    pub async fn open_handle(&self, handle: Handle) -> Result<Opened, TransferError> {
+        self.open_with(handle, Listing::UpTo(0)).await
     }
 
     /// The same, but it locates only the blocks of `range`, which the caller will read. Other bytes can be read, too.
@@ -97,12 +123,12 @@ impl Files {
         target: impl Into<Target>,
         range: ByteRange,
     ) -> Result<Opened, TransferError> {
-        self.open_with(target.into(), Listing::Range(range)).await
+        self.open_with(by_name(target), Listing::Range(range)).await
     }
 
     pub(super) fn open_with(
         &self,
-        target: Target,
+        file: Handle,
         listing: Listing,
     ) -> BoxFuture<'_, Result<Opened, TransferError>> {
         Box::pin(async move {
@@ -110,11 +136,13 @@ impl Files {
                 Listing::UpTo(most) => (None, most),
                 Listing::Range(range) => (Some(range), 0),
             };
-            let mut answer = self.requests.locate(&self.client, target.clone(), range).await?;
+            let wanted = Wanted::to_read(file.clone(), range);
+            let name = wanted.target.path.clone();
+            let mut answer = self.requests.locate(&self.client, wanted).await?;
             if blocks_of_paged(&answer).is_some_and(|blocks| blocks <= most) {
-                answer = self.client.locate(target.clone()).await?;
+                answer = self.client.locate_to_read(file.clone()).await?;
             }
-            self.opened(target.path.clone(), answer, Some(target))
+            self.opened(name, answer, Some(file))
         })
     }
 
@@ -123,13 +151,32 @@ impl Files {
         &self,
         name: String,
         answer: LocateResponse,
-        target: Option<Target>,
+        file: Option<Handle>,
     ) -> Result<Opened, TransferError> {
-        let origin = target.map(|target| (self.client.clone(), target));
+        let origin = file.map(|file| (self.client.clone(), file));
         Ok(Opened {
             files: Arc::new(self.clone()),
             file: Arc::new(Located::new(name, answer, origin)?),
             cursor: Cursor::default(),
+        })
+    }
+
+    /// Reads the bytes `range` of a located block into memory, as far as it has them.
+    ///
+    /// # Errors
+    /// [`TransferError::DataServers`].
+    pub fn read_block(
+        &self,
+        block: &Block,
+        range: Range<u64>,
+    ) -> BoxFuture<'static, Result<Bytes, TransferError>> {
+        let wanted = range.start..range.end.min(block.size);
+        let read = (!wanted.is_empty()).then(|| BlockRead::new(Arc::new(self.clone()), block, wanted));
+        Box::pin(async move {
+            Ok(match read {
+                Some(mut read) => joined(read.rest().await?.data.chunks),
+                None => Bytes::new(),
+            })
         })
     }
 
@@ -156,8 +203,10 @@ fn blocks_of_paged(answer: &LocateResponse) -> Option<u64> {
         .map(|block| block.size)
         .fold(0, u64::saturating_add);
     let size = answer.node.as_ref()?.size;
-    let is_page = answer.blocks.len() == PAGE_BLOCKS && listed < size;
-    is_page.then(|| (size / listed.max(1)).saturating_mul(PAGE_BLOCKS as u64))
+    // A page with many extents has fewer blocks.
+    let count = answer.blocks.len();
+    let is_full = count == PAGE_BLOCKS || answer.blocks.iter().any(|block| !block.extents.is_empty());
+    (is_full && listed < size).then(|| (size / listed.max(1)).saturating_mul(count as u64))
 }
 
 impl Opened {
@@ -167,9 +216,29 @@ impl Opened {
     }
 
     /// The blocks that were located when it was opened, in order. After [`Files::open`] these are all, unless the file has more than
-    /// two million.
+    /// two million. A patched block, which only a mount writes, has extents instead of locations.
     pub fn blocks(&self) -> &[Block] {
         &self.file.first.blocks
+    }
+
+    /// The block with the byte `offset`. `None` behind the end of the file. It asks a MetaServer if the block was not located yet.
+    ///
+    /// # Errors
+    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    pub async fn block_at(&self, offset: u64) -> Result<Option<BlockPlace>, TransferError> {
+        if offset >= self.node().size {
+            return Ok(None);
+        }
+        let page = self.file.page_at(offset).await?;
+        Ok(page
+            .block_at(offset)
+            .map(|Placed { block, offset, .. }| BlockPlace {
+                id: block.id,
+                offset,
+                size: block.size,
+                extents: block.extents.len(),
+                is_hole: self.files.has_extents(block) && block.extents.is_empty(),
+            }))
     }
 
     /// The bytes in a full block, if all blocks were located.
@@ -190,11 +259,7 @@ impl Opened {
     /// [`TransferError::Changed`], [`TransferError::Meta`].
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, TransferError> {
         let stream = self.stream(offset..offset.saturating_add(length as u64));
-        let mut chunks: Vec<Bytes> = stream.try_collect().await?;
-        Ok(match chunks.len() {
-            1 => chunks.remove(0),
-            _ => chunks.concat().into(),
-        })
+        Ok(joined(stream.try_collect().await?))
     }
 
     /// Reads the bytes `range` in order, as far as the file has them. It asks for each block ahead, but reads only as fast as the
@@ -234,6 +299,13 @@ impl Opened {
             .block_at(range.end - 1)
             .filter(|last| last.block.size == range.end - last.offset);
         Ok(first.zip(last).map(|(first, last)| first.index..last.index + 1))
+    }
+}
+
+fn joined(mut chunks: Vec<Bytes>) -> Bytes {
+    match chunks.len() {
+        1 => chunks.remove(0),
+        _ => chunks.concat().into(),
     }
 }
 

@@ -97,7 +97,8 @@ impl Reading {
                         self.rest.clone(),
                         self.ahead,
                     );
-                    if self.moved_at.replace(at) == Some(at) || !self.file.has_moved(at, &read.block).await? {
+                    if !self.file.has_moved(at, read.block()).await? || self.moved_at.replace(at) == Some(at)
+                    {
                         return Err(error.of_file(&self.file.name));
                     }
                 }
@@ -142,7 +143,7 @@ fn reads(
         };
         let wanted = at - offset..block.size.min(end - offset);
         let next = offset + wanted.end;
-        let mut read = BlockRead::new(files.clone(), block.clone(), wanted);
+        let mut read = BlockRead::new(files.clone(), block, wanted);
         let is_only_small = (at, next) == (start, end) && read.left() <= MAX_BLOCK_BYTES as u64;
         let begun = match ahead {
             ReadAhead::Blocks if !is_only_small => {

@@ -1,6 +1,7 @@
 //! Reads all replicas of a file, and compares them with each other and with the file's checksums.
 //!
-//! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes.
+//! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes. Of a patched block,
+//! the stored blocks are compared, each once.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,10 +12,11 @@ use minfs_proto::v1::{Block, Target};
 use super::get::{hash_for, verified};
 use super::located::{Located, changed};
 use crate::Moment;
-use crate::files::blocks::BlockRead;
+use crate::files::blocks::{BlockRead, StoredRead, stored_blocks};
 use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
+use crate::namespace::by_name;
 
 /// A file whose content can be read, and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,7 +46,7 @@ impl Verifier {
         }
     }
 
-    /// Verifies the file that is at `target` at the moment `at`. Error messages call it `name`. After each block, `read` gets its
+    /// Verifies the file that is at `target` at the moment `at`. Error messages call it `name`. After each stored block, `read` gets its
     /// size and the number of replicas that were read; the next block waits for it.
     ///
     /// # Errors
@@ -57,10 +59,14 @@ impl Verifier {
         name: &str,
         read: impl AsyncFn(u64, u64),
     ) -> Result<Verified, TransferError> {
-        let client = self.files.client.at(at);
-        let file = Located::new(name.to_owned(), client.locate(target.clone()).await?, None)?;
+        let (client, target) = (self.files.client.at(at), by_name(target));
+        let file = Located::new(
+            name.to_owned(),
+            client.locate_to_read(target.clone()).await?,
+            None,
+        )?;
         match self.compare(&file, read).await {
-            Err(_) if client.locate(target).await?.node != Some(file.node) => Err(changed(name)),
+            Err(_) if client.locate_to_read(target).await?.node != Some(file.node) => Err(changed(name)),
             compared => compared,
         }
     }
@@ -68,40 +74,64 @@ impl Verifier {
     async fn compare(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
         let (name, size, length) = (&file.name, file.node.size, file.first.end());
         let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
+        let mut compared = HashSet::new();
         // The write of an empty file has a block without content.
         for block in file.first.blocks.iter().filter(|block| block.size > 0) {
-            let mut replicas = self.replicas(block, &mut found).await;
-            let count = replicas.len().max(1) as u64;
-            if replicas
-                .windows(2)
-                .any(|pair| pair[0].1.crc32c != pair[1].1.crc32c)
-            {
-                let each = replicas
-                    .iter()
-                    .map(|(addr, data)| format!("{:08x} on {addr}", data.crc32c));
-                let (id, each) = (block.id, each.collect::<Vec<_>>().join(", "));
-                let why = format!("{name}: damaged: the replicas of block {id} differ: CRC-32C {each}");
-                return Err(TransferError::Damaged(why));
+            if !self.files.has_extents(block) {
+                let (data, count) = self.compare_replicas(name, block, &mut found).await?;
+                hash.add_block(&data);
+                drop(data);
+                read(block.size, count).await;
+                continue;
             }
-            let data = match replicas.pop() {
-                Some((_, data)) => data,
-                None => match self.read(block).rest().await {
-                    Ok(piece) => piece.data,
-                    Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
-                        return Err(TransferError::Damaged(format!("{name}: damaged: {error}")));
-                    }
-                    Err(error) => return Err(error.of_file(name)),
-                },
-            };
-            hash.add_block(&data);
-            drop((data, replicas));
-            read(block.size, count).await;
+            for stored in stored_blocks(block) {
+                if compared.insert(stored.id) {
+                    let (_, count) = self.compare_replicas(name, stored, &mut found).await?;
+                    read(stored.size, count).await;
+                }
+            }
+            if file.node.crc32c.is_some() || !file.node.md5.is_empty() {
+                let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
+                hash.add_block(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
+            }
         }
         if length != size {
             return Err(file.damaged(&format!("{length} bytes instead of {size}")));
         }
         found.has_checksum = verified(file, hash)?.verified;
         Ok(found)
+    }
+
+    /// The bytes that all replicas of a stored block have, and the number of replicas that were read.
+    async fn compare_replicas(
+        &self,
+        name: &str,
+        block: &Block,
+        found: &mut Verified,
+    ) -> Result<(BlockData, u64), TransferError> {
+        let mut replicas = self.replicas(block, found).await;
+        let count = replicas.len().max(1) as u64;
+        if replicas
+            .windows(2)
+            .any(|pair| pair[0].1.crc32c != pair[1].1.crc32c)
+        {
+            let each = replicas
+                .iter()
+                .map(|(addr, data)| format!("{:08x} on {addr}", data.crc32c));
+            let (id, each) = (block.id, each.collect::<Vec<_>>().join(", "));
+            let why = format!("{name}: damaged: the replicas of block {id} differ: CRC-32C {each}");
+            return Err(TransferError::Damaged(why));
+        }
+        match replicas.pop() {
+            Some((_, data)) => Ok((data, count)),
+            None => match self.read(block).rest().await {
+                Ok(piece) => Ok((piece.data, count)),
+                Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
+                    Err(TransferError::Damaged(format!("{name}: damaged: {error}")))
+                }
+                Err(error) => Err(error.of_file(name)),
+            },
+        }
     }
 
     /// The replicas of a block that can be read, with their addresses. Notes the others in `found`.
@@ -132,8 +162,8 @@ impl Verifier {
         replicas
     }
 
-    fn read(&self, block: &Block) -> BlockRead {
-        BlockRead::new(self.files.clone(), block.clone(), 0..block.size)
+    fn read(&self, block: &Block) -> StoredRead {
+        StoredRead::new(self.files.clone(), block.clone(), 0..block.size)
     }
 
     fn unavailable(&self) -> MutexGuard<'_, HashSet<String>> {

@@ -21,6 +21,7 @@ use super::upload::{SMALL, Upload, Written};
 use super::{Result, Work};
 use crate::files::read::Listing;
 use crate::files::{Files, Opened, Progress, TransferError};
+use crate::namespace::by_name;
 use crate::{Error, Reason};
 
 /// The most extents of a draft. They take about 64 MiB.
@@ -60,7 +61,7 @@ impl<'p> Draft<'p> {
         Box::pin(async move {
             // With shared permits, reads and the blocks that wait for them could block each other.
             let (files, target) = (draft.log.files.with_own_permits(), draft.commit.to.target.clone());
-            let base = files.open_with(target, Listing::UpTo(u64::MAX)).await?;
+            let base = files.open_with(by_name(target), Listing::UpTo(u64::MAX)).await?;
             let (node, sizes) = (base.node(), base.blocks().iter().map(|block| block.size));
             let version = node.version;
             draft.commit.condition.get_or_insert(Condition { version });
