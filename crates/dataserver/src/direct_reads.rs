@@ -107,8 +107,8 @@ impl DirectReads {
         }
     }
 
-    /// The answer to a request that is allowed, and what it takes of the limits. `None`: gRPC says why not, or sends the whole
-    /// block from its pack.
+    /// The answer to a request that is allowed, and what it takes of the limits. `None`: gRPC says why not, sends the whole
+    /// block from its pack, or assembles a patched one.
     async fn answer(&self, caller: &Caller, request: Request) -> Option<(Answer, [Option<Share>; 2])> {
         let (service, party) = (&self.service, || Party::of(Some(caller)));
         let block = service

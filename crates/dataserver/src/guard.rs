@@ -92,6 +92,10 @@ impl Guard {
             return Err(Status::invalid_argument(why));
         }
         let (block, limit) = self.permit(caller, ticket, Operation::Write, id)?;
+        if block.is_patched() {
+            let why = format!("block {block} is a patched block, which has no replicas");
+            return Err(Status::invalid_argument(why));
+        }
         let _claim = self
             .needs_ticket(caller)
             .then(|| Claim::new(&self.writing, block))

@@ -17,6 +17,7 @@ use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::assembler::Assembler;
 use super::blank::Blank;
 use super::block_store::{BlockStore, DiskFailure, Inventory, Space};
 use super::members::Members;
@@ -95,6 +96,7 @@ pub(super) struct HeartbeatSender {
     pub tickets: TicketKeys,
     pub members: Members,
     pub surplus: Surplus,
+    pub assembler: Assembler,
     pub store: BlockStore,
     pub orders: Orders,
     pub rewriter: Rewriter,
@@ -112,6 +114,7 @@ impl HeartbeatSender {
             client = self.connect(&mut outage) => client,
             _ = leave.wait_for(|leave| *leave) => return,
         };
+        self.assembler.connect(&client);
         let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
         tokio::select! {
             never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},

@@ -6,7 +6,7 @@
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
 //! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
 //! 4. `incoming`, `shares`, `admission`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
-//!    check of tickets, and the gRPC services
+//!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents
 //! 5. `identity`, `owning_cluster`, `blank`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
@@ -16,6 +16,7 @@
 //! process.
 
 mod admission;
+mod assembler;
 mod blank;
 pub mod block_store;
 mod direct_reads;
@@ -245,7 +246,7 @@ impl DataServer {
             },
         );
         service.blank = blank.clone();
-        let surplus = service.guard.surplus.clone();
+        let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
         let (stop_serving, stopped) = oneshot::channel();
         let ports = Ports::new();
         if !settings.legacy_networks.is_empty() {
@@ -284,6 +285,7 @@ impl DataServer {
             tickets,
             members,
             surplus,
+            assembler,
             store: store.clone(),
             orders,
             rewriter: Rewriter::start(&mut tasks),

@@ -45,8 +45,7 @@ impl Rewriter {
 /// Carries out the orders for files of up to `most` bytes, and gives the others to `too_large`.
 async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(Order)) {
     while let Some((client, path)) = orders.recv().await {
-        let located = client.locate(path.as_str()).await;
-        match located.map(|located| located.node.map_or(0, |file| file.size)) {
+        match client.stat(path.as_str()).await.map(|file| file.size) {
             Ok(size) if size > most => too_large((client, path)),
             Ok(_) => rewrite(client, path).await,
             Err(error) => log::info!("did not write {path} anew: {error}"),

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
+use super::assembler::Assembler;
 use super::blank::Blank;
 use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError, WHOLE};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
@@ -68,6 +69,7 @@ pub(super) struct Service {
     pub(super) guard: Guard,
     pub(super) liveness: Liveness,
     pub(super) blank: Blank,
+    pub(super) assembler: Assembler,
 }
 
 impl Service {
@@ -83,6 +85,7 @@ impl Service {
         Service {
             liveness: Liveness::new(store.disk().clone(), &peers),
             blank: Blank::default(),
+            assembler: Assembler::new(store.clone(), peers.own_address().clone(), stall_timeout),
             store,
             peers,
             memory: shares(
@@ -254,15 +257,20 @@ impl DataServerService for Service {
             length => offset..offset.saturating_add(length),
         };
         let offset = (offset > 0 || length > 0).then_some(offset);
-        let store = self.store.clone();
-        let reader = blocking(move || store.read_range(block, &range)).await?;
-        let reader = reader.map_err(|e| read_status(&e))?;
-        // A small block is in memory twice: as it was read, and as messages.
-        charge.add(
-            usize::try_from(2 * reader.length()).map_or(BLOCK_BUFFERS, |bytes| bytes.min(BLOCK_BUFFERS)),
-        )?;
+        let (memory, batches) = if block.is_patched() {
+            let patched = self.assembler.locate(block, ticket).await?;
+            (patched.memory(), patched.batches(range))
+        } else {
+            let store = self.store.clone();
+            let reader = blocking(move || store.read_range(block, &range)).await?;
+            let reader = reader.map_err(|e| read_status(&e))?;
+            // A small block is in memory twice: as it was read, and as messages.
+            let twice = usize::try_from(2 * reader.length()).unwrap_or(usize::MAX);
+            (twice.min(BLOCK_BUFFERS), batches(reader))
+        };
+        charge.add(memory)?;
         let limit = self.stall_timeout * CLIENT_TIMEOUT_FACTOR;
-        Ok(Response::new(block_messages(reader, offset, permit, limit)))
+        Ok(Response::new(block_messages(batches, offset, permit, limit)))
     }
 
     async fn delete_block(
@@ -439,6 +447,9 @@ pub(super) fn write_response(
     })
 }
 
+/// The pieces of a block, several at a time.
+type Batches = BoxStream<'static, Result<Vec<Bytes>, Status>>;
+
 /// A message from the reading task to the response stream.
 enum ReadAhead {
     Pieces(Vec<Bytes>),
@@ -451,13 +462,13 @@ enum ReadAhead {
 /// an error, so that it cannot mistake the end of the stream for the end of the block. `offset`: where the range begins, if the
 /// client has asked for one.
 fn block_messages(
-    reader: BlockReader,
+    batches: Batches,
     mut offset: Option<u64>,
     permit: Share,
     limit: Duration,
 ) -> BoxStream<'static, Result<ReadBlockResponse, Status>> {
     let (ahead, consumer) = mpsc::channel(1);
-    tokio::spawn(read_ahead(reader, permit, ahead, limit));
+    tokio::spawn(read_ahead(batches, permit, ahead, limit));
     let batches = futures::stream::unfold(Some(consumer), move |consumer| async move {
         let mut consumer = consumer?;
         match consumer.recv().await {
@@ -487,27 +498,28 @@ fn block_messages(
 
 /// Reads and verifies one batch after the other on a blocking thread, unless the block is in memory already. No thread is
 /// occupied while the client is slow.
-async fn read_ahead(
-    mut reader: BlockReader,
-    _permit: Share,
-    ahead: mpsc::Sender<ReadAhead>,
-    limit: Duration,
-) {
+fn batches(reader: BlockReader) -> Batches {
+    let batches = futures::stream::try_unfold(reader, |mut reader| async move {
+        let (pieces, reader) = match reader.is_in_memory() {
+            true => (reader.next(BATCH), reader),
+            false => blocking(move || (reader.next(BATCH), reader)).await?,
+        };
+        let pieces = pieces.map_err(|e| read_status(&e))?;
+        Ok((!pieces.is_empty()).then_some((pieces, reader)))
+    });
+    batches.boxed()
+}
+
+async fn read_ahead(mut batches: Batches, _permit: Share, ahead: mpsc::Sender<ReadAhead>, limit: Duration) {
     loop {
-        let next = match reader.is_in_memory() {
-            true => Ok((reader.next(BATCH), reader)),
-            false => blocking(move || (reader.next(BATCH), reader)).await,
+        let next = match batches.next().await {
+            Some(Ok(pieces)) => ReadAhead::Pieces(pieces),
+            Some(Err(status)) => ReadAhead::Failed(status),
+            None => ReadAhead::End,
         };
-        let (next, same) = match next {
-            Ok((Ok(pieces), _)) if pieces.is_empty() => (ReadAhead::End, None),
-            Ok((Ok(pieces), same)) => (ReadAhead::Pieces(pieces), Some(same)),
-            Ok((Err(e), _)) => (ReadAhead::Failed(read_status(&e)), None),
-            Err(status) => (ReadAhead::Failed(status), None),
-        };
-        let sent = timeout(limit, ahead.send(next)).await;
-        match (sent, same) {
-            (Ok(Ok(())), Some(same)) => reader = same,
-            _ => return,
+        let has_more = matches!(next, ReadAhead::Pieces(_));
+        if !matches!(timeout(limit, ahead.send(next)).await, Ok(Ok(()))) || !has_more {
+            return;
         }
     }
 }

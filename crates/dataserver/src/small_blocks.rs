@@ -91,7 +91,8 @@ impl Blocks for SmallBlocks {
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
-        Charge::of(&request).add(BLOCK_BUFFERS)?;
+        let charge = Charge::of(&request);
+        charge.add(BLOCK_BUFFERS)?;
         let (
             caller,
             ReadRequest {
@@ -107,28 +108,39 @@ impl Blocks for SmallBlocks {
                 answer: MAX_BYTES,
                 wasted: 0,
             };
-            let tickets = tickets
-                .iter()
-                .map(Bytes::as_ref)
-                .chain(std::iter::repeat(&[][..]));
-            let results = ids.into_iter().zip(tickets).map(|(id, ticket)| {
-                let permitted = guard.check(caller.as_ref(), ticket, Operation::Read, id);
-                match permitted.and_then(|id| read(&store, id, &mut room)) {
-                    Ok(data) => ReadResult {
-                        data,
-                        ..ReadResult::default()
-                    },
-                    Err(status) => status.into(),
-                }
-            });
-            results.collect()
+            let tickets = tickets.into_iter().chain(std::iter::repeat(Bytes::new()));
+            let (mut results, mut patched) = (Vec::with_capacity(ids.len()), Vec::new());
+            for (id, ticket) in ids.into_iter().zip(tickets) {
+                results.push(match guard.check(caller.as_ref(), &ticket, Operation::Read, id) {
+                    Ok(id) if id.is_patched() => {
+                        patched.push((results.len(), id, ticket));
+                        ReadResult::default()
+                    }
+                    permitted => read_result(permitted.and_then(|id| read(&store, id, &mut room))),
+                });
+            }
+            (results, patched, room)
         };
-        let results = blocking(read).await?;
+        let (mut results, patched, mut room) = blocking(read).await?;
+        if !patched.is_empty() {
+            charge.add(BLOCK_BUFFERS)?;
+        }
+        for (index, id, ticket) in patched {
+            results[index] = read_result(self.assemble(id, ticket, &mut room).await);
+        }
         Ok(Response::new(ReadResponse { results }))
     }
 }
 
 impl SmallBlocks {
+    /// Reads a whole patched block.
+    async fn assemble(&self, id: BlockId, ticket: Bytes, room: &mut Room) -> Result<Bytes, Status> {
+        room.check(id)?;
+        let mut patched = self.0.assembler.locate(id, ticket).await?;
+        room.take(id, patched.length())?;
+        patched.read(0..patched.length()).await
+    }
+
     async fn accept<'w>(
         &'w self,
         caller: Option<&'w Caller>,
@@ -347,27 +359,52 @@ struct Room {
     wasted: usize,
 }
 
+impl Room {
+    /// Checks that another block may be opened.
+    fn check(&self, id: BlockId) -> Result<(), Status> {
+        match self.wasted < MAX_BYTES {
+            true => Ok(()),
+            false => Err(no_room(id)),
+        }
+    }
+
+    /// Takes the room for a block of `length` bytes.
+    fn take(&mut self, id: BlockId, length: u64) -> Result<(), Status> {
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        if length > MAX_BLOCK_BYTES {
+            let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
+            return Err(Status::out_of_range(why));
+        }
+        if length > self.answer {
+            self.wasted += length;
+            return Err(no_room(id));
+        }
+        self.answer -= length;
+        Ok(())
+    }
+}
+
+fn no_room(id: BlockId) -> Status {
+    Status::out_of_range(format!(
+        "block {id} does not fit into the answer: {MAX_BYTES} bytes"
+    ))
+}
+
+fn read_result(read: Result<Bytes, Status>) -> ReadResult {
+    match read {
+        Ok(data) => ReadResult {
+            data,
+            ..ReadResult::default()
+        },
+        Err(status) => status.into(),
+    }
+}
+
 /// Reads a whole block.
 fn read(store: &BlockStore, id: BlockId, room: &mut Room) -> Result<Bytes, Status> {
-    let no_room = || {
-        Status::out_of_range(format!(
-            "block {id} does not fit into the answer: {MAX_BYTES} bytes"
-        ))
-    };
-    if room.wasted >= MAX_BYTES {
-        return Err(no_room());
-    }
+    room.check(id)?;
     let mut reader = store.read(id).map_err(|e| read_status(&e))?;
-    let length = usize::try_from(reader.length()).unwrap_or(usize::MAX);
-    if length > MAX_BLOCK_BYTES {
-        let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
-        return Err(Status::out_of_range(why));
-    }
-    if length > room.answer {
-        room.wasted += length;
-        return Err(no_room());
-    }
-    room.answer -= length;
+    room.take(id, reader.length())?;
     let mut pieces = reader.next(MAX_BLOCK_BYTES).map_err(|e| read_status(&e))?;
     Ok(match pieces.len() {
         0 | 1 => pieces.pop().unwrap_or_default(),
