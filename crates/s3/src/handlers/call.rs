@@ -27,14 +27,20 @@ const BYTES_PER_BLOCK: usize = 1024;
 const USUAL_BLOCKS: usize = 32;
 
 impl Call {
-    /// Reserves memory for the list of an object's blocks.
+    /// Reserves memory for the list of an object's blocks and their extents.
     ///
     /// # Errors
     /// `SlowDown`
     pub(crate) fn reserve_for(&self, object: &Object) -> s3s::S3Result<()> {
-        let blocks = object.opened.as_ref().map_or(0, |opened| opened.blocks().len());
+        let blocks = object.opened.iter().flat_map(|opened| opened.blocks());
+        let (mut count, mut contents) = (0_usize, 0);
+        for block in blocks {
+            let stored = block.extents.iter().filter_map(|extent| extent.stored.as_ref());
+            contents += stored.map(|stored| stored.content.len()).sum::<usize>();
+            count += 1 + block.extents.len();
+        }
         self.memory
-            .grow(blocks.saturating_sub(USUAL_BLOCKS) * BYTES_PER_BLOCK)
+            .grow(count.saturating_sub(USUAL_BLOCKS) * BYTES_PER_BLOCK + contents)
     }
 
     /// Where an object is, on the host of the request with these headers.

@@ -14,6 +14,7 @@ use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
+use crate::store::objects::stored_at;
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
 /// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
@@ -261,26 +262,21 @@ fn unpacked(bytes: &[u8]) -> Vec<(u32, u64)> {
 pub(crate) const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
 /// The ETag of an object. Files that other programs wrote may have no MD5. They get a text that changes with the content, and
-/// looks like that of a multipart upload, so that nobody takes it for an MD5.
+/// looks like that of a multipart upload, so that nobody takes it for an MD5. It does not depend on the mtime, which a writer can set
+/// back.
 pub(crate) fn etag_of(node: &Node, attributes: &Attributes) -> String {
     let stored = attributes
         .content
         .as_ref()
         .and_then(|content| content.etag.clone());
-    let Node {
-        inode,
-        size,
-        mtime_ms,
-        md5,
-        ..
-    } = node;
+    let Node { inode, size, md5, .. } = node;
     match stored {
         Some(etag) => etag,
         None if node.kind() == Kind::Directory || *size == 0 => EMPTY_MD5.to_owned(),
         None if md5.len() == 32 && md5.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             md5.to_ascii_lowercase()
         }
-        None => format!("{:016x}{:016x}-1", inode ^ size.rotate_left(32), mtime_ms),
+        None => format!("{:016x}{:016x}-1", inode ^ size.rotate_left(32), stored_at(node)),
     }
 }
 
@@ -371,12 +367,21 @@ mod tests {
         let node = Node {
             inode: 3,
             size: 9,
-            mtime_ms: 1,
+            version: 1,
             ..Node::default()
         };
         let etag = etag_of(&node, &Attributes::default());
         assert!(etag.ends_with("-1"), "{etag}");
-        let longer = Node { size: 10, ..node };
-        assert_ne!(etag_of(&longer, &Attributes::default()), etag);
+        let etag_at = |version, stored, mtime_ms| {
+            let node = Node {
+                version,
+                stored,
+                mtime_ms,
+                ..node.clone()
+            };
+            etag_of(&node, &Attributes::default())
+        };
+        assert_ne!(etag_at(2, 0, 0), etag, "other content with the same time");
+        assert_eq!(etag_at(2, 1, 5), etag, "the same content with another time");
     }
 }

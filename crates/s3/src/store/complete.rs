@@ -115,7 +115,12 @@ fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Part>) -> Opti
     let mut end = 0u64;
     for part in parts {
         let copied = part.copied.as_ref()?;
-        let follows = (copied.inode, copied.size, copied.offset) == (first.inode, first.size, end);
+        // A file keeps its inode when a mount changes it, but not its checksum.
+        let follows = *copied
+            == Copied {
+                offset: end,
+                ..*first
+            };
         end = follows.then_some(end.checked_add(part.size)?)?;
     }
     first.crc32c.filter(|_| end == first.size)

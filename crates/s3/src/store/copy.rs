@@ -38,6 +38,12 @@ pub(crate) async fn copy(
         }),
         ..attributes
     };
+    // Without an MD5, the copy would get an ETag of its own.
+    if source.node.md5.is_empty() && source.size() > 0 {
+        let content = attributes.content.get_or_insert_default();
+        (content.size, content.crc32c) = (source.size(), source.node.crc32c);
+        content.etag = Some(source.etag());
+    }
     let checksum = other_checksum(session, source, algorithm).await?;
     if let Some(checksum) = &checksum {
         let content = attributes.content.get_or_insert_default();
