@@ -7,12 +7,12 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use minfs_client::{Client, Kind as RemoteKind};
+use minfs_client::Client;
 use serde::Serialize;
 use serde_json::json;
 
 use super::local::{self, Kind, Listing, Skipped};
-use super::output::{Output, kind_name, printable};
+use super::output::{Output, printable};
 use super::{Exit, Failure, walk};
 
 /// One difference. The path is relative to both roots.
@@ -145,7 +145,7 @@ async fn list_local(root: &Path, path: &str) -> Result<Listing, Failure> {
     })
 }
 
-async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(String, RemoteKind)>, Failure> {
+async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(String, Kind)>, Failure> {
     let directory = if path.is_empty() {
         root.to_string()
     } else {
@@ -159,7 +159,7 @@ async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(Str
     let mut nodes: Vec<_> = nodes
         .into_iter()
         .map(|node| {
-            let kind = node.kind();
+            let kind = Kind::of_node(&node);
             (node.name, kind)
         })
         .collect();
@@ -169,7 +169,7 @@ async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(Str
 }
 
 /// Compares the two sorted listings of the directory at `path`.
-fn compare(path: &str, here: Listing, there: Vec<(String, RemoteKind)>) -> (Compared, Vec<Location>) {
+fn compare(path: &str, here: Listing, there: Vec<(String, Kind)>) -> (Compared, Vec<Location>) {
     let mut compared = Compared::default();
     compared.skipped.non_utf8_names = here.non_utf8;
     let mut below = Vec::new();
@@ -198,7 +198,7 @@ fn compare(path: &str, here: Listing, there: Vec<(String, RemoteKind)>) -> (Comp
         let location = Location {
             path: path.clone(),
             here: local == Some(Kind::Directory),
-            there: remote == Some(RemoteKind::Directory),
+            there: remote == Some(Kind::Directory),
         };
         if location.here || location.there {
             below.push(location);
@@ -209,14 +209,12 @@ fn compare(path: &str, here: Listing, there: Vec<(String, RemoteKind)>) -> (Comp
                 compared.names -= 1;
                 continue;
             }
-            (Some(Kind::Directory), Some(RemoteKind::Directory))
-            | (Some(Kind::File), Some(RemoteKind::File))
-            | (Some(Kind::Symlink), Some(RemoteKind::Symlink)) => continue,
+            (Some(local), Some(remote)) if local == remote => continue,
             (Some(_), Some(_)) => Side::KindDiffers,
             (Some(_), None) => Side::OnlyLocal,
             (None, _) => Side::OnlyRemote,
         };
-        let (local, remote) = (local.map(Kind::name), remote.map(kind_name));
+        let (local, remote) = (local.map(Kind::name), remote.map(Kind::name));
         compared.differences.push(Difference {
             path,
             kind: side,

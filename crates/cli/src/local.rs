@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use minfs_client::proto::v1::Special;
+use minfs_client::{Kind as RemoteKind, Node};
 use serde::Serialize;
 
 use super::Failure;
@@ -27,6 +29,16 @@ impl Kind {
             Kind::Symlink
         } else {
             Kind::Special
+        }
+    }
+
+    /// That of an entry in the cluster.
+    pub(super) fn of_node(node: &Node) -> Self {
+        match node.kind() {
+            RemoteKind::Directory => Kind::Directory,
+            RemoteKind::File if node.special() == Special::None => Kind::File,
+            RemoteKind::File => Kind::Special,
+            RemoteKind::Symlink => Kind::Symlink,
         }
     }
 

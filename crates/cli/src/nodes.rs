@@ -94,7 +94,7 @@ pub(super) fn target(path: &str) -> Result<v1::Target, Error> {
 /// The arguments of `ln`.
 #[derive(Debug, Args)]
 pub(super) struct Ln {
-    /// Create a symbolic link. There are no hard links, so this option is always needed
+    /// Create a symbolic link. This option is always needed: only a mount creates hard links
     #[arg(short, long, required = true)]
     symbolic: bool,
     /// Replace an existing file or link
@@ -208,7 +208,16 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
         out.line(printable(&format!("{:9} {value}", format!("{name}:"))));
     };
     field("path", entry.path.clone());
-    field("type", kind_name(entry.kind).to_owned());
+    field(
+        "type",
+        entry.special.unwrap_or(kind_name(entry.kind)).replace('_', " "),
+    );
+    if let Some(device) = &entry.device {
+        field("device", device.clone());
+    }
+    if let Some(links) = entry.links {
+        field("links", links.to_string());
+    }
     if !entry.link_to.is_empty() {
         field("points to", entry.link_to.clone());
     }
@@ -226,7 +235,7 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
         format!(
             "{:04o} {}",
             entry.mode_bits,
-            mode_text(entry.kind, entry.mode_bits)
+            mode_text(entry.letter, entry.mode_bits)
         ),
     );
     field("owner", Accounts::read().owner(entry.uid, entry.gid));

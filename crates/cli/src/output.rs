@@ -7,9 +7,11 @@ use std::io::{self, BufWriter, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, SecondsFormat};
+use rustix::fs::{major, minor};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use minfs_client::proto::v1::Special;
 use minfs_client::{Kind, Moment, Node};
 
 use super::accounts::Accounts;
@@ -147,14 +149,28 @@ pub(super) fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
+/// The letter of a node's type in `ls -l`, and the name of the type if it is a special file.
+fn type_of(node: &Node) -> (char, Option<&'static str>) {
+    match (node.kind(), node.special()) {
+        (Kind::Directory, _) => ('d', None),
+        (Kind::Symlink, _) => ('l', None),
+        (Kind::File, Special::None) => ('-', None),
+        (Kind::File, Special::Fifo) => ('p', Some("fifo")),
+        (Kind::File, Special::Socket) => ('s', Some("socket")),
+        (Kind::File, Special::CharacterDevice) => ('c', Some("character_device")),
+        (Kind::File, Special::BlockDevice) => ('b', Some("block_device")),
+    }
+}
+
+/// The number of names of a file or symbolic link, if it has several.
+pub(super) fn hard_links(node: &Node) -> Option<u64> {
+    node.links
+        .filter(|links| *links > 1 && node.kind() != Kind::Directory)
+}
+
 /// The type and the permissions as `ls -l` shows them: `drwxr-xr-x`.
-pub(super) fn mode_text(kind: Kind, mode: u32) -> String {
-    let kind = match kind {
-        Kind::Directory => 'd',
-        Kind::File => '-',
-        Kind::Symlink => 'l',
-    };
-    let mut text = String::from(kind);
+pub(super) fn mode_text(letter: char, mode: u32) -> String {
+    let mut text = String::from(letter);
     // The set-user-id, set-group-id and sticky bits share their places with `x`.
     for (shift, special, letter) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {
         let bits = mode >> shift;
@@ -222,6 +238,17 @@ pub(super) struct Entry {
     kind_name: &'static str,
     #[serde(skip)]
     pub(super) kind: Kind,
+    #[serde(skip)]
+    pub(super) letter: char,
+    /// The type of a special file. For programs that do not know this field, it is an empty file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) special: Option<&'static str>,
+    /// `major:minor`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) device: Option<String>,
+    /// See [`hard_links`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) links: Option<u64>,
     /// The size in bytes. For a directory: the sum of all files below it.
     pub(super) size: u64,
     /// RFC 3339, UTC.
@@ -262,13 +289,18 @@ impl Columns {
 impl Entry {
     /// `node` was read at the moment `at`.
     pub(super) fn new(path: String, node: Node, at: Moment) -> Self {
-        let kind = node.kind();
+        let (kind, (letter, special)) = (node.kind(), type_of(&node));
+        let device = || format!("{}:{}", major(node.device), minor(node.device));
         Self {
             name: name_of(&path).to_string(),
             path,
             stand_in: at.stand_in(&node).map(|version| time(version.unix_ms())),
             kind_name: kind_name(kind),
             kind,
+            letter,
+            special,
+            device: matches!(letter, 'b' | 'c').then(device),
+            links: hard_links(&node),
             size: node.size,
             mtime: time(node.mtime_ms),
             mtime_ms: node.mtime_ms,
@@ -293,9 +325,13 @@ impl Entry {
             "" => String::new(),
             to => format!(" -> {to}"),
         };
+        // Not a column: scripts count the columns.
+        let names = self
+            .links
+            .map_or(String::new(), |links| format!(" ({links} hard links)"));
         printable(&format!(
-            "{} {owner:owner_width$} {:>size_width$} {} {label}{link}",
-            mode_text(self.kind, self.mode_bits),
+            "{} {owner:owner_width$} {:>size_width$} {} {label}{link}{names}",
+            mode_text(self.letter, self.mode_bits),
             self.size,
             self.mtime,
             owner_width = columns.owner,

@@ -3,10 +3,11 @@
 //! Invariant: nothing is deleted because its source could not be read.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::ControlFlow;
 
 use minfs_client::Error;
-use minfs_client::files::{TransferError, md5_of_local};
+use minfs_client::files::{Files, TransferError, md5_of_local};
 
 use super::attributes::FileChange;
 use super::{Copying, Done, Found, Location, Task, There};
@@ -89,7 +90,10 @@ impl Comparison<'_> {
             let (from, to) = (pair.from.child(&name), pair.to.child(&name));
             match (new, here.remove(&name).transpose()) {
                 (Err(failure), _) | (_, Err(failure)) => plan.problems.failed.push((from.shown(), failure)),
-                (Ok(new), _) if new.kind == Kind::Special => plan.problems.skip_special(&from),
+                // The servers copy special files inside the cluster.
+                (Ok(new), _) if new.kind == Kind::Special && (from.is_local() || to.is_local()) => {
+                    plan.problems.skip_special(&from)
+                }
                 (Ok(new), Ok(None)) => plan.copies.push(Task::new(from, to, new, There::Seen(None))),
                 (Ok(new), Ok(Some(old))) if (new.kind, old.kind) == (Kind::Directory, Kind::Directory) => {
                     below.push(Pair { from, to, new, old });
@@ -161,14 +165,19 @@ impl Comparison<'_> {
         if !self.checksum {
             return Ok(new.mtime_ms == old.mtime_ms);
         }
-        let digest = async |location: &Location, found: &Found| match location {
+        let digest = async |files: &Files, location: &Location, found: &Found| match location {
             Location::Local(local) => md5_of_local(local).await,
+            // A file that a mount wrote, or that was changed in part. A copy inside the cluster costs less than a read.
+            Location::Remote(place) if found.md5.is_empty() && (from.is_local() || to.is_local()) => {
+                let read = files.read_to(&place.path, io::sink(), place.path.as_ref(), &|_| ());
+                Ok(read.await?.md5)
+            }
             Location::Remote(_) => Ok(found.md5.clone()),
         };
         // A copy that cannot be read is replaced.
         let (new, old) = (
-            digest(from, new).await?,
-            digest(to, old).await.unwrap_or_default(),
+            digest(self.copying.source, from, new).await?,
+            digest(self.copying.target, to, old).await.unwrap_or_default(),
         );
         Ok(!new.is_empty() && new.eq_ignore_ascii_case(&old))
     }

@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::arguments::REMOTE;
 use crate::local::Kind;
 use crate::nodes::clean;
-use crate::output::{join, name_of};
+use crate::output::{hard_links, join, name_of};
 use crate::transfer::local_failure;
 
 /// A local path or a cluster path.
@@ -209,7 +209,7 @@ impl Location {
 
     /// Why a pipe, socket or device in a tree is not copied.
     pub(super) fn special(&self) -> Failure {
-        let why = io::Error::other("the cluster cannot store a pipe, socket or device");
+        let why = io::Error::other("a pipe, socket or device is copied only through a mount");
         local_failure(self.shown().as_ref(), why)
     }
 }
@@ -255,7 +255,7 @@ pub(super) struct Found {
     pub(super) mtime_ms: i64,
     /// The path to which a link points, as the cluster has it.
     pub(super) link_to: String,
-    /// Only local: the file has more names, which may be outside the tree.
+    /// The file has more names, which may be outside the tree.
     pub(super) has_hard_links: bool,
     /// Only in the cluster: the MD5 digest of a file if it is known, the inode and the version.
     pub(super) md5: String,
@@ -292,17 +292,13 @@ pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
 impl From<Node> for Found {
     fn from(node: Node) -> Self {
         Found {
-            kind: match node.kind() {
-                client::Kind::Directory => Kind::Directory,
-                client::Kind::File => Kind::File,
-                client::Kind::Symlink => Kind::Symlink,
-            },
+            kind: Kind::of_node(&node),
+            has_hard_links: hard_links(&node).is_some(),
             size: node.size,
             mode: node.mode,
             owner: (node.uid, node.gid),
             mtime_ms: node.mtime_ms,
             link_to: node.link_to,
-            has_hard_links: false,
             md5: node.md5,
             inode: node.inode,
             version: node.version,
