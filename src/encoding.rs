@@ -12,6 +12,7 @@ use crate::domain::command::Command;
 use crate::domain::state::{BlockRun, ServerMode, ServerStatus};
 
 mod commands;
+mod mounts;
 mod operations;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,9 @@ pub use self::commands::{
     applied_from_proto, applied_to_proto, command_from_proto, command_to_proto, digest, digest_by,
     drop_newer_fields, format_of, refusal_from_proto, refusal_to_proto,
 };
+pub use self::mounts::{
+    conflict_to_proto, session_group_from_proto, special_from_proto, special_to_proto, time_to_proto,
+};
 pub use self::operations::{
     key_from_proto, moment_from_proto, moment_to_proto, operation_from_proto, operation_to_proto,
     target_from_proto,
@@ -29,7 +33,7 @@ pub use self::users::{grant_to_proto, right_from_proto, user_op_from_proto, user
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)). `docs/formats.md` says what a change needs.
-pub const FORMAT: u32 = 12;
+pub const FORMAT: u32 = 13;
 
 /// The oldest format that this server reads. It writes this one until all members can read a newer one.
 pub const OLDEST_FORMAT: u32 = 5;

@@ -71,6 +71,7 @@ impl Monitored for Monitor {
                 return Err("no leader is known".to_owned());
             }
             let question = AwaitRead {
+                is_linearizable: false,
                 deadline: Instant::now() + ANSWER_TIMEOUT,
             };
             match ask(&self.await_read, question).await {

@@ -134,6 +134,7 @@ impl MinfsConnection {
             target: target(file),
             at,
             keep_link: false,
+            inode: 0,
         };
         let answer = self.files.stat(request).await;
         let node = answer.map_err(|status| format!("MinFS: Stat of {} at {at}: {status}", file.path))?;

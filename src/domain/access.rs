@@ -11,7 +11,7 @@
 use minfs_proto::ids::InodeId;
 
 use super::command::{Credential, Limit, Refusal, Subject};
-use super::state::{Entry, Right, User};
+use super::state::{Entry, HIDDEN, Right, User};
 use super::tables::ReadTables;
 use super::work::CHECK_OF_RIGHTS;
 
@@ -298,6 +298,11 @@ impl Demand<'_> {
         }
     }
 
+    /// Whether it changes nothing.
+    pub(super) fn only_reads(self) -> bool {
+        matches!(self.need, Need::See | Need::Right(Right::Read))
+    }
+
     /// The same demand, but only to see.
     pub(super) fn to_see(self) -> Self {
         let need = Need::See;
@@ -370,6 +375,12 @@ pub fn real_path<T: ReadTables>(
     mut directory: InodeId,
     name: &str,
 ) -> Result<Option<String>, T::Error> {
+    if directory == HIDDEN
+        && let Ok(inode) = name.parse()
+    {
+        let deleted = tables.names(InodeId(inode))?.and_then(|names| names.deleted);
+        return Ok(deleted.map(|deleted| deleted.path));
+    }
     let mut names = Vec::new();
     while ![InodeId::ROOT, InodeId::NONE].contains(&directory) {
         let Some(record) = tables.directory(directory)? else {

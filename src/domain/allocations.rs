@@ -229,7 +229,14 @@ fn file_to_write<T: Tables>(
         Some(entry) => entry,
         None => {
             let (kind, attributes) = (EntryKind::empty_file(), AttributeChange::default());
-            allowed!(new_entry(tables, cause, directory, name, kind, &attributes)?)
+            allowed!(new_entry(
+                tables,
+                cause,
+                directory,
+                name,
+                (kind, None),
+                &attributes
+            )?)
         }
     };
     if let EntryKind::File { open, .. } = &mut entry.kind {

@@ -12,16 +12,16 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::access::Access;
-use super::command::{Applied, ClientOp, Command, Condition, Group, Op, Outcome, Refusal, UpkeepOp};
+use super::command::{Applied, ClientOp, Command, Condition, Group, MountOp, Op, Outcome, Refusal, UpkeepOp};
 use super::past::Cause;
 use super::quotas::Quotas;
-use super::state::{Counters, Directory, Right, Stamp, WITH_LIMITS};
+use super::state::{Counters, Directory, Right, Stamp, Time, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
-use super::tree::{LastLink, place_of};
+use super::tree::{LastLink, allowed, place_of};
 use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
-    allocations, compose, epoch, expiry, forget, format, inline, keys, namespace, replicas, requests,
-    restore, servers, users, writes,
+    allocations, compose, epoch, expiry, forget, format, inline, keys, links, locks, namespace, replicas,
+    requests, restore, servers, sessions, users, writes,
 };
 
 /// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
@@ -30,6 +30,10 @@ use super::{
 /// Only errors of the tables. The caller must then discard the whole batch.
 pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
+    if let Op::Session(group) = &command.op {
+        let perform = |tables: &mut T| perform_bounded(tables, command, spent);
+        return sessions::once(tables, &command.caller.subject, group, perform);
+    }
     let Some(id) = &command.request_id else {
         return perform_bounded(tables, command, spent);
     };
@@ -52,7 +56,7 @@ fn perform_bounded<T: Tables>(
     let allowed = if has_limits { allowance(*spent) } else { u64::MAX };
     // Upkeep comes in small commands, and a change of a user reads each user at most once. Neither may fail.
     let limit = match &command.op {
-        Op::Client(_) | Op::Group(_) => allowed,
+        Op::Client(_) | Op::Group(_) | Op::Session(_) => allowed,
         Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),
         Op::User(_) | Op::Upkeep(_) => u64::MAX,
     };
@@ -100,32 +104,39 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Err(refusal) => return Ok(Err(refusal)),
     };
     match &command.op {
-        Op::Client(op) => perform_with_stamp(tables, command, &access, command.time_ms, op),
+        Op::Client(op) => perform_with_stamp(tables, command, &access, (command.time_ms, None), op),
         Op::Group(Group { ops, atomic }) => {
             let last_stamp = tables.counters()?.last_stamp;
             let time_ms = last_stamp.ms_for_group(command.time_ms, ops.len() as u64);
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
-                perform_with_stamp(tables, command, &access, time_ms, op)
+                perform_with_stamp(tables, command, &access, (time_ms, None), op)
             };
             match atomic {
                 true => {
                     let deferred = deferred_quotas(tables, command, &access, ops)?;
                     perform_all(tables, ops, change, deferred)
                 }
-                false => perform_each(tables, ops, change),
+                false => perform_each(tables, ops.iter(), change),
             }
+        }
+        Op::Session(group) => {
+            let change = |tables: &mut Metered<'_, T>, (op, time): (&ClientOp, &Time)| {
+                perform_with_stamp(tables, command, &access, (command.time_ms, Some(*time)), op)
+            };
+            perform_each(tables, group.ops.iter().zip(&group.times), change)
         }
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
         Op::User(op) => users::change(tables, command.time_ms, &access, op),
     }
 }
 
-/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`.
+/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `time` is that of a
+/// step of a session.
 fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    time_ms: i64,
+    (time_ms, time): (i64, Option<Time>),
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -138,6 +149,11 @@ fn perform_with_stamp<T: Tables>(
     let cause = Cause {
         stamp,
         now_ms: command.time_ms,
+        time: time.unwrap_or(Time::of_ms(command.time_ms)),
+        session: match &command.op {
+            Op::Session(group) => Some(group.session),
+            Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => None,
+        },
         caller: &command.caller.name,
         access,
     };
@@ -236,10 +252,10 @@ fn deferred_quotas<T: ReadTables>(
 }
 
 /// Carries out changes each by itself, as many as the work allows.
-fn perform_each<'t, T: Tables>(
+fn perform_each<'t, T: Tables, O>(
     tables: &mut Metered<'t, T>,
-    ops: &[ClientOp],
-    change: impl Fn(&mut Metered<'t, T>, &ClientOp) -> Result<Applied, Stop<T::Error>>,
+    ops: impl ExactSizeIterator<Item = O>,
+    change: impl Fn(&mut Metered<'t, T>, O) -> Result<Applied, Stop<T::Error>>,
 ) -> Result<Applied, Stop<T::Error>> {
     let mut answers = Vec::with_capacity(ops.len());
     for op in ops {
@@ -380,6 +396,36 @@ fn perform_client_op<T: Tables>(
             id,
             expired,
         } => keys::delete_version(tables, cause, (bucket, key), id, *expired),
+        ClientOp::Stage { .. } | ClientOp::Write(_) => Ok(Err(refusals::format_not_raised().into())),
+        ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
+    }
+}
+
+fn perform_mount_op<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    op: &MountOp,
+    command: &Command,
+) -> Result<Applied, T::Error> {
+    match op {
+        MountOp::OpenSession => sessions::open(tables, &command.caller.subject),
+        MountOp::CloseSession => {
+            let session = allowed!(locks::session_of(tables, cause)?);
+            sessions::end(tables, session.id).map(|()| Ok(Outcome::Changed))
+        }
+        MountOp::Link { file, to } => links::link(tables, cause, file, to),
+        MountOp::SetInode {
+            file,
+            attributes,
+            mtime,
+            atime,
+        } => links::set_inode(tables, cause, file, attributes, (*mtime, *atime)),
+        MountOp::Pin(file) => locks::pin(tables, cause, file),
+        MountOp::Unpin(inode) => {
+            let session = allowed!(locks::session_of(tables, cause)?);
+            locks::release_hold(tables, session.id, *inode).map(|()| Ok(Outcome::Changed))
+        }
+        MountOp::Lock { file, lock, action } => locks::lock(tables, cause, file, *lock, *action),
     }
 }
 
@@ -406,6 +452,7 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
         UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
+        UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
         UpkeepOp::AddServedTime { ms } => expiry::add_served_time(tables, *ms),
         UpkeepOp::BeginEpoch { skip } => epoch::begin(tables, *skip),
         UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),

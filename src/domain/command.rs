@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 mod answer;
 mod caller;
 mod client;
+mod mounts;
 mod upkeep;
 mod user;
 
@@ -27,6 +28,7 @@ pub use caller::{Caller, Credential, Limit, Subject};
 pub use client::{
     AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Replace,
 };
+pub use mounts::{Handle, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
 pub use upkeep::{Orphan, UpkeepOp};
 pub use user::{UserChange, UserOp};
 
@@ -68,6 +70,8 @@ pub enum Op {
     Client(ClientOp),
     /// A client asked for several changes in one request.
     Group(Group),
+    /// A mount asked for changes in its session.
+    Session(SessionGroup),
     /// The cluster does it for itself, or an operator asked for it.
     Upkeep(UpkeepOp),
     /// Somebody changes a user.
@@ -145,6 +149,7 @@ impl Op {
         match self {
             Op::Client(op) => std::slice::from_ref(op),
             Op::Group(group) => &group.ops,
+            Op::Session(group) => &group.ops,
             Op::Upkeep(_) | Op::User(_) => &[],
         }
     }
@@ -154,14 +159,15 @@ impl Op {
         match self {
             Op::Client(op) => std::slice::from_mut(op),
             Op::Group(group) => &mut group.ops,
+            Op::Session(group) => &mut group.ops,
             Op::Upkeep(_) | Op::User(_) => &mut [],
         }
     }
 
-    /// Whether it composes a file.
+    /// Whether it composes or writes a file, whose size only the state knows.
     pub fn composes(&self) -> bool {
         let mut ops = self.client_ops().iter();
-        ops.any(|op| matches!(op, ClientOp::Compose { .. }))
+        ops.any(|op| matches!(op, ClientOp::Compose { .. } | ClientOp::Write(_)))
     }
 
     /// Whether it creates a snapshot.
@@ -179,7 +185,9 @@ impl Op {
     pub fn size_hint(&self) -> usize {
         match self {
             Op::Client(op) => op.size_hint(),
-            Op::Group(group) => group.ops.iter().map(|op| 32 + op.size_hint()).sum(),
+            Op::Group(Group { ops, .. }) | Op::Session(SessionGroup { ops, .. }) => {
+                ops.iter().map(|op| 32 + op.size_hint()).sum()
+            }
             Op::Upkeep(op) => op.size_hint(),
             Op::User(op) => op.size_hint(),
         }

@@ -13,6 +13,7 @@ use minfs_proto::refusals;
 
 use super::allocations::{abandon_refused, place_to_write};
 use super::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
+use super::inodes::check_other_names;
 use super::past::{Cause, has_versions};
 use super::pieces::{add_references_in, split_before};
 use super::placement::blocks_in;
@@ -153,9 +154,18 @@ pub(super) fn compose<T: Tables>(
         return Ok(Err(refusal));
     }
     let old = place.entry.as_ref();
+    if let Some(old) = old {
+        allowed!(check_other_names(
+            tables,
+            (place.directory, &place.name),
+            old,
+            size
+        )?);
+    }
     let inode = old.map_or(InodeId::NONE, |old| old.inode);
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
-    if old.is_none() {
+    // An inode never changes its kind.
+    if old.is_none_or(|old| old.attributes.special.is_some()) {
         entry.inode = allowed!(assign_inode(tables)?);
     }
     take_over(tables, cause.now_ms, &slices)?;

@@ -9,7 +9,7 @@ use minfs_proto::limits::MAX_DEPTH;
 use minfs_proto::refusals;
 
 use super::command::{Refusal, Target};
-use super::state::{Directory, Entry, Stamp, WITH_LIMITS};
+use super::state::{Directory, Entry, Origin, Stamp, Time, WITH_LIMITS, WITH_MOUNTS};
 use super::tables::{ReadTables, Tables};
 use super::tree::{continued, with_those_above};
 
@@ -83,12 +83,23 @@ fn has_levels<T: ReadTables>(tables: &T, top: InodeId, levels: u64) -> Result<bo
     Ok(false)
 }
 
-/// Writes the record of a directory that is new at its place.
-pub(super) fn place_directory<T: Tables>(
+/// Writes the record of a new, empty directory.
+pub(super) fn place_new_directory<T: Tables>(
     tables: &mut T,
     inode: InodeId,
-    record: &Directory,
+    (parent, name): (InodeId, &str),
+    mtime: Time,
 ) -> Result<(), T::Error> {
+    let record = Directory {
+        mtime_ns: mtime.ns,
+        subdirectories: (tables.counters()?.format >= WITH_MOUNTS).then_some(0),
+        ..Directory::new(parent, name, mtime.ms)
+    };
+    place_directory(tables, inode, &record)
+}
+
+/// Writes the record of a directory that is new at its place.
+fn place_directory<T: Tables>(tables: &mut T, inode: InodeId, record: &Directory) -> Result<(), T::Error> {
     tables.put_directory(inode, record)?;
     if tables.counters()?.format < WITH_LIMITS {
         return Ok(());
@@ -107,7 +118,7 @@ pub(super) fn place_directory<T: Tables>(
 /// Files a directory under another name. Its record says the same. The caller adds the totals.
 pub(super) fn put_in<T: Tables>(
     tables: &mut T,
-    stamp: Stamp,
+    (stamp, ctime): (Stamp, Option<Time>),
     directory: InodeId,
     name: &str,
     entry: Entry,
@@ -123,7 +134,10 @@ pub(super) fn put_in<T: Tables>(
     }
     let entry = Entry {
         since: stamp,
-        origin: continued(tables, &entry)?,
+        origin: Origin {
+            ctime,
+            ..continued(tables, &entry)?
+        },
         ..entry
     };
     tables.put_entry(directory, name, &entry)

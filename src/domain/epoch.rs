@@ -9,6 +9,7 @@
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 
 use super::command::{Applied, Outcome, Refusal};
+use super::sessions;
 use super::state::Counters;
 use super::tables::Tables;
 
@@ -66,6 +67,7 @@ pub(super) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::
     counters.next_block = block;
     counters.epoch_from = block;
     tables.put_counters(counters)?;
+    sessions::end_all(tables)?;
     Ok(Ok(Outcome::Changed))
 }
 

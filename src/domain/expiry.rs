@@ -14,6 +14,7 @@ use minfs_proto::refusals;
 
 use super::adoption;
 use super::command::{Applied, Outcome, Refusal};
+use super::names::{forget_deleted, forgotten};
 use super::past::{Cause, check_readable, file_past, release, remove_past};
 use super::pieces::{release_more, remove_references};
 use super::quotas::count_older;
@@ -211,7 +212,11 @@ fn forget<T: Tables>(
 ) -> Result<(), T::Error> {
     remove_past(tables, now, directory, name, past)?;
     if !past.entry.is_directory() {
-        return Ok(());
+        // Under a later name it may be another user's file.
+        return match past.ended_by {
+            Change::Deleted | Change::Replaced => forget_deleted(tables, now, &past.entry),
+            Change::Renamed | Change::Modified => Ok(()),
+        };
     }
     let was_deleted_here = match tables.directory(past.entry.inode)? {
         Some(record) => record.deleted == Some(past.until),
@@ -236,6 +241,7 @@ fn remove_child<T: Tables>(
             Some(_) | None => tables.remove_expired_directory(directory),
         };
     };
+    forgotten(tables, (directory, &name), &entry)?;
     tables.remove_entry(directory, &name)?;
     discard_open_writes(tables, now, &entry)?;
     if entry.is_directory() {

@@ -7,6 +7,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::command::{Applied, Outcome, Refusal, Target};
+use super::names::{forgotten, is_linked};
 use super::past::{Cause, file_past, remove_past};
 use super::pieces::{add_references, remove_references};
 use super::quotas::check_quotas;
@@ -106,12 +107,20 @@ fn bring_forward<T: Tables>(
     }
     if let Some(PastEntry { entry, .. }) = &mut older {
         match &mut present {
-            Some(present) if present.inode == entry.inode => take_open_writes(present, entry),
-            // It may live on under another name.
+            Some(present) if present.inode == entry.inode && !is_linked(tables, present)? => {
+                take_open_writes(present, entry)
+            }
+            // It may live on under another name. The other names of a hard link keep their version.
             _ => entry.inode = allowed!(assign_inode(tables)?),
         }
     }
     if let Some(present) = present {
+        if older
+            .as_ref()
+            .is_none_or(|older| older.entry.inode != present.inode)
+        {
+            forgotten(tables, (directory, name), &present)?;
+        }
         discard_open_writes(tables, cause.now_ms, &present)?;
         tables.remove_entry(directory, name)?;
         remove_references(tables, cause.now_ms, &present)?;
@@ -121,7 +130,7 @@ fn bring_forward<T: Tables>(
         remove_past(tables, cause.now_ms, directory, name, &older)?;
         tables.put_entry(directory, name, &older.entry)?;
     }
-    add_totals(tables, directory, growth, Some(cause.now_ms))?;
+    add_totals(tables, directory, growth, Some(cause.time))?;
     Ok(Ok(Outcome::Changed))
 }
 

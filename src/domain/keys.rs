@@ -9,12 +9,13 @@ use minfs_proto::refusals;
 use super::access::Demand;
 use super::buckets::{Versioning, is_folder};
 use super::command::{Applied, Condition, Outcome, Refusal, Target};
-use super::depth::{check_new, place_directory};
+use super::depth::{check_new, place_new_directory};
+use super::names;
 use super::past::{Cause, file_past, retire};
 use super::pieces::add_references;
 use super::quotas::check_quotas;
 use super::replicas::discard_open_writes;
-use super::state::{Attributes, Change, Directory, Entry, EntryKind, Origin, Right, Role, Stamp};
+use super::state::{Attributes, Change, Entry, EntryKind, Origin, Right, Role, Stamp};
 use super::tables::{ReadTables, Tables};
 use super::totals::{Growth, add_totals};
 use super::tree::{LastLink, Place, allowed, place_of};
@@ -154,14 +155,20 @@ fn new_directory<T: Tables>(
         kind: EntryKind::Directory,
         origin: Origin::default(),
     };
-    place_directory(tables, entry.inode, &Directory::new(parent, name, cause.now_ms))?;
+    place_new_directory(tables, entry.inode, (parent, name), cause.time)?;
     tables.put_entry(parent, name, &entry)?;
     let moved = file
         .as_ref()
         .map_or_else(Growth::default, |file| Growth::new(file.size as i64, 1));
-    add_totals(tables, parent, Growth::new(0, 1).minus(moved), Some(cause.now_ms))?;
+    add_totals(
+        tables,
+        parent,
+        Growth::NEW_DIRECTORY.minus(moved),
+        Some(cause.time),
+    )?;
     if let Some(file) = file {
         discard_open_writes(tables, cause.now_ms, &file)?;
+        names::moved(tables, cause, (parent, name), (entry.inode, ITSELF), &file)?;
         let past = cause.past(file, Change::Renamed, Role::NONE);
         file_past(tables, parent, name, None, &past)?;
         put_same_version(tables, cause, entry.inode, ITSELF, &past.entry, past.entry.inode)?;
@@ -190,7 +197,7 @@ fn put_same_version<T: Tables>(
         tables,
         directory,
         Growth::new(entry.size as i64, 1),
-        Some(cause.now_ms),
+        Some(cause.time),
     )
 }
 
@@ -279,12 +286,13 @@ pub(super) fn delete_object<T: Tables>(
     match (entry, present.map(|record| record.kind)) {
         (Some(file), _) => {
             discard_open_writes(tables, cause.now_ms, &file)?;
+            names::unlinked(tables, cause, (directory, &name), &file)?;
             tables.remove_entry(directory, &name)?;
             add_totals(
                 tables,
                 directory,
                 Growth::new(-(file.size as i64), -1),
-                Some(cause.now_ms),
+                Some(cause.time),
             )?;
             retire(tables, cause, directory, &name, file, Change::Deleted)?;
         }

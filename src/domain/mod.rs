@@ -10,10 +10,13 @@
 //! - [`tree`]: walks paths. `depth`: how deep they go. `totals`: what directories count. `quotas`: their limits. `buckets`: where
 //!   versioning applies.
 //! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`pieces`]: who has which blocks.
-//! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. `adoption`: finds the versions of
+//! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. [`names`]: hard links and
+//!   forwards. `adoption`: finds the versions of
 //!   objects in the past of older formats. [`expiry`]: removes the past in the end.
 //! - [`versions`]: reads the versions of an object. `versioning`: makes and deletes them.
-//! - `restore`: brings back what was deleted. `namespace`: the rules of names.
+//! - [`inodes`]: finds a file by its inode, and changes it at all its names.
+//! - `restore`: brings back what was deleted. `namespace`: the rules of names. `links`: those for a file by its inode.
+//! - `locks`: pins and locks. [`sessions`]: who has them.
 //! - [`allocations`]: begins writes. `writes`: ends them.
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
@@ -47,8 +50,12 @@ pub mod fsck;
 pub mod gc;
 pub mod held_space;
 pub mod inline;
+pub mod inodes;
 pub mod kept_files;
 pub mod keys;
+mod links;
+mod locks;
+pub mod names;
 mod namespace;
 pub mod objects;
 pub mod open_writes;
@@ -62,6 +69,7 @@ pub mod replicas;
 pub mod requests;
 mod restore;
 mod servers;
+pub mod sessions;
 pub mod slices;
 pub mod spread;
 pub mod state;

@@ -9,13 +9,17 @@ use minfs_proto::refusals;
 use super::access::Demand;
 use super::buckets::changes_setting;
 use super::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replace, Target};
-use super::depth::{check_move, check_new, place_directory, put_in};
+use super::depth::{check_move, check_new, place_new_directory, put_in};
 use super::expiry::{Forgotten, forget_name};
+use super::inodes::{Revision, is_short_lived, spread};
+use super::names::{forget_deleted, moved, unlinked};
 use super::past::{Cause, keep_as_it_was, replace, retire};
+use super::pieces::remove_references;
 use super::quotas::{check_may_end, check_quotas, count_change};
 use super::replicas::discard_open_writes;
 use super::state::{
-    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Stamp, WITH_LIMITS,
+    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time,
+    WITH_LIMITS, Writer,
 };
 use super::tables::{ReadTables, Tables};
 use super::totals::{Growth, add_totals, weight};
@@ -43,6 +47,7 @@ pub(super) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> 
         uid,
         gid,
         extended,
+        ..
     } = &mut entry.attributes;
     *mode = change.mode.unwrap_or(*mode);
     *uid = change.uid.unwrap_or(*uid);
@@ -69,10 +74,13 @@ pub(super) fn new_entry<T: Tables>(
     cause: Cause<'_>,
     directory: InodeId,
     name: &str,
-    kind: EntryKind,
+    (kind, special): (EntryKind, Option<Special>),
     attributes: &AttributeChange,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
-    let growth = Growth::new(0, 1);
+    let growth = match kind {
+        EntryKind::Directory => Growth::NEW_DIRECTORY,
+        EntryKind::File { .. } | EntryKind::Symlink { .. } => Growth::new(0, 1),
+    };
     allowed!(check_quotas(tables, directory, growth, &[])?);
     if kind == EntryKind::Directory {
         allowed!(check_new(tables, directory, 1)?);
@@ -80,20 +88,30 @@ pub(super) fn new_entry<T: Tables>(
     let mut entry = Entry {
         inode: InodeId::NONE,
         since: cause.stamp,
-        mtime_ms: attributes.mtime_ms.unwrap_or(cause.now_ms),
+        mtime_ms: 0,
         size: 0,
-        attributes: Attributes::new_for(&kind).owned_by(cause.access.owner()),
+        attributes: Attributes {
+            atime: cause.ctime(),
+            special,
+            ..Attributes::new_for(&kind).owned_by(cause.access.owner())
+        },
         kind,
-        origin: Origin::default(),
+        origin: Origin {
+            writer: cause.session.map(|session| Writer {
+                session,
+                is_new: true,
+            }),
+            ..Origin::default()
+        },
     };
+    entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
     allowed!(set_attributes_of(&mut entry, attributes));
     entry.inode = allowed!(assign_inode(tables)?);
     if entry.is_directory() {
-        let record = Directory::new(directory, name, entry.mtime_ms);
-        place_directory(tables, entry.inode, &record)?;
+        place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
     }
     store(tables, cause, (directory, name), &mut entry, attributes)?;
-    add_totals(tables, directory, growth, Some(cause.now_ms))?;
+    add_totals(tables, directory, growth, Some(cause.time))?;
     Ok(Ok(entry))
 }
 
@@ -114,21 +132,29 @@ pub(super) fn create<T: Tables>(
     if place.entry.is_some() {
         return Ok(Err(already_exists(target)));
     }
-    let kind = match kind {
-        NewKind::File => EntryKind::empty_file(),
-        NewKind::Directory => EntryKind::Directory,
-        NewKind::Symlink(to) => EntryKind::Symlink { target: to.clone() },
+    let (kind, special) = match kind {
+        NewKind::File => (EntryKind::empty_file(), None),
+        NewKind::Special(special) => (EntryKind::empty_file(), Some(*special)),
+        NewKind::Directory => (EntryKind::Directory, None),
+        NewKind::Symlink(to) => (EntryKind::Symlink { target: to.clone() }, None),
     };
     if kind == EntryKind::Directory {
         let (place, new) = ((place.directory, place.name.as_str()), Attributes::new_for(&kind));
         allowed!(check_settings(tables, cause, (target, place), &new, attributes)?);
     }
-    let entry = new_entry(tables, cause, place.directory, &place.name, kind, attributes)?;
+    let entry = new_entry(
+        tables,
+        cause,
+        place.directory,
+        &place.name,
+        (kind, special),
+        attributes,
+    )?;
     Ok(entry.map(|entry| Outcome::Created { inode: entry.inode }))
 }
 
 /// Checks that whoever changes the attributes `old` of a directory may change the settings among them.
-fn check_settings<T: ReadTables>(
+pub(super) fn check_settings<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
     (target, (directory, name)): (&Target, (InodeId, &str)),
@@ -204,9 +230,12 @@ pub(super) fn delete<T: Tables>(
     allowed!(check_may_end(tables, cause.access, &entry, target)?);
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
-    mark_deleted(tables, cause, &entry)?;
-    retire(tables, cause, directory, &name, entry, Change::Deleted)?;
-    add_totals(tables, directory, weight.reversed(), Some(cause.now_ms))?;
+    mark_deleted(tables, cause, (directory, &name), &entry)?;
+    match is_short_lived(tables, cause, (directory, &name), &entry)? {
+        true => remove_references(tables, cause.now_ms, &entry)?,
+        false => retire(tables, cause, directory, &name, entry, Change::Deleted)?,
+    }
+    add_totals(tables, directory, weight.reversed(), Some(cause.time))?;
     deleted(tables, cause, directory, &name)?;
     Ok(Ok(Outcome::Deleted))
 }
@@ -222,8 +251,9 @@ pub(super) fn delete_forever<T: Tables>(
     let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     let exists = place.entry.is_some();
-    if exists && let Err(refusal) = delete(tables, cause, target, recursive)? {
-        return Ok(Err(refusal));
+    if let Some(entry) = &place.entry {
+        allowed!(delete(tables, cause, target, recursive)?);
+        forget_deleted(tables, cause.now_ms, entry)?;
     }
     Ok(
         match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
@@ -239,7 +269,13 @@ fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Er
 }
 
 /// What a deletion changes beside the entry itself.
-fn mark_deleted<T: Tables>(tables: &mut T, cause: Cause<'_>, entry: &Entry) -> Result<(), T::Error> {
+fn mark_deleted<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    unlinked(tables, cause, place, entry)?;
     discard_open_writes(tables, cause.now_ms, entry)?;
     if entry.is_directory()
         && let Some(mut record) = tables.directory(entry.inode)?
@@ -268,7 +304,10 @@ pub(super) fn rename<T: Tables>(
     if directory == InodeId::NONE || place.directory == InodeId::NONE {
         return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
     }
-    if (directory, &name) == (place.directory, &place.name) {
+    // As in POSIX, nothing happens if both are names of one file.
+    let is_same_file =
+        mode != Replace::No && place.entry.as_ref().is_some_and(|old| old.inode == source.inode);
+    if (directory, &name) == (place.directory, &place.name) || is_same_file {
         return Ok(Ok(Outcome::Changed));
     }
     let above_source = with_those_above(tables, directory)?;
@@ -286,7 +325,7 @@ pub(super) fn rename<T: Tables>(
             allowed!(check_move(tables, old, directory)?);
         }
     }
-    let moved = weight(tables, &source)?;
+    let weight_moved = weight(tables, &source)?;
     let replaced = match &place.entry {
         Some(old) => weight(tables, old)?,
         None => Growth::default(),
@@ -301,7 +340,7 @@ pub(super) fn rename<T: Tables>(
             Vec::new()
         }
     };
-    let growth = moved.minus(replaced);
+    let growth = weight_moved.minus(replaced);
     allowed!(check_quotas(
         tables,
         place.directory,
@@ -322,7 +361,7 @@ pub(super) fn rename<T: Tables>(
         no_marker: mode == Replace::Exchange,
         ..Role::default()
     };
-    leave(tables, cause, (directory, &name), &source, moved, role)?;
+    leave(tables, cause, (directory, &name), &source, weight_moved, role)?;
     match place.entry {
         Some(old) if mode == Replace::Exchange => {
             leave(
@@ -333,16 +372,30 @@ pub(super) fn rename<T: Tables>(
                 replaced,
                 role,
             )?;
+            moved(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                (directory, &name),
+                &old,
+            )?;
             move_to(tables, cause, directory, &name, old, replaced)?;
         }
         Some(old) => {
-            mark_deleted(tables, cause, &old)?;
+            mark_deleted(tables, cause, (place.directory, &place.name), &old)?;
             replace(tables, cause, place.directory, &place.name, old)?;
             add_totals(tables, place.directory, replaced.reversed(), None)?;
         }
         None => {}
     }
-    move_to(tables, cause, place.directory, &place.name, source, moved)?;
+    moved(
+        tables,
+        cause,
+        (directory, &name),
+        (place.directory, &place.name),
+        &source,
+    )?;
+    move_to(tables, cause, place.directory, &place.name, source, weight_moved)?;
     if mode != Replace::Exchange {
         deleted(tables, cause, directory, &name)?;
     }
@@ -387,7 +440,7 @@ fn leave<T: Tables>(
 ) -> Result<(), T::Error> {
     tables.remove_entry(directory, name)?;
     keep_as_it_was(tables, cause, (directory, name), entry, (Change::Renamed, role))?;
-    add_totals(tables, directory, weight.reversed(), Some(cause.now_ms))
+    add_totals(tables, directory, weight.reversed(), Some(cause.time))
 }
 
 /// Files an entry that had another place. Its open writes go with it. A file is a new object of its new key.
@@ -408,7 +461,7 @@ fn move_to<T: Tables>(
         }
     }
     if entry.is_directory() {
-        put_in(tables, cause.stamp, directory, name, entry)?;
+        put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
     } else {
         entry.origin = Origin::default();
         store(
@@ -419,7 +472,7 @@ fn move_to<T: Tables>(
             &AttributeChange::default(),
         )?;
     }
-    add_totals(tables, directory, weight, Some(cause.now_ms))
+    add_totals(tables, directory, weight, Some(cause.time))
 }
 
 pub(super) fn set_attributes<T: Tables>(
@@ -443,12 +496,19 @@ pub(super) fn set_attributes<T: Tables>(
         origin: continued(tables, &old)?,
         ..old.clone()
     };
-    entry.mtime_ms = change.mtime_ms.unwrap_or(old.mtime_ms);
+    entry.set_mtime(change.mtime_ms.map_or(old.mtime(), Time::of_ms));
     allowed!(set_attributes_of(&mut entry, change));
     if let Some(mtime_ms) = change.mtime_ms
         && let Some(record) = tables.directory(entry.inode)?
     {
-        tables.put_directory(entry.inode, &Directory { mtime_ms, ..record })?;
+        tables.put_directory(
+            entry.inode,
+            &Directory {
+                mtime_ms,
+                mtime_ns: 0,
+                ..record
+            },
+        )?;
     }
     keep_as_it_was(
         tables,
@@ -457,6 +517,7 @@ pub(super) fn set_attributes<T: Tables>(
         &old,
         (Change::Modified, Role::default()),
     )?;
+    spread(tables, cause, (directory, &name), &entry, Revision::Attributes)?;
     // That is how a directory is put as an object.
     if entry.is_directory() && change.extended.get(IMPLICIT) == Some(&None) {
         store(tables, cause, (directory, &name), &mut entry, change)?;

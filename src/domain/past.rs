@@ -17,7 +17,7 @@ use super::buckets::{Versioning, has_objects, versioning_at};
 use super::command::Refusal;
 use super::pieces::{add_references, remove_references};
 use super::replicas::discard_open_writes;
-use super::state::{Change, Directory, Entry, PastEntry, Right, Role, Stamp, WITH_VERSIONS};
+use super::state::{Change, Directory, Entry, PastEntry, Right, Role, SessionId, Stamp, Time, WITH_VERSIONS};
 use super::tables::{ReadTables, Tables};
 use super::thinning::unseen_before;
 use super::totals::{Growth, add_totals};
@@ -31,6 +31,9 @@ pub(super) struct Cause<'c> {
     pub(super) stamp: Stamp,
     /// The leader's clock, Unix milliseconds. After the clock went back, it is behind `stamp`.
     pub(super) now_ms: i64,
+    /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.
+    pub(super) time: Time,
+    pub(super) session: Option<SessionId>,
     pub(super) caller: &'c str,
     /// What whoever asked for it may do.
     pub(super) access: &'c Access,
@@ -40,6 +43,11 @@ impl<'c> Cause<'c> {
     /// To change something.
     pub(super) fn to_write(self) -> Demand<'c> {
         self.access.to(Right::Write)
+    }
+
+    /// [`Origin::ctime`](super::state::Origin::ctime) of what it changes.
+    pub(super) fn ctime(self) -> Option<Time> {
+        self.session.map(|_| self.time)
     }
 
     /// The past entry of what this change ends.

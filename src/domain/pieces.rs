@@ -88,6 +88,36 @@ pub(super) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Ent
     release_pieces(tables, now, entry.pieces())
 }
 
+/// Records that an entry has the pieces `new` in place of `old`. Only the runs that differ are touched.
+pub(super) fn move_references<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    old: &[Piece],
+    new: &[Piece],
+) -> Result<(), T::Error> {
+    let same = |(old, new): &(&Piece, &Piece)| old == new;
+    let start = old.iter().zip(new).take_while(same).count();
+    let (old, new) = (&old[start..], &new[start..]);
+    let end = old.iter().rev().zip(new.iter().rev()).take_while(same).count();
+    let mut borders: BTreeMap<u64, i64> = BTreeMap::new();
+    for (pieces, change) in [(old, -1), (new, 1)] {
+        for blocks in pieces[..pieces.len() - end].iter().map(|piece| piece.blocks()) {
+            *borders.entry(blocks.start).or_default() += change;
+            *borders.entry(blocks.end).or_default() -= change;
+        }
+    }
+    let (mut lost, mut first, mut times) = (Vec::new(), 0, 0_i64);
+    for (border, change) in borders {
+        if times > 0 {
+            add_references_in(tables, first..border, times.unsigned_abs())?;
+        }
+        let (block, count) = (BlockId(first), border - first);
+        lost.extend((times..0).map(|_| Piece { first: block, count }));
+        (first, times) = (border, times + change);
+    }
+    release_pieces(tables, now, &lost)
+}
+
 /// Goes on with an unreleased list. Returns whether there was one.
 pub(super) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
     let Some(pieces) = tables.last_unreleased()? else {

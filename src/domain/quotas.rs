@@ -1,8 +1,8 @@
 //! Quotas: what may grow, what open writes reserve, and who may end a quota.
 //!
 //! Invariants:
-//! - [`Directory::reserved`] is the sum of the reservations that name the directory. Whoever removes an open run calls
-//!   [`release`].
+//! - [`Directory::reserved`] is the sum of the reservations that name the directory: those of open writes, and of deleted files
+//!   that are still open. Whoever removes an open run calls [`release`].
 //! - [`Directory::quotas`] counts the quotas at and below a directory. Those of older formats are counted in small steps.
 
 use minfs_proto::ids::InodeId;
@@ -11,7 +11,7 @@ use minfs_proto::refusals;
 use super::access::Access;
 use super::command::{Refusal, Target};
 use super::state::{
-    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, UsedRun, WITH_LIMITS,
+    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun, WITH_LIMITS,
     WriteState,
 };
 use super::tables::{ReadTables, Tables};
@@ -109,7 +109,7 @@ pub(super) fn check_claim<T: ReadTables>(
 
 /// Clients read the size of the root as a signed 64-bit number. Copies cost nothing, so one user could bring it to its end. To
 /// prevent that, a change may take only a tiny share of what is left of the upper half.
-fn check_all_bytes<T: ReadTables>(tables: &T, more: u64) -> Result<Result<(), Refusal>, T::Error> {
+pub(super) fn check_all_bytes<T: ReadTables>(tables: &T, more: u64) -> Result<Result<(), Refusal>, T::Error> {
     const END: u64 = i64::MAX as u64;
     let all = tables
         .directory(InodeId::ROOT)?
@@ -190,6 +190,25 @@ impl Quotas {
             true => quotas_above(tables, directory)?,
             false => Vec::new(),
         }))
+    }
+
+    /// Those of these directories, as far as they still exist.
+    pub(super) fn of<T: ReadTables>(tables: &T, directories: &[InodeId]) -> Result<Quotas, T::Error> {
+        let mut found = Vec::new();
+        for &inode in directories {
+            found.extend(tables.directory(inode)?.map(|record| (inode, record)));
+        }
+        Ok(Quotas(found))
+    }
+
+    /// Checks that `bytes` more may be reserved.
+    pub(super) fn check_bytes<T: ReadTables>(
+        &self,
+        tables: &T,
+        bytes: u64,
+    ) -> Result<Result<(), Refusal>, T::Error> {
+        let more = Totals { bytes, files: 0 };
+        self.first(tables, |record| Excess::of(record, record.reserved.growth, more))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -279,6 +298,23 @@ impl Quotas {
         write.reservation = (!directories.is_empty()).then_some(Reservation { directories, growth });
         book(tables, write, Totals::plus)
     }
+}
+
+/// Lets a deleted file reserve `bytes`, in place of what it had. The caller stores it.
+pub(super) fn reserve_bytes<T: Tables>(
+    tables: &mut T,
+    file: &mut Unlinked,
+    bytes: u64,
+) -> Result<(), T::Error> {
+    let had = std::mem::replace(&mut file.reserved, bytes);
+    if had != bytes {
+        for (inode, mut record) in Quotas::of(tables, &file.quotas)?.0 {
+            let reserved = &mut record.reserved.growth.bytes;
+            *reserved = reserved.saturating_sub(had).saturating_add(bytes);
+            tables.put_directory(inode, &record)?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives back what a run has reserved, if it is open.

@@ -8,11 +8,12 @@ use minfs_proto::ids::InodeId;
 use super::access::real_path;
 use super::buckets::changes_setting;
 use super::command::{Applied, AttributeChange, Outcome, Refusal, Target};
-use super::depth::{check_move, check_new, place_directory, put_in};
+use super::depth::{check_move, check_new, place_new_directory, put_in};
+use super::names::unlinked;
 use super::past::{Cause, check_readable, last_that_stood, release, replace, retire};
 use super::pieces::add_references;
 use super::quotas::check_quotas;
-use super::state::{Change, Directory, Entry, Origin, Right, Stamp, WITH_LIMITS};
+use super::state::{Change, Entry, Origin, Right, Stamp, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
 use super::totals::{Growth, add_totals, weight};
 use super::tree::{LastLink, Place, allowed, assign_inode, entry_at, is_in_tree, place_of, with_those_above};
@@ -80,7 +81,10 @@ fn put_copy<T: Tables>(
         Some(old) => weight(tables, old)?,
         None => Growth::default(),
     };
-    let growth = Growth::new(source.size as i64, 1).minus(replaced);
+    let growth = match source.is_directory() {
+        true => Growth::NEW_DIRECTORY,
+        false => Growth::new(source.size as i64, 1).minus(replaced),
+    };
     let stays = what_stays(tables, directory, &name, old.as_ref())?;
     allowed!(check_quotas(tables, directory, growth.plus(stays), &[])?);
     if source.is_directory() {
@@ -89,6 +93,7 @@ fn put_copy<T: Tables>(
     let inode = allowed!(assign_inode(tables)?);
     add_references(tables, source)?;
     if let Some(old) = old {
+        unlinked(tables, cause, (directory, &name), &old)?;
         replace(tables, cause, directory, &name, old)?;
     }
     let mut copy = Entry {
@@ -97,7 +102,7 @@ fn put_copy<T: Tables>(
         ..source.clone().without_open_writes()
     };
     if copy.is_directory() {
-        place_directory(tables, inode, &Directory::new(directory, &name, cause.now_ms))?;
+        place_new_directory(tables, inode, (directory, &name), cause.time)?;
     }
     store(
         tables,
@@ -106,7 +111,7 @@ fn put_copy<T: Tables>(
         &mut copy,
         &AttributeChange::default(),
     )?;
-    add_totals(tables, directory, growth, Some(cause.now_ms))?;
+    add_totals(tables, directory, growth, Some(cause.time))?;
     Ok(Ok(inode))
 }
 
@@ -301,7 +306,13 @@ fn put_back<T: Tables>(
         )?;
         add_totals(tables, record.parent, growth.reversed(), None)?;
     }
-    put_in(tables, cause.stamp, place.directory, &place.name, entry)?;
-    add_totals(tables, place.directory, growth, Some(cause.now_ms))?;
+    put_in(
+        tables,
+        (cause.stamp, cause.ctime()),
+        place.directory,
+        &place.name,
+        entry,
+    )?;
+    add_totals(tables, place.directory, growth, Some(cause.time))?;
     Ok(Ok(()))
 }

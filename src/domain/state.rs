@@ -9,6 +9,7 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 mod blocks;
 mod limits;
+mod mounts;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -16,6 +17,9 @@ mod version;
 
 pub use blocks::{BlockRun, Garbage, GarbageReason, OpenWrite, UNDELIVERED, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
+pub use mounts::{
+    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_MOUNTS, Writer,
+};
 pub use user::{Key, Right, User};
 pub use version::{Adoption, Origin, Role, WITH_VERSIONS};
 
@@ -185,6 +189,22 @@ impl Entry {
         matches!(self.kind, EntryKind::File { .. })
     }
 
+    /// The last change of its content. For a directory see [`Directory::mtime`].
+    pub fn mtime(&self) -> Time {
+        let (ms, ns) = (self.mtime_ms, self.attributes.mtime_ns);
+        Time { ms, ns }
+    }
+
+    /// Sets the same.
+    pub fn set_mtime(&mut self, time: Time) {
+        (self.mtime_ms, self.attributes.mtime_ns) = (time.ms, time.ns);
+    }
+
+    /// The last change of its content, attributes or name.
+    pub fn ctime(&self) -> Time {
+        self.origin.ctime.unwrap_or(Time::of_ms(self.since.ms()))
+    }
+
     /// The blocks of its content.
     pub fn pieces(&self) -> &[Piece] {
         match &self.kind {
@@ -230,6 +250,12 @@ pub struct Attributes {
     pub gid: u32,
     /// Extended attributes by name.
     pub extended: BTreeMap<String, Vec<u8>>,
+    /// The nanoseconds within [`Entry::mtime_ms`].
+    pub mtime_ns: u32,
+    /// The last access, as a program has set it: reads do not. `None`: the same as the mtime.
+    pub atime: Option<Time>,
+    /// What an empty file is, if not a regular one.
+    pub special: Option<Special>,
 }
 
 impl Attributes {
@@ -245,6 +271,9 @@ impl Attributes {
             uid: 0,
             gid: 0,
             extended: BTreeMap::new(),
+            mtime_ns: 0,
+            atime: None,
+            special: None,
         }
     }
 
@@ -269,6 +298,12 @@ pub struct Directory {
     pub deleted: Option<Stamp>,
     /// The last change of its list of children, Unix milliseconds.
     pub mtime_ms: i64,
+    /// The nanoseconds within that.
+    pub mtime_ns: u32,
+    /// A program has set this time, so it says nothing about the ctime.
+    pub mtime_is_set: bool,
+    /// The directories among its children. `None`: it was created in an older format, and nobody has counted them.
+    pub subdirectories: Option<u64>,
     /// What is below it.
     pub totals: Totals,
     /// The noncurrent versions and delete markers below it. They count for quotas, too.
@@ -297,6 +332,9 @@ impl Directory {
             name: name.to_owned(),
             deleted: None,
             mtime_ms,
+            mtime_ns: 0,
+            mtime_is_set: false,
+            subdirectories: None,
             totals: Totals::default(),
             versions: Totals::default(),
             retained: false,
@@ -307,6 +345,12 @@ impl Directory {
             height: 0,
             horizon: Stamp::default(),
         }
+    }
+
+    /// The last change of its list of children.
+    pub fn mtime(&self) -> Time {
+        let (ms, ns) = (self.mtime_ms, self.mtime_ns);
+        Time { ms, ns }
     }
 }
 
@@ -481,6 +525,8 @@ pub struct Counters {
     pub uncounted_from: Option<InodeId>,
     /// The latest [`Directory::horizon`].
     pub latest_horizon: Stamp,
+    /// The sessions that have not ended. Without any, nobody can have a file open.
+    pub sessions: u64,
 }
 
 impl Default for Counters {
@@ -502,6 +548,7 @@ impl Default for Counters {
             adoption: Adoption::default(),
             uncounted_from: None,
             latest_horizon: Stamp::default(),
+            sessions: 0,
         }
     }
 }

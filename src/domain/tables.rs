@@ -5,7 +5,8 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::{Applied, Refusal, RequestId};
 use super::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Garbage, Hold, Names, PastEntry, Piece, Session, SessionId,
+    Snapshot, Stamp, UsedRun, User,
 };
 
 /// A request with an id, and its answer.
@@ -125,6 +126,24 @@ pub trait ReadTables {
     fn user(&self, name: &str) -> Result<Option<User>, Self::Error>;
     /// All users, in the byte order of their names.
     fn users(&self) -> Result<Vec<User>, Self::Error>;
+    /// A session, also an ended one that is not cleared yet.
+    fn session(&self, id: SessionId) -> Result<Option<Session>, Self::Error>;
+    /// All sessions, in the order of their numbers.
+    fn sessions(&self) -> Result<Vec<Session>, Self::Error>;
+    /// The last request of a session. Its `sequence` is the number that the session gave it.
+    fn session_answer(&self, id: SessionId) -> Result<Option<RequestRecord>, Self::Error>;
+    /// What a session holds of a file.
+    fn hold(&self, inode: InodeId, session: SessionId) -> Result<Option<Hold>, Self::Error>;
+    /// All holds of a file, in the order of their sessions.
+    fn holds(&self, inode: InodeId) -> Result<Vec<(SessionId, Hold)>, Self::Error>;
+    /// Whether a file has a hold.
+    fn is_held(&self, inode: InodeId) -> Result<bool, Self::Error>;
+    /// The first file that a session holds.
+    fn first_hold_of(&self, session: SessionId) -> Result<Option<InodeId>, Self::Error>;
+    /// The names of a file, if it has such a record.
+    fn names(&self, inode: InodeId) -> Result<Option<Names>, Self::Error>;
+    /// The oldest forward that is [queued](Names::queued).
+    fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, Self::Error>;
     /// The record of the request with this id.
     fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, Self::Error>;
     /// The first request with this sequence number or a later one: its number, its id, and the time of its command in Unix
@@ -193,6 +212,24 @@ pub trait Tables: ReadTables {
     fn push_unreleased(&mut self, pieces: &[Piece]) -> Result<(), Self::Error>;
     /// Removes [`ReadTables::last_unreleased`].
     fn pop_unreleased(&mut self) -> Result<(), Self::Error>;
+    /// Writes a session.
+    fn put_session(&mut self, session: &Session) -> Result<(), Self::Error>;
+    /// Removes a session with its answer.
+    fn remove_session(&mut self, id: SessionId) -> Result<(), Self::Error>;
+    /// Sets [`ReadTables::session_answer`].
+    fn put_session_answer(&mut self, id: SessionId, answer: &RequestRecord) -> Result<(), Self::Error>;
+    /// Writes what a session holds of a file.
+    fn put_hold(&mut self, inode: InodeId, session: SessionId, hold: &Hold) -> Result<(), Self::Error>;
+    /// Removes the same.
+    fn remove_hold(&mut self, inode: InodeId, session: SessionId) -> Result<(), Self::Error>;
+    /// Writes the names of a file.
+    fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), Self::Error>;
+    /// Removes the same.
+    fn remove_names(&mut self, inode: InodeId) -> Result<(), Self::Error>;
+    /// Queues a forward.
+    fn put_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
+    /// Takes a forward out of the queue.
+    fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
     /// Removes the record of a user.

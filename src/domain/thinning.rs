@@ -48,13 +48,16 @@ pub(super) fn is_unseen<T: ReadTables>(
     since: Stamp,
     until: Stamp,
 ) -> Result<bool, T::Error> {
-    // The version before it may have expired already. So this one must show what was there since the horizon.
-    let stood_at_horizon = (since..until).contains(&tables.counters()?.horizon);
-    Ok(!Stamp::minute_in(since, until)
-        && !stood_at_horizon
-        && !tables.snapshot_in(since, until)?
+    Ok(!is_promised(tables, since, until)?
         && !keeps_versions(tables, directory)?
         && versioning_at(tables, directory, name)?.is_none())
+}
+
+/// Whether a whole minute, a snapshot or the horizon lies in `since..until`.
+pub(super) fn is_promised<T: ReadTables>(tables: &T, since: Stamp, until: Stamp) -> Result<bool, T::Error> {
+    // The version before it may have expired already. So this one must show what was there since the horizon.
+    let stood_at_horizon = (since..until).contains(&tables.counters()?.horizon);
+    Ok(Stamp::minute_in(since, until) || stood_at_horizon || tables.snapshot_in(since, until)?)
 }
 
 fn keeps_versions<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<bool, T::Error> {

@@ -5,7 +5,7 @@
 
 use minfs_proto::ids::InodeId;
 
-use super::state::{Directory, Entry, Totals};
+use super::state::{Directory, Entry, Time, Totals};
 use super::tables::{ReadTables, Tables};
 
 /// A change of the [`Totals`] of a directory: of what is present below it, and of its versions.
@@ -17,9 +17,21 @@ pub(super) struct Growth {
     version_files: i64,
     /// Directories with a quota.
     quotas: i64,
+    /// Directories among the children. Only the nearest directory counts them.
+    subdirectories: i64,
 }
 
 impl Growth {
+    /// An empty directory.
+    pub(super) const NEW_DIRECTORY: Growth = Growth {
+        bytes: 0,
+        files: 1,
+        version_bytes: 0,
+        version_files: 0,
+        quotas: 0,
+        subdirectories: 1,
+    };
+
     /// More of what is present.
     pub(super) fn new(bytes: i64, files: i64) -> Growth {
         Growth {
@@ -34,7 +46,7 @@ impl Growth {
         let of = |totals: Totals| Growth::new(totals.bytes as i64, totals.files as i64);
         let below = of(record.totals).plus(of(record.versions).as_versions());
         below
-            .plus(Growth::new(0, 1))
+            .plus(Growth::NEW_DIRECTORY)
             .plus(Growth::of_quotas(record.quotas as i64))
     }
 
@@ -62,6 +74,7 @@ impl Growth {
             version_bytes: self.version_bytes.saturating_neg(),
             version_files: self.version_files.saturating_neg(),
             quotas: self.quotas.saturating_neg(),
+            subdirectories: -self.subdirectories,
         }
     }
 
@@ -72,6 +85,7 @@ impl Growth {
             version_bytes: self.version_bytes.saturating_add(other.version_bytes),
             version_files: self.version_files.saturating_add(other.version_files),
             quotas: self.quotas.saturating_add(other.quotas),
+            subdirectories: self.subdirectories + other.subdirectories,
         }
     }
 
@@ -108,14 +122,14 @@ pub(super) fn weight<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Growth,
 }
 
 /// Adds `growth` to a directory and to those above it, up to the root or a deleted one that is not retained. Those are
-/// included. With `touched_ms`, the list of the directory's children changed at that time.
+/// included. With `touched`, the list of the directory's children changed at that time.
 pub(super) fn add_totals<T: Tables>(
     tables: &mut T,
     mut directory: InodeId,
     mut growth: Growth,
-    mut touched_ms: Option<i64>,
+    mut touched: Option<Time>,
 ) -> Result<(), T::Error> {
-    while growth != Growth::default() || touched_ms.is_some() {
+    while growth != Growth::default() || touched.is_some() {
         let Some(mut record) = tables.directory(directory)? else {
             break;
         };
@@ -124,7 +138,13 @@ pub(super) fn add_totals<T: Tables>(
         record.versions.bytes = record.versions.bytes.saturating_add_signed(growth.version_bytes);
         record.versions.files = record.versions.files.saturating_add_signed(growth.version_files);
         record.quotas = record.quotas.saturating_add_signed(growth.quotas);
-        record.mtime_ms = touched_ms.take().unwrap_or(record.mtime_ms);
+        let more = std::mem::take(&mut growth.subdirectories);
+        record.subdirectories = record
+            .subdirectories
+            .map(|count| count.saturating_add_signed(more));
+        if let Some(time) = touched.take() {
+            (record.mtime_ms, record.mtime_ns, record.mtime_is_set) = (time.ms, time.ns, false);
+        }
         tables.put_directory(directory, &record)?;
         if record.retained {
             growth = growth.as_versions();

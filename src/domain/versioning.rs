@@ -13,6 +13,7 @@ use super::buckets::{
 };
 use super::command::AttributeChange;
 use super::expiry::{expire_if_passed, strip};
+use super::names::forgotten;
 use super::past::{Cause, file_past, keep_as_it_was, release, remove_past};
 use super::replicas::discard_open_writes;
 use super::state::{Change, Directory, Entry, EntryKind, Origin, PastEntry, Role, Stamp, WITH_VERSIONS};
@@ -35,6 +36,7 @@ pub(super) fn store<T: Tables>(
     let mut bucket = bucket_of(tables, directory, name)?;
     entry.since = cause.stamp;
     entry.origin.stored = None;
+    entry.origin.ctime = cause.ctime();
     entry.origin.has_id = bucket.as_ref().is_some_and(|bucket| match id_of_gateway(entry) {
         // An id that comes with the old attributes of the file belongs to another version.
         Some(_) => !change.extended.contains_key(ATTRIBUTES),
@@ -193,8 +195,9 @@ fn as_past<T: Tables>(
         RecordKind::Past(past) => return Ok(past.clone()),
         RecordKind::File(entry) => {
             discard_open_writes(tables, cause.now_ms, entry)?;
+            forgotten(tables, (*directory, name), entry)?;
             tables.remove_entry(*directory, name)?;
-            let touched = record.deleted.is_none().then_some(cause.now_ms);
+            let touched = record.deleted.is_none().then_some(cause.time);
             add_totals(tables, *directory, Growth::new(-(entry.size as i64), -1), touched)?;
             entry.clone().without_open_writes()
         }

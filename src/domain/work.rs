@@ -9,8 +9,8 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::RequestId;
 use super::state::{
-    Counters, DataServer, Directory, Entry, EntryKind, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun,
-    User,
+    Counters, DataServer, Directory, Entry, EntryKind, Garbage, Hold, Names, PastEntry, Piece, Session,
+    SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use super::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
@@ -139,6 +139,18 @@ fn of_user(user: &User) -> u64 {
     (grants + user.keys.len()) as u64
 }
 
+fn of_hold(hold: &Hold) -> u64 {
+    hold.locks.len() as u64 / 4
+}
+
+fn of_names(names: &Names) -> u64 {
+    let path = names
+        .deleted
+        .as_ref()
+        .map_or(0, |deleted| deleted.path.len() / 256);
+    (names.places.len() / 2 + path) as u64
+}
+
 fn of_each<R>(records: &[R], price: impl Fn(&R) -> u64) -> u64 {
     records.iter().map(|record| 2 + price(record)).sum()
 }
@@ -200,6 +212,15 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         next_rewrite(after: &(InodeId, String)) -> Option<(InodeId, String)> = |_| READ;
         user(name: &str) -> Option<User> = |found| READ + found.as_ref().map_or(0, of_user);
         users() -> Vec<User> = |found| READ + of_each(found, of_user);
+        session(id: SessionId) -> Option<Session> = |_| READ;
+        sessions() -> Vec<Session> = |found| READ + of_each(found, |_| 0);
+        session_answer(id: SessionId) -> Option<RequestRecord> = |_| READ;
+        hold(inode: InodeId, session: SessionId) -> Option<Hold> = |found| READ + found.as_ref().map_or(0, of_hold);
+        holds(inode: InodeId) -> Vec<(SessionId, Hold)> = |found| READ + of_each(found, |(_, hold)| of_hold(hold));
+        is_held(inode: InodeId) -> bool = |_| READ;
+        first_hold_of(session: SessionId) -> Option<InodeId> = |_| READ;
+        names(inode: InodeId) -> Option<Names> = |found| found.as_ref().map_or(0, |names| READ + of_names(names));
+        first_forward() -> Option<(Stamp, InodeId)> = |_| READ;
         request(id: &RequestId) -> Option<RequestRecord> = |_| READ;
         request_from(sequence: u64) -> Option<(u64, RequestId, i64)> = |_| READ;
     }
@@ -256,6 +277,15 @@ impl<T: Tables> Tables for Metered<'_, T> {
         remove_expired_directory(directory: InodeId) = WRITE;
         push_unreleased(pieces: &[Piece]) = WRITE + pieces.len() as u64 / 2;
         pop_unreleased() = WRITE;
+        put_session(session: &Session) = WRITE;
+        remove_session(id: SessionId) = 2 * WRITE;
+        put_session_answer(id: SessionId, answer: &RequestRecord) = WRITE;
+        put_hold(inode: InodeId, session: SessionId, hold: &Hold) = 2 * WRITE + 3 * of_hold(hold);
+        remove_hold(inode: InodeId, session: SessionId) = 2 * WRITE;
+        put_names(inode: InodeId, names: &Names) = WRITE + 3 * of_names(names);
+        remove_names(inode: InodeId) = WRITE;
+        put_forward(stamp: Stamp, inode: InodeId) = WRITE;
+        remove_forward(stamp: Stamp, inode: InodeId) = WRITE;
         put_user(user: &User) = WRITE + of_user(user);
         remove_user(name: &str) = WRITE;
         put_request(id: &RequestId, request: &RequestRecord) = 2 * WRITE;

@@ -11,6 +11,8 @@ use minfs_proto::refusals;
 use super::allocations::{abandon_refused, open_runs, requested_size};
 use super::buckets::versioning_at;
 use super::command::{Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome, Refusal, Target};
+use super::inodes::{Revision, check_other_names, spread};
+use super::names::unlinked;
 use super::namespace::set_attributes_of;
 use super::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
 use super::pieces::runs_of_file;
@@ -19,7 +21,7 @@ use super::quotas::{Claim, check_claim, release};
 use super::replicas::{discard_open_writes, discard_run};
 use super::state::{
     Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, Origin, Piece, Right,
-    Role, Stamp, UsedRun, WITH_LIMITS, WriteState,
+    Role, Stamp, Time, UsedRun, WITH_LIMITS, WITH_MOUNTS, WriteState,
 };
 use super::tables::{ReadTables, Tables};
 use super::thinning::is_unseen;
@@ -85,6 +87,14 @@ pub(super) fn finalize<T: Tables>(
     if let Err(refusal) = check_growth(tables, &place, size, successor, Claim::of(ended.iter()))? {
         abandon_refused(tables, cause.now_ms, ended.map(|used| used.run.first).as_slice())?;
         return Ok(Err(refusal));
+    }
+    if let Some(old) = old.filter(|old| old.inode == inode) {
+        allowed!(check_other_names(
+            tables,
+            (place.directory, &place.name),
+            old,
+            size
+        )?);
     }
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
     let first = match ended {
@@ -180,15 +190,19 @@ pub(super) fn next_version(
     let mut entry = Entry {
         inode,
         since: cause.stamp,
-        mtime_ms: change.mtime_ms.unwrap_or(cause.now_ms),
+        mtime_ms: 0,
         size,
         attributes: match old {
-            Some(old) => old.attributes.clone(),
+            Some(old) => Attributes {
+                special: None,
+                ..old.attributes.clone()
+            },
             None => Attributes::new_for(&kind).owned_by(cause.access.owner()),
         },
         kind,
         origin: Origin::default(),
     };
+    entry.set_mtime(change.mtime_ms.map_or(cause.time, Time::of_ms));
     set_attributes_of(&mut entry, change)?;
     Ok(entry)
 }
@@ -340,6 +354,24 @@ pub(super) fn put_version<T: Tables>(
     let growth = growth(old.as_ref(), entry.size);
     let mut still_open = Vec::new();
     if let Some(mut old) = old {
+        let has_mounts = tables.counters()?.format >= WITH_MOUNTS;
+        let revision = match successor {
+            Successor::New(_) => Revision::Content { amends: false },
+            Successor::Rewritten => Revision::Rewrite,
+            Successor::Modified => Revision::Attributes,
+        };
+        // A program that has the file open must not notice a rewrite.
+        let ctime = (has_mounts && revision == Revision::Rewrite).then(|| old.ctime());
+        if ctime.is_some() {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            old = old.without_open_writes();
+            entry.inode = old.inode;
+            entry.set_mtime(old.mtime());
+        }
+        match old.inode == entry.inode {
+            true => spread(tables, cause, (directory, &name), &entry, revision)?,
+            false => unlinked(tables, cause, (directory, &name), &old)?,
+        }
         if old.inode == entry.inode
             && let EntryKind::File { open, .. } = &mut old.kind
         {
@@ -348,6 +380,7 @@ pub(super) fn put_version<T: Tables>(
             still_open.retain(|open| Some(*open) != ended);
         }
         entry.origin = give_way(tables, cause, (directory, &name), old, successor)?;
+        entry.origin.ctime = ctime;
     }
     if let EntryKind::File { open, .. } = &mut entry.kind {
         *open = still_open;
@@ -356,7 +389,7 @@ pub(super) fn put_version<T: Tables>(
         Successor::New(change) => store(tables, cause, (directory, &name), &mut entry, change)?,
         Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
     }
-    add_totals(tables, directory, growth, Some(cause.now_ms))
+    add_totals(tables, directory, growth, Some(cause.time))
 }
 
 /// Moves the old version of a file to the past. Returns the origin of the new one.

@@ -9,6 +9,9 @@ use minfs_proto::v1::operation::Operation;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::mounts::{
+    conflict_from_proto, conflict_to_proto, session_group_from_proto, session_group_to_proto,
+};
 use super::users::{subject_from_proto, subject_to_proto};
 use super::{
     DecodeError, OLDEST_FORMAT, invalid, mode_from_proto, mode_to_proto, operation_from_proto,
@@ -17,10 +20,10 @@ use super::{
 };
 use crate::domain::access::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, Op, Orphan, Outcome, Part, Refusal, RefusalKind,
-    RequestId, Subject, UpkeepOp, UserChange,
+    Applied, Caller, ClientOp, Command, Credential, Group, NewKind, Op, Orphan, Outcome, Part, Refusal,
+    RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
-use crate::domain::state::{Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::state::{SessionId, Stamp, WITH_LIMITS, WITH_MOUNTS, WITH_VERSIONS};
 use crate::domain::tables::ExpiryKey;
 
 /// Since this format, commands and records have the CRC-32C of a file's content, files can get more or fewer replicas, and
@@ -57,6 +60,7 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
             operations: ops.iter().map(operation_to_proto).collect(),
             atomic: *atomic,
         }),
+        Op::Session(group) => pb::command::Op::Session(session_group_to_proto(group)),
         Op::Upkeep(op) => upkeep_op_to_proto(op),
         Op::User(op) => pb::command::Op::ChangeUser(user_op_to_proto(op)),
     }
@@ -81,6 +85,7 @@ fn format_of_op(op: &Op) -> u32 {
         Op::Upkeep(
             UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. },
         ) => WITH_LIMITS,
+        Op::Session(_) | Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
         Op::Upkeep(
             UpkeepOp::AbandonWrites { .. }
@@ -130,6 +135,11 @@ fn is_of_version(part: &Part) -> bool {
 
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
+        ClientOp::Create {
+            kind: NewKind::Special(_),
+            ..
+        } => WITH_MOUNTS,
         ClientOp::Abandon { .. } => WITH_LIMITS,
         ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
             WITH_VERSIONS
@@ -149,14 +159,15 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
 }
 
 /// A digest of what a client asks for. Repeats of a request have the same digest. Two different requests have the same
-/// one with a probability of 1 in 2^64. Never 0, except for upkeep, which clients do not repeat.
+/// one with a probability of 1 in 2^64. Never 0, except for upkeep, which clients do not repeat, and for the
+/// requests of sessions, which have numbers.
 ///
 /// It is the XXH3-64 of the encoded operations. The leader's plans and encrypted secrets are left out, because they differ
 /// at every attempt, and the CRC-32C and `before`, because old members do not see them. The replicated state stores the digest, so
 /// it must not change.
 pub fn digest(op: &Op) -> u64 {
     let mut bytes = match op {
-        Op::Upkeep(_) => return 0,
+        Op::Upkeep(_) | Op::Session(_) => return 0,
         Op::Group(group) => vec![1 + u8::from(group.atomic)],
         Op::Client(_) => vec![0],
         Op::User(op) => {
@@ -176,6 +187,8 @@ pub fn digest(op: &Op) -> u64 {
                 // Its hash is as good, and the content is not copied.
                 put.content = xxh3_64(&put.content).to_be_bytes().to_vec().into();
             }
+            Some(Operation::Stage(stage)) => stage.plan = None,
+            Some(Operation::Write(write)) => write.plan = None,
             Some(Operation::Finalize(finalize)) => finalize.crc32c = None,
             Some(Operation::Compose(compose)) => compose.crc32c = None,
             _ => (),
@@ -267,6 +280,10 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             user: user.clone(),
             id: id.clone(),
             sealed: sealed.clone(),
+        }),
+        UpkeepOp::TidySessions { ended, through } => P::TidySessions(pb::TidySessions {
+            ended: ended.iter().map(|session| session.0).collect(),
+            through: through.0,
         }),
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
@@ -372,6 +389,11 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::ResealKey(pb::ResealKey { user, id, sealed }) => {
             Op::Upkeep(UpkeepOp::ResealKey { user, id, sealed })
         }
+        P::Session(request) => Op::Session(session_group_from_proto(request)?),
+        P::TidySessions(c) => Op::Upkeep(UpkeepOp::TidySessions {
+            ended: c.ended.into_iter().map(SessionId).collect(),
+            through: Stamp(c.through),
+        }),
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
@@ -392,6 +414,16 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
             blocks: Some(run_to_proto(blocks)),
         }),
         Ok(Outcome::Finalized { since }) => P::Finalized(since.0),
+        Ok(Outcome::Written {
+            since,
+            size,
+            replaced,
+        }) => P::Written(v1::Written {
+            version: since.0,
+            size: *size,
+            replaced: replaced.0,
+        }),
+        Ok(Outcome::LockConflict { session, lock }) => P::LockConflict(conflict_to_proto(*session, lock)),
         Ok(Outcome::Changed) => P::Changed(done),
         Ok(Outcome::Postponed) => P::Postponed(done),
         Ok(Outcome::Unfinished) => P::Unfinished(done),
@@ -443,6 +475,15 @@ pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> 
                 })
             }
             P::Finalized(since) => Ok(Outcome::Finalized { since: Stamp(since) }),
+            P::Written(o) => Ok(Outcome::Written {
+                since: Stamp(o.version),
+                size: o.size,
+                replaced: Stamp(o.replaced),
+            }),
+            P::LockConflict(o) => Ok(Outcome::LockConflict {
+                session: SessionId(o.session),
+                lock: conflict_from_proto(o),
+            }),
             P::Changed(_) => Ok(Outcome::Changed),
             P::Postponed(_) => Ok(Outcome::Postponed),
             P::Unfinished(_) => Ok(Outcome::Unfinished),

@@ -12,9 +12,13 @@ use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation as P;
 
+use super::mounts::{
+    create_special_from_proto, handle_from_proto, handle_to_proto, lock_from_proto, mount_op_to_proto,
+    set_inode_from_proto, special_to_proto, write_from_proto, write_to_proto,
+};
 use super::{DecodeError, invalid};
 use crate::domain::command::{
-    AllocationPlan, AttributeChange, ClientOp, Condition, NewKind, Part, Replace, Target,
+    AllocationPlan, AttributeChange, ClientOp, Condition, MountOp, NewKind, Part, Replace, Target,
 };
 use crate::domain::state::{Checksums, Quota, Stamp};
 
@@ -32,19 +36,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             target: at,
             kind,
             attributes,
-        } => {
-            let (kind, link_to) = match kind {
-                NewKind::File => (v1::Kind::File, String::new()),
-                NewKind::Directory => (v1::Kind::Directory, String::new()),
-                NewKind::Symlink(to) => (v1::Kind::Symlink, to.clone()),
-            };
-            P::Create(v1::Create {
-                target: target(at),
-                kind: kind.into(),
-                link_to,
-                attributes: attributes_to_proto(attributes),
-            })
-        }
+        } => create_to_proto(at, kind, attributes),
         ClientOp::Delete {
             target: at,
             recursive,
@@ -206,6 +198,13 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             id: id.clone(),
             expired: *expired,
         }),
+        ClientOp::Stage { file, size, plan } => P::Stage(v1::Stage {
+            file: handle_to_proto(file),
+            size: *size,
+            plan: plan.as_ref().map(plan_to_proto),
+        }),
+        ClientOp::Write(write) => P::Write(write_to_proto(write)),
+        ClientOp::Mount(op) => mount_op_to_proto(op),
     };
     v1::Operation {
         operation: Some(operation),
@@ -311,6 +310,23 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             },
             expired: delete.expired,
         },
+        P::CreateSpecial(create) => create_special_from_proto(create)?,
+        P::Stage(stage) => ClientOp::Stage {
+            file: handle_from_proto(stage.file)?,
+            size: stage.size,
+            plan: stage.plan.map(plan_from_proto),
+        },
+        P::Write(write) => ClientOp::Write(Box::new(write_from_proto(write)?)),
+        P::OpenSession(_) => ClientOp::Mount(MountOp::OpenSession),
+        P::CloseSession(_) => ClientOp::Mount(MountOp::CloseSession),
+        P::Link(link) => ClientOp::Mount(MountOp::Link {
+            file: handle_from_proto(link.file)?,
+            to: target_from_proto(link.to)?,
+        }),
+        P::SetInode(set) => ClientOp::Mount(set_inode_from_proto(set)?),
+        P::Pin(pin) => ClientOp::Mount(MountOp::Pin(handle_from_proto(pin.file)?)),
+        P::Unpin(unpin) => ClientOp::Mount(MountOp::Unpin(InodeId(unpin.inode))),
+        P::Lock(lock) => ClientOp::Mount(lock_from_proto(lock)?),
     })
 }
 
@@ -325,6 +341,30 @@ pub fn key_from_proto(key: String) -> Result<String, DecodeError> {
             "a key has 1 to {MAX_KEY_BYTES} bytes, and no NUL"
         ))),
     }
+}
+
+fn create_to_proto(target: &Target, kind: &NewKind, attributes: &AttributeChange) -> P {
+    let (target, attributes) = (Some(target_to_proto(target)), attributes_to_proto(attributes));
+    let (kind, link_to) = match kind {
+        NewKind::File => (v1::Kind::File, String::new()),
+        NewKind::Directory => (v1::Kind::Directory, String::new()),
+        NewKind::Symlink(to) => (v1::Kind::Symlink, to.clone()),
+        NewKind::Special(special) => {
+            let (special, device) = special_to_proto(Some(*special));
+            return P::CreateSpecial(v1::CreateSpecial {
+                target,
+                special: special.into(),
+                device,
+                attributes,
+            });
+        }
+    };
+    P::Create(v1::Create {
+        target,
+        kind: kind.into(),
+        link_to,
+        attributes,
+    })
 }
 
 fn create_from_proto(create: v1::Create) -> Result<ClientOp, DecodeError> {
@@ -350,7 +390,7 @@ fn create_from_proto(create: v1::Create) -> Result<ClientOp, DecodeError> {
     })
 }
 
-fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
+pub(super) fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
     v1::AllocationPlan {
         block_size: plan.block_size,
         replication: plan.replication,
@@ -358,7 +398,7 @@ fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
     }
 }
 
-fn plan_from_proto(plan: v1::AllocationPlan) -> AllocationPlan {
+pub(super) fn plan_from_proto(plan: v1::AllocationPlan) -> AllocationPlan {
     AllocationPlan {
         block_size: plan.block_size,
         replication: plan.replication,
@@ -509,7 +549,7 @@ fn snapshot_name(name: String) -> Result<String, DecodeError> {
     Ok(name)
 }
 
-fn target_to_proto(target: &Target) -> v1::Target {
+pub(super) fn target_to_proto(target: &Target) -> v1::Target {
     v1::Target {
         directory: match target.directory {
             InodeId::ROOT => 0,
@@ -555,7 +595,7 @@ pub fn moment_from_proto(at: u64) -> Stamp {
 }
 
 /// `None` when nothing changes: most files have no attributes of their own.
-fn attributes_to_proto(change: &AttributeChange) -> Option<v1::AttributeChange> {
+pub(super) fn attributes_to_proto(change: &AttributeChange) -> Option<v1::AttributeChange> {
     let mut message = v1::AttributeChange {
         mode: change.mode,
         uid: change.uid,
@@ -572,7 +612,9 @@ fn attributes_to_proto(change: &AttributeChange) -> Option<v1::AttributeChange> 
     (!change.is_empty()).then_some(message)
 }
 
-fn attributes_from_proto(message: Option<v1::AttributeChange>) -> Result<AttributeChange, DecodeError> {
+pub(super) fn attributes_from_proto(
+    message: Option<v1::AttributeChange>,
+) -> Result<AttributeChange, DecodeError> {
     let Some(message) = message else {
         return Ok(AttributeChange::default());
     };

@@ -25,12 +25,18 @@ pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), Status> {
     let is = |request: TypeId| message.len() > SMALL && TypeId::of::<M>() == request;
     if is(TypeId::of::<v1::ChangeRequest>()) {
         check_count(message, 1, "operations")?;
-        check_fields(message)?;
+        check_fields(values(message, 1))?;
+    } else if is(TypeId::of::<v1::SessionRequest>()) {
+        check_count(message, 3, "steps")?;
+        check_fields(values(message, 3).flat_map(|step| values(step, 1)))?;
     } else if is(TypeId::of::<v1::LocateEachRequest>()) {
         check_count(message, 1, "files")?;
     } else if is(TypeId::of::<v1::Block>()) {
         check_count(message, 2, "locations")?;
         check_count(message, 8, "locations")?;
+        if values(message, 9).next().is_some() {
+            return Err(Status::invalid_argument("a request has no extents"));
+        }
     } else if is(TypeId::of::<blocks::WriteRequest>()) {
         check_count(message, 1, "blocks")?;
         check_locations(message)?;
@@ -63,20 +69,17 @@ fn check_locations(request: &[u8]) -> Result<(), Status> {
     }
 }
 
-fn check_fields(request: &[u8]) -> Result<(), Status> {
-    let operations = fields(request).filter(|field| field.0 == 1);
-    let mut all = operations
-        .flat_map(|(_, operation)| fields(operation))
-        .flat_map(|(kind, operation)| {
-            fields(operation).flat_map(move |(tag, value)| {
-                let attributes = if Some(tag) == attributes_in(kind) {
-                    value
-                } else {
-                    &[]
-                };
-                std::iter::once(()).chain(fields(attributes).map(drop))
-            })
-        });
+fn check_fields<'m>(operations: impl Iterator<Item = &'m [u8]>) -> Result<(), Status> {
+    let mut all = operations.flat_map(fields).flat_map(|(kind, operation)| {
+        fields(operation).flat_map(move |(tag, value)| {
+            let attributes = if Some(tag) == attributes_in(kind) {
+                value
+            } else {
+                &[]
+            };
+            std::iter::once(()).chain(fields(attributes).map(drop))
+        })
+    });
     match all.nth(MAX_FIELDS) {
         None => Ok(()),
         Some(()) => Err(Status::invalid_argument(format!(
@@ -88,12 +91,17 @@ fn check_fields(request: &[u8]) -> Result<(), Status> {
 /// The number of the field `attributes` in the operation that is this field of `Operation`.
 fn attributes_in(operation: u32) -> Option<u32> {
     match operation {
-        1 | 12 => Some(4), // create, compose
-        4 => Some(2),      // set_attributes
-        11 => Some(6),     // finalize
-        16 => Some(5),     // put
+        1 | 12 | 24 => Some(4), // create, compose, create_special
+        4 | 26 => Some(2),      // set_attributes, set_inode
+        11 => Some(6),          // finalize
+        16 => Some(5),          // put
         _ => None,
     }
+}
+
+/// The bytes of each field with this number.
+fn values(message: &[u8], tag: u32) -> impl Iterator<Item = &[u8]> {
+    fields(message).filter_map(move |(found, value)| (found == tag).then_some(value))
 }
 
 /// The number of each field, and its bytes if it has a length.

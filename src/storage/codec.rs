@@ -13,9 +13,11 @@ use crate::domain::state::{
 use crate::domain::tables::RequestRecord;
 use crate::encoding;
 
+mod mounts;
 mod names;
 mod users;
 
+pub use mounts::{decode_hold, decode_names, decode_session, encode_hold, encode_names, encode_session};
 pub use names::{
     FileSummary, Listed, decode_directory, decode_entry, decode_listed, decode_past, encode_directory,
     encode_entry, encode_past,
@@ -153,6 +155,9 @@ struct CountersRecord {
     uncounted_from: u64,
     #[prost(fixed64, tag = "16")]
     latest_horizon: u64,
+    /// Since format 13.
+    #[prost(uint64, tag = "17")]
+    sessions: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -399,6 +404,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         adoption,
         uncounted_from,
         latest_horizon,
+        sessions,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -417,6 +423,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         adoption_last: adoption.last.0,
         uncounted_from: uncounted_from.map_or(0, |inode| inode.0),
         latest_horizon: latest_horizon.0,
+        sessions,
     })
 }
 
@@ -438,6 +445,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         adoption_last,
         uncounted_from,
         latest_horizon,
+        sessions,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -458,6 +466,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         },
         uncounted_from: (uncounted_from != 0).then_some(InodeId(uncounted_from)),
         latest_horizon: Stamp(latest_horizon),
+        sessions,
     })
 }
 

@@ -111,6 +111,7 @@ impl Files {
             target: target(path),
             at,
             keep_link: true,
+            inode: 0,
         };
         let answer = self.0.stat(request).await;
         answer

@@ -42,6 +42,8 @@ about! {
     dfs::HeartbeatRequest: it => it.data_server_id.clone();
     // Its operations are recorded one by one.
     v1::ChangeRequest: _it => String::new();
+    v1::SessionRequest: _it => String::new();
+    v1::RenewSessionRequest: it => format!("session {}", it.session);
     v1::StatRequest: it => path_of(it.target.as_ref());
     v1::ListRequest: it => path_of(it.target.as_ref());
     v1::ListObjectsRequest: it => path_of(it.target.as_ref());

@@ -268,6 +268,11 @@ impl Call {
         self.metadata.contains_key(metadata::PAGED)
     }
 
+    /// Whether the client needs a linearizable read, whatever the setting `reads` says.
+    pub fn is_linearizable(&self) -> bool {
+        self.metadata.contains_key(metadata::LINEARIZABLE)
+    }
+
     /// Whether another MetaServer forwarded it.
     pub fn is_forwarded(&self) -> bool {
         self.metadata.contains_key(metadata::FORWARDED)

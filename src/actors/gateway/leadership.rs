@@ -76,6 +76,25 @@ impl Leadership {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
+        let client =
+            |channel| MetaServerServiceClient::new(channel).max_decoding_message_size(MAX_FORWARDED_BYTES);
+        self.forward_on(call, leader, message, |channel, request| {
+            rpc(client(channel), request)
+        })
+        .await
+    }
+
+    /// The same for any service.
+    pub async fn forward_on<T, R, F>(
+        &self,
+        call: &Call,
+        leader: Leader,
+        message: T,
+        rpc: impl FnOnce(Channel, Request<T>) -> F,
+    ) -> Result<R, Failure>
+    where
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
         let Some(request) = self.request(call, message) else {
             return Err(Refusal::permission_denied("this call is not for DataServers").into());
         };
@@ -83,9 +102,8 @@ impl Leadership {
             Ok(channel) => channel,
             Err(error) => return Err(unreachable(leader, error.to_string())),
         };
-        let client = MetaServerServiceClient::new(channel).max_decoding_message_size(MAX_FORWARDED_BYTES);
         let _waiting = call.waits.begin(Wait::Leader);
-        let answer = rpc(client, request);
+        let answer = rpc(channel, request);
         match timeout_at(call.deadline.for_service().into(), answer).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             // The answer is too large to pass on. The client can ask the leader itself.

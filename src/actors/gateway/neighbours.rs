@@ -20,9 +20,12 @@ use crate::actors::raft_node::membership::requests::{MemberRequest, MembershipRe
 use crate::actors::raft_node::messages::{
     AwaitLeader, AwaitRead, GetStatus, LeadershipChanged, NodeStatus, Propose, ProposeError,
 };
-use crate::actors::scheduler::messages::{AllowMassDelete, GetUpkeepStatus, UpkeepStatus};
+use crate::actors::scheduler::messages::{
+    AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
+};
 use crate::actors::store::CopyAtSnapshot;
 use crate::domain::command::{Op, Outcome};
+use crate::domain::state::SessionId;
 use crate::raft::types::Node;
 use crate::storage::tables::StateView;
 
@@ -96,7 +99,13 @@ impl RaftNodeClient {
 
     /// Waits until a read transaction sees everything that was acknowledged before this call.
     pub(super) async fn await_read(&self, call: &Call) -> Result<(), Failure> {
+        self.await_confirmed(call, call.is_linearizable()).await
+    }
+
+    /// The same. `is_linearizable`: also if the setting `reads` allows stale ones.
+    pub(super) async fn await_confirmed(&self, call: &Call, is_linearizable: bool) -> Result<(), Failure> {
         let question = AwaitRead {
+            is_linearizable,
             deadline: call.deadline.for_actors(),
         };
         let _waiting = call.waits.begin(Wait::ReadPermit);
@@ -273,6 +282,8 @@ impl RegistryClient {
 pub struct SchedulerClient {
     get_status: Recipient<GetUpkeepStatus>,
     allow_mass_delete: Recipient<AllowMassDelete>,
+    renewed: Recipient<SessionRenewed>,
+    lock_wanted: Recipient<LockWanted>,
 }
 
 impl SchedulerClient {
@@ -281,12 +292,34 @@ impl SchedulerClient {
     /// A client of this actor.
     pub fn new<A>(actor: &Addr<A>) -> Self
     where
-        A: Actor<Context = Context<A>> + Handler<GetUpkeepStatus> + Handler<AllowMassDelete>,
+        A: Actor<Context = Context<A>>
+            + Handler<GetUpkeepStatus>
+            + Handler<AllowMassDelete>
+            + Handler<SessionRenewed>
+            + Handler<LockWanted>,
     {
         SchedulerClient {
             get_status: actor.clone().recipient(),
             allow_mass_delete: actor.clone().recipient(),
+            renewed: actor.clone().recipient(),
+            lock_wanted: actor.clone().recipient(),
         }
+    }
+
+    /// Says that a session is alive.
+    pub(super) async fn renew(&self, call: &Call, renewed: SessionRenewed) -> Result<(), Failure> {
+        Ok(ask(Self::NAME, &self.renewed, renewed, &call.deadline).await?)
+    }
+
+    /// Says that a lock of `holder` is in the way. Returns whether that session has been ended.
+    pub(super) async fn want_lock(&self, call: &Call, holder: SessionId) -> Result<bool, Failure> {
+        Ok(ask(
+            Self::NAME,
+            &self.lock_wanted,
+            LockWanted { holder },
+            &call.deadline,
+        )
+        .await?)
     }
 
     /// What the last passes found.

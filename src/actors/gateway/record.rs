@@ -8,7 +8,7 @@ use minfs_proto::ids::InodeId;
 
 use super::scanner::MEDIUM;
 use crate::domain::access::real_path;
-use crate::domain::command::{Applied, ClientOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
+use crate::domain::command::{Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
 use crate::storage::StateReader;
 use crate::storage::tables::meter::ReadBudget;
 
@@ -66,7 +66,10 @@ pub(super) fn write_changes(
             continue;
         }
         // These change no file.
-        if !["allocate", "abandon", "require"].contains(&deed.operation.as_str()) || outcome != DONE {
+        if !["allocate", "stage", "abandon", "require", "pin", "unpin", "lock"]
+            .contains(&deed.operation.as_str())
+            || outcome != DONE
+        {
             recorder.write(author, deed, &outcome);
         }
     }
@@ -164,6 +167,15 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::Finalize { target, .. } => ("finalize", path(target), None),
         ClientOp::Put { target, .. } => ("put", path(target), None),
         ClientOp::Compose { target, .. } => ("compose", path(target), None),
+        ClientOp::Stage { file, .. } => ("stage", path(&file.target), None),
+        ClientOp::Write(write) => ("write", path(&write.file.target), None),
+        ClientOp::Mount(MountOp::OpenSession) => ("open_session", String::new(), None),
+        ClientOp::Mount(MountOp::CloseSession) => ("close_session", String::new(), None),
+        ClientOp::Mount(MountOp::Link { file, to }) => ("link", path(&file.target), Some(to)),
+        ClientOp::Mount(MountOp::SetInode { file, .. }) => ("set_attributes", path(&file.target), None),
+        ClientOp::Mount(MountOp::Pin(file)) => ("pin", path(&file.target), None),
+        ClientOp::Mount(MountOp::Unpin(inode)) => ("unpin", format!("inode {inode}"), None),
+        ClientOp::Mount(MountOp::Lock { file, .. }) => ("lock", path(&file.target), None),
     };
     Deed {
         operation: operation.to_owned(),

@@ -61,6 +61,10 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::StatVersion => Rule::Read,
         // The old ticket shows what is allowed.
         Rpc::RenewTicket => Rule::Read,
+        Rpc::ChangeInSession => Rule::Change,
+        // The session must be the user's own.
+        Rpc::RenewSession => Rule::User,
+        Rpc::LocatePatched => Rule::DataServer,
         Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,
         Rpc::ChangeUser | Rpc::AddKey => Rule::Change,
         Rpc::GetKey => Rule::Gateway,

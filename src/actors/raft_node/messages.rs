@@ -109,6 +109,8 @@ pub enum ProposeError {
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<(), ReadError>")]
 pub struct AwaitRead {
+    /// It waits also if the setting `reads` allows stale reads.
+    pub is_linearizable: bool,
     /// When the caller stops waiting.
     pub deadline: Instant,
 }

@@ -284,8 +284,15 @@ impl Handler<Propose> for RaftNodeActor {
 impl Handler<AwaitRead> for RaftNodeActor {
     type Result = ResponseFuture<Result<(), ReadError>>;
 
-    fn handle(&mut self, AwaitRead { deadline }: AwaitRead, ctx: &mut Self::Context) -> Self::Result {
-        if self.settings.reads == ReadMode::Local {
+    fn handle(
+        &mut self,
+        AwaitRead {
+            deadline,
+            is_linearizable,
+        }: AwaitRead,
+        ctx: &mut Self::Context,
+    ) -> Self::Result {
+        if self.settings.reads == ReadMode::Local && !is_linearizable {
             return Box::pin(std::future::ready(Ok(())));
         }
         let index = self.get_read_index(deadline, false, ctx);

@@ -45,7 +45,7 @@ fn expected_outcome(command: &Command) -> Option<Outcome> {
         Op::Client(ClientOp::Finalize { .. }) => Some(Outcome::Finalized {
             since: Stamp::default(),
         }),
-        Op::Client(_) | Op::User(_) | Op::Group(_) | Op::Upkeep(_) => None,
+        Op::Client(_) | Op::User(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) => None,
     }
 }
 

@@ -217,6 +217,7 @@ impl Fixture {
 
     fn read(&self, within: Duration) -> LocalBoxFuture<'static, Result<(), ReadError>> {
         let answer = self.node.send(AwaitRead {
+            is_linearizable: false,
             deadline: Instant::now() + within,
         });
         let (tx, rx) = oneshot::channel();

@@ -9,6 +9,7 @@ use minfs_proto::ids::ServerId;
 use crate::domain::balance::ServerUse;
 use crate::domain::fsck::FsckCounts;
 use crate::domain::gc::{GcCounts, UnrecordedBlocks};
+use crate::domain::state::{SessionId, Stamp};
 
 /// It is time to check the health of the DataServers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
@@ -86,3 +87,21 @@ pub struct GcSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "u64")]
 pub struct AllowMassDelete;
+
+/// The client of a session is alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "()")]
+pub struct SessionRenewed {
+    /// The session.
+    pub session: SessionId,
+    /// It has pinned each file that it found before this stamp and still needs.
+    pub acknowledged: Stamp,
+}
+
+/// A lock is in somebody's way. The answer is whether its session was silent, and has been ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "bool")]
+pub struct LockWanted {
+    /// The session that has the lock.
+    pub holder: SessionId,
+}

@@ -5,6 +5,7 @@
 //! | this file | tells `data_servers` to check the health of the DataServers |
 //! | `reclaim`, `heavy_past` | let the past expire, and free its records |
 //! | `quotas` | reviews the open writes below quotas |
+//! | `sessions` | ends silent sessions, and the forwards that nobody needs |
 //! | `fsck`, `gc` | run the passes of FSCK and of garbage collection |
 //! | `abandoned` | deletes the blocks of abandoned writes between these passes |
 //!
@@ -28,6 +29,7 @@ mod passes;
 mod proposals;
 mod quotas;
 mod reclaim;
+mod sessions;
 #[cfg(test)]
 mod tests;
 
@@ -46,6 +48,7 @@ use self::messages::{
 use self::passes::PassSources;
 use self::quotas::ReviewState;
 use self::reclaim::ReclaimState;
+use self::sessions::SessionsState;
 use super::data_servers::messages::{CheckHealth, GetDataServerReports, RemoveGarbage, RepairReplicas};
 use super::notify_every;
 use super::proposer::Proposer;
@@ -113,6 +116,7 @@ pub struct SchedulerActor {
     leadership: LeadershipChanged,
     reclaiming: ReclaimState,
     review: ReviewState,
+    sessions: SessionsState,
     fsck: FsckState,
     gc: GcState,
     abandoned: AbandonedState,
@@ -137,6 +141,7 @@ impl SchedulerActor {
             leadership: LeadershipChanged::UNKNOWN,
             reclaiming: ReclaimState::default(),
             review: ReviewState::default(),
+            sessions: SessionsState::default(),
             fsck: FsckState::default(),
             gc: GcState::default(),
             abandoned: AbandonedState::default(),
@@ -216,6 +221,7 @@ impl Handler<LeadershipChanged> for SchedulerActor {
             self.fsck.reset();
             self.gc.reset();
             self.reclaiming.reset();
+            self.sessions.reset();
         }
         if !led {
             self.begin_reclaiming(ctx);

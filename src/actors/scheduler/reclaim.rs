@@ -276,5 +276,6 @@ impl Handler<ReclaimDue> for SchedulerActor {
     fn handle(&mut self, _: ReclaimDue, ctx: &mut Context<Self>) {
         self.begin_reclaiming(ctx);
         self.begin_review(ctx);
+        self.poll_sessions(ctx);
     }
 }

@@ -5,7 +5,7 @@ use minfs_proto::path::InvalidPath;
 use minfs_proto::v1;
 use tonic::Code;
 
-use crate::domain::state::{BlockRun, Stamp};
+use crate::domain::state::{BlockRun, Lock, SessionId, Stamp};
 
 /// What a command did.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,6 +45,22 @@ pub enum Outcome {
     Finalized {
         /// Its version: since when it stands.
         since: Stamp,
+    },
+    /// Bytes of the file are changed.
+    Written {
+        /// Its version: since when it stands.
+        since: Stamp,
+        /// Its size in bytes.
+        size: u64,
+        /// The version before.
+        replaced: Stamp,
+    },
+    /// Nothing was changed, because another lock is in the way.
+    LockConflict {
+        /// The session that has it.
+        session: SessionId,
+        /// The lock, without its owner and kind.
+        lock: Lock,
     },
     /// The blocks of abandoned writes were freed.
     WritesAbandoned {

@@ -6,8 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
-use super::Target;
-use crate::domain::state::{Checksums, Quota, Stamp};
+use super::{Handle, MountOp, Target, Write};
+use crate::domain::state::{Checksums, Quota, Special, Stamp};
 
 /// A change that a client asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -203,6 +203,19 @@ pub enum ClientOp {
         /// A lifecycle rule asks for it: the present object must not change, and the content stays in the past.
         expired: bool,
     },
+    /// Allocates blocks for bytes that a [`ClientOp::Write`] of the file will name.
+    Stage {
+        /// The file.
+        file: Handle,
+        /// The bytes; more than 0.
+        size: u64,
+        /// The leader fills it in.
+        plan: Option<AllocationPlan>,
+    },
+    /// Changes bytes of a file in place.
+    Write(Box<Write>),
+    /// Changes a session, or a file that is named by its inode.
+    Mount(MountOp),
 }
 
 /// The most replicas that a block can have.
@@ -241,6 +254,8 @@ pub enum NewKind {
     Directory,
     /// A symbolic link that points to this path.
     Symlink(String),
+    /// A device, FIFO or socket.
+    Special(Special),
 }
 
 /// What [`ClientOp::Rename`] does with something that has the new name already.
@@ -293,7 +308,7 @@ pub struct AllocationPlan {
 }
 
 impl Target {
-    fn size_hint(&self) -> usize {
+    pub(super) fn size_hint(&self) -> usize {
         self.path.as_str().len()
     }
 }
@@ -304,7 +319,7 @@ impl AttributeChange {
         *self == AttributeChange::default()
     }
 
-    fn size_hint(&self) -> usize {
+    pub(super) fn size_hint(&self) -> usize {
         let extended = self.extended.iter();
         extended
             .map(|(name, value)| 8 + name.len() + value.as_ref().map_or(0, Vec::len))
@@ -322,7 +337,10 @@ impl ClientOp {
             | ClientOp::Compose { .. }
             | ClientOp::Put { .. }
             | ClientOp::MoveInside { .. }
+            | ClientOp::Stage { .. }
             | ClientOp::CreateSnapshot { .. } => true,
+            ClientOp::Write(write) => !write.ranges.is_empty(),
+            ClientOp::Mount(op) => op.grows_state(),
             ClientOp::Delete { .. }
             | ClientOp::DeleteForever { .. }
             | ClientOp::ForgetChange { .. }
@@ -342,6 +360,11 @@ impl ClientOp {
     pub(in crate::domain) fn size_hint(&self) -> usize {
         match self {
             ClientOp::Abandon { .. } => 0,
+            ClientOp::Stage { file, plan, .. } => {
+                file.target.size_hint() + plan.as_ref().map_or(0, |plan| 5 * plan.servers.len())
+            }
+            ClientOp::Write(write) => write.size_hint(),
+            ClientOp::Mount(op) => op.size_hint(),
             ClientOp::Create {
                 target,
                 kind,
@@ -349,7 +372,7 @@ impl ClientOp {
             } => {
                 let link = match kind {
                     NewKind::Symlink(to) => to.len(),
-                    NewKind::File | NewKind::Directory => 0,
+                    NewKind::File | NewKind::Directory | NewKind::Special(_) => 0,
                 };
                 target.size_hint() + link + attributes.size_hint()
             }

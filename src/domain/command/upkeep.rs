@@ -2,7 +2,7 @@
 
 use minfs_proto::ids::{BlockId, ServerId};
 
-use crate::domain::state::{ServerMode, ServerStatus, Stamp};
+use crate::domain::state::{ServerMode, ServerStatus, SessionId, Stamp};
 use crate::domain::tables::ExpiryKey;
 
 /// A change that keeps the cluster in order.
@@ -125,6 +125,13 @@ pub enum UpkeepOp {
         /// How many numbers of inodes and of blocks are skipped.
         skip: u64,
     },
+    /// Ends sessions, and clears a part of what they have held and of the forwards that nobody needs.
+    TidySessions {
+        /// These are silent, or have ended already.
+        ended: Vec<SessionId>,
+        /// All sessions have acknowledged the changes up to here.
+        through: Stamp,
+    },
     /// All members can read this format of commands and records now.
     RaiseFormat {
         /// Its number.
@@ -151,6 +158,7 @@ impl UpkeepOp {
             | UpkeepOp::AbandonWrites { runs }
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
             UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
+            UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()

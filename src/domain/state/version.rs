@@ -3,7 +3,7 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::MARKED;
 
-use super::{Attributes, Change, Entry, EntryKind, PastEntry, Stamp};
+use super::{Attributes, Change, Entry, EntryKind, PastEntry, Stamp, Time, Writer};
 
 /// The first format in which versions of objects stay, and in which the past knows what it has thinned out.
 pub const WITH_VERSIONS: u32 = 11;
@@ -17,6 +17,10 @@ pub struct Origin {
     pub has_id: bool,
     /// From here until `since` other versions stood, which were thinned out. Reads of that time get this one.
     pub stands_in_from: Option<Stamp>,
+    /// When a mount made it, by that one's clock. `None`: at `since`.
+    pub ctime: Option<Time>,
+    /// The session that has written this content.
+    pub writer: Option<Writer>,
 }
 
 impl Entry {
@@ -49,7 +53,7 @@ impl Entry {
         Origin {
             stored: Some(self.stored()),
             has_id: self.origin.has_id,
-            stands_in_from: None,
+            ..Origin::default()
         }
     }
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use minfs_proto::ids::{BlockId, InodeId};
 use prost::Message;
 
+use super::mounts::TimeRecord;
 use super::{USUAL_BLOCK_SIZE, decode, encode, required};
 use crate::domain::state::{
     Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Reserved,
-    Role, Stamp, Totals,
+    Role, SessionId, Stamp, Time, Totals, Writer,
 };
+use crate::encoding::{special_from_proto, special_to_proto};
 use crate::storage::StorageError;
 
 /// Leaves out what is usual, because there may be a billion of them.
@@ -66,6 +68,23 @@ struct EntryRecord {
     /// Stamps before `since`; 0: none.
     #[prost(uint64, tag = "20")]
     stands_in_earlier: u64,
+    /// Since format 13, like all that follow.
+    #[prost(uint32, tag = "21")]
+    mtime_ns: u32,
+    #[prost(message, optional, tag = "22")]
+    atime: Option<TimeRecord>,
+    #[prost(message, optional, tag = "23")]
+    ctime: Option<TimeRecord>,
+    /// A `minfs.v1.Special`.
+    #[prost(int32, tag = "24")]
+    special: i32,
+    #[prost(uint64, tag = "25")]
+    device: u64,
+    /// 0: none.
+    #[prost(uint64, tag = "26")]
+    writer: u64,
+    #[prost(bool, tag = "27")]
+    is_new: bool,
 }
 
 /// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
@@ -151,7 +170,7 @@ struct DirectoryRecord {
     version_files: u64,
     #[prost(bool, tag = "12")]
     retained: bool,
-    /// Since format 12, like all that follow.
+    /// Since format 12, like the next six.
     #[prost(uint64, tag = "13")]
     height: u64,
     #[prost(uint64, tag = "14")]
@@ -166,6 +185,13 @@ struct DirectoryRecord {
     open_bytes: u64,
     #[prost(uint64, tag = "19")]
     open_writes: u64,
+    /// Since format 13, like the next two.
+    #[prost(uint32, tag = "20")]
+    mtime_ns: u32,
+    #[prost(bool, tag = "21")]
+    mtime_is_set: bool,
+    #[prost(uint64, optional, tag = "22")]
+    subdirectories: Option<u64>,
 }
 
 fn entry_to_record(entry: &Entry) -> EntryRecord {
@@ -175,7 +201,11 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         uid,
         gid,
         extended,
+        mtime_ns,
+        atime,
+        special,
     } = &entry.attributes;
+    let (special, device) = special_to_proto(*special);
     let mut record = EntryRecord {
         inode: entry.inode.0,
         since: entry.since.0,
@@ -188,6 +218,13 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         stored_earlier: entry.since.0.saturating_sub(entry.stored().0),
         has_id: entry.origin.has_id,
         stands_in_earlier: entry.since.0.saturating_sub(entry.first().0),
+        mtime_ns: *mtime_ns,
+        atime: atime.map(TimeRecord::from),
+        ctime: entry.origin.ctime.map(TimeRecord::from),
+        special: special.into(),
+        device,
+        writer: entry.origin.writer.map_or(0, |writer| writer.session.0),
+        is_new: entry.origin.writer.is_some_and(|writer| writer.is_new),
         ..EntryRecord::default()
     };
     match &entry.kind {
@@ -258,12 +295,25 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             uid: record.uid,
             gid: record.gid,
             extended: record.extended,
+            mtime_ns: record.mtime_ns,
+            atime: record.atime.map(Time::from),
+            special: special_from_proto(record.special, record.device).map_err(|source| {
+                StorageError::Decode {
+                    what: "directory entry".to_owned(),
+                    source,
+                }
+            })?,
         },
         kind,
         origin: Origin {
             stored: earlier(record.stored_earlier),
             has_id: record.has_id,
             stands_in_from: earlier(record.stands_in_earlier),
+            ctime: record.ctime.map(Time::from),
+            writer: (record.writer != 0).then_some(Writer {
+                session: SessionId(record.writer),
+                is_new: record.is_new,
+            }),
         },
     })
 }
@@ -390,6 +440,9 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         name,
         deleted,
         mtime_ms,
+        mtime_ns,
+        mtime_is_set,
+        subdirectories,
         totals,
         versions,
         retained,
@@ -420,6 +473,9 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         reserved_files: reserved.growth.files,
         open_bytes: reserved.all.bytes,
         open_writes: reserved.all.files,
+        mtime_ns: *mtime_ns,
+        mtime_is_set: *mtime_is_set,
+        subdirectories: *subdirectories,
     })
 }
 
@@ -430,6 +486,9 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
         name: record.name,
         deleted: record.deleted.map(Stamp),
         mtime_ms: record.mtime_ms,
+        mtime_ns: record.mtime_ns,
+        mtime_is_set: record.mtime_is_set,
+        subdirectories: record.subdirectories,
         totals: Totals {
             bytes: record.bytes,
             files: record.files,

@@ -18,6 +18,7 @@
 //! | `marks` | milliseconds that leaders had served | the last stamp then |
 //! | `rewrites` | directory, name | nothing: a DataServer should write this file anew |
 //! | `contents` | block | the content of a small block; states of older formats lack this table |
+//! | `mounts` | a kind, two numbers | sessions, pins, locks, and the names of files (see `mounts`); states of older formats lack this table |
 //! | `requests` | request id | the outcome that the request had |
 //! | `request_order` | sequence number | time, request id |
 //! | `meta` | name | counters, applied index, membership, how far the past has expired; `user/NAME`: a user; `~unreleased/NUMBER`: pieces whose references are still to be removed |
@@ -38,6 +39,7 @@ use crate::encoding::OLDEST_FORMAT;
 
 mod hashed_txn;
 pub mod meter;
+mod mounts;
 mod read;
 mod records;
 pub mod view;
@@ -64,7 +66,7 @@ const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
 /// the order.
-const COVERED: [&str; 17] = [
+const COVERED: [&str; 18] = [
     "entries",
     "past",
     "expiry",
@@ -82,6 +84,7 @@ const COVERED: [&str; 17] = [
     "meta",
     "rewrites",
     "contents",
+    "mounts",
 ];
 
 /// The table of state hashes.
@@ -111,6 +114,7 @@ pub struct Layout {
     meta: Table,
     /// `None`: this is the snapshot of an older format.
     contents: Option<Table>,
+    mounts: Option<Table>,
     hashes: HashTable,
 }
 
@@ -192,6 +196,7 @@ impl Layout {
             meta: next()?,
             rewrites: next()?,
             contents: next_if_any(),
+            mounts: next_if_any(),
             hashes: HashTable::new(hashes.ok_or_else(missing)?),
         })
     }
@@ -216,6 +221,7 @@ impl Layout {
             request_order,
             meta,
             contents,
+            mounts,
             hashes: _,
         } = *self;
         let always = [
@@ -236,7 +242,13 @@ impl Layout {
             meta,
             rewrites,
         ];
-        always.into_iter().chain(contents)
+        always.into_iter().chain(contents).chain(mounts)
+    }
+
+    /// The table of mounts, to write to it.
+    fn mounts(&self) -> Result<Table, StorageError> {
+        let missing = || StorageError::Corrupt("the table of mounts is missing".to_owned());
+        self.mounts.ok_or_else(missing)
     }
 
     /// The table of contents.

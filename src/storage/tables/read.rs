@@ -7,13 +7,15 @@ use heed::RoTxn;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::codec::be_u64;
+use super::mounts::Kind;
 use super::{
     COUNTERS, EXPIRY_POSITION, StateTxn, StateView, USERS, codec, decode_counters, entry_key, entry_name,
     expiry_key, last_unreleased, parse_expiry_key, parse_past_key, parse_snapshot_key, past_key, user_key,
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Garbage, Hold, Names, PastEntry, Piece, Session, SessionId,
+    Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord};
 use crate::storage::StorageError;
@@ -316,6 +318,53 @@ macro_rules! read_tables {
                     codec::decode_user(&name, record)
                 };
                 all.map(user).collect()
+            }
+
+            fn session(&self, id: SessionId) -> Result<Option<Session>, StorageError> {
+                let found = self.layout.mount_record(self.txn(), Kind::Session.key(id.0, 0))?;
+                found.map(|record| codec::decode_session(id, record)).transpose()
+            }
+
+            fn sessions(&self) -> Result<Vec<Session>, StorageError> {
+                let all = self.layout.mount_records(self.txn(), Kind::Session, None, usize::MAX)?;
+                all.into_iter().map(|(id, _, record)| codec::decode_session(SessionId(id), record)).collect()
+            }
+
+            fn session_answer(&self, id: SessionId) -> Result<Option<RequestRecord>, StorageError> {
+                let found = self.layout.mount_record(self.txn(), Kind::Answer.key(id.0, 0))?;
+                found.map(codec::decode_request).transpose()
+            }
+
+            fn hold(&self, inode: InodeId, session: SessionId) -> Result<Option<Hold>, StorageError> {
+                let found = self.layout.mount_record(self.txn(), Kind::Hold.key(inode.0, session.0))?;
+                found.map(codec::decode_hold).transpose()
+            }
+
+            fn holds(&self, inode: InodeId) -> Result<Vec<(SessionId, Hold)>, StorageError> {
+                let all = self.layout.mount_records(self.txn(), Kind::Hold, Some(inode.0), usize::MAX)?;
+                all.into_iter().map(|(_, id, record)| Ok((SessionId(id), codec::decode_hold(record)?))).collect()
+            }
+
+            fn is_held(&self, inode: InodeId) -> Result<bool, StorageError> {
+                Ok(!self.layout.mount_records(self.txn(), Kind::Hold, Some(inode.0), 1)?.is_empty())
+            }
+
+            fn first_hold_of(&self, session: SessionId) -> Result<Option<InodeId>, StorageError> {
+                let found = self.layout.mount_records(self.txn(), Kind::HoldOfSession, Some(session.0), 1)?;
+                Ok(found.first().map(|(_, inode, _)| InodeId(*inode)))
+            }
+
+            fn names(&self, inode: InodeId) -> Result<Option<Names>, StorageError> {
+                let Some(record) = self.layout.mount_record(self.txn(), Kind::Names.key(inode.0, 0))? else {
+                    return Ok(None);
+                };
+                self.count_record(Some(record))?;
+                codec::decode_names(record).map(Some)
+            }
+
+            fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, StorageError> {
+                let found = self.layout.mount_records(self.txn(), Kind::Forward, None, 1)?;
+                Ok(found.first().map(|(stamp, inode, _)| (Stamp(*stamp), InodeId(*inode))))
             }
 
             fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, StorageError> {

@@ -8,14 +8,15 @@ use minfs_proto::raft as pb;
 
 use super::codec::be_u64;
 use super::hashed_txn::{HashedTxn, Savepoint};
+use super::mounts::Kind;
 use super::{
     APPLIED, COUNTERS, EXPIRY_POSITION, Layout, MEMBERSHIP, codec, decode_counters, entry_key, expiry_key,
     last_unreleased, past_key, snapshot_key, unreleased_key, user_key,
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, PastEntry, Piece, Snapshot, Stamp, UsedRun, User,
-    WriteState,
+    Counters, DataServer, Directory, Entry, Garbage, HIDDEN, Hold, Names, PastEntry, Piece, Session,
+    SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
@@ -213,11 +214,11 @@ impl Tables for StateTxn<'_> {
 
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), StorageError> {
         // An entry that is not new has only got an open write.
-        if entry.since > self.counters.last_stamp {
+        if entry.since > self.counters.last_stamp && parent != HIDDEN {
             self.changed.push((parent, name.to_owned()));
         }
         let (key, value) = (entry_key(parent, name), codec::encode_entry(entry));
-        self.set_rewrite(&key, entry.needs_rewrite())?;
+        self.set_rewrite(&key, entry.needs_rewrite() && parent != HIDDEN)?;
         self.txn.put(self.layout.entries, &key, &value)
     }
 
@@ -382,6 +383,63 @@ impl Tables for StateTxn<'_> {
             Some(number) => self.txn.delete(self.layout.meta, &unreleased_key(number)),
             None => Ok(()),
         }
+    }
+
+    fn put_session(&mut self, session: &Session) -> Result<(), StorageError> {
+        let key = Kind::Session.key(session.id.0, 0);
+        self.txn
+            .put(self.layout.mounts()?, &key, &codec::encode_session(session))
+    }
+
+    fn remove_session(&mut self, id: SessionId) -> Result<(), StorageError> {
+        self.txn
+            .delete(self.layout.mounts()?, &Kind::Session.key(id.0, 0))?;
+        self.txn.delete(self.layout.mounts()?, &Kind::Answer.key(id.0, 0))
+    }
+
+    fn put_session_answer(&mut self, id: SessionId, answer: &RequestRecord) -> Result<(), StorageError> {
+        let key = Kind::Answer.key(id.0, 0);
+        self.txn
+            .put(self.layout.mounts()?, &key, &codec::encode_request(answer))
+    }
+
+    fn put_hold(&mut self, inode: InodeId, session: SessionId, hold: &Hold) -> Result<(), StorageError> {
+        let table = self.layout.mounts()?;
+        self.txn.put(
+            table,
+            &Kind::Hold.key(inode.0, session.0),
+            &codec::encode_hold(hold),
+        )?;
+        self.txn
+            .put(table, &Kind::HoldOfSession.key(session.0, inode.0), &[])
+    }
+
+    fn remove_hold(&mut self, inode: InodeId, session: SessionId) -> Result<(), StorageError> {
+        let table = self.layout.mounts()?;
+        self.txn.delete(table, &Kind::Hold.key(inode.0, session.0))?;
+        self.txn
+            .delete(table, &Kind::HoldOfSession.key(session.0, inode.0))
+    }
+
+    fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), StorageError> {
+        let key = Kind::Names.key(inode.0, 0);
+        self.txn
+            .put(self.layout.mounts()?, &key, &codec::encode_names(names))
+    }
+
+    fn remove_names(&mut self, inode: InodeId) -> Result<(), StorageError> {
+        self.txn
+            .delete(self.layout.mounts()?, &Kind::Names.key(inode.0, 0))
+    }
+
+    fn put_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), StorageError> {
+        self.txn
+            .put(self.layout.mounts()?, &Kind::Forward.key(stamp.0, inode.0), &[])
+    }
+
+    fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), StorageError> {
+        self.txn
+            .delete(self.layout.mounts()?, &Kind::Forward.key(stamp.0, inode.0))
     }
 
     fn put_user(&mut self, user: &User) -> Result<(), StorageError> {

@@ -107,6 +107,7 @@ fn entries() -> Vec<(Entry, Vec<u8>)> {
         uid: 1,
         gid: 300,
         extended: [("x".to_owned(), b"v".to_vec())].into(),
+        ..unusual.attributes
     };
     let link = EntryKind::Symlink {
         target: "/b".to_owned(),
@@ -226,6 +227,7 @@ fn the_encoding_of_versions_does_not_change() {
         stored: Some(Stamp(SINCE.0.0 - 300)),
         has_id: true,
         stands_in_from: Some(SINCE.0.before()),
+        ..Origin::default()
     };
     let past = PastEntry {
         entry,

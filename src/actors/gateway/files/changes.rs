@@ -15,7 +15,7 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
 use crate::domain::tables::ReadTables;
-use crate::encoding::{digest_by, moment_to_proto, operation_from_proto};
+use crate::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
 
 /// Carries out the operations.
 pub(super) async fn change(
@@ -28,12 +28,19 @@ pub(super) async fn change(
         let why = format!("a request must have 1 to {MAX_OPERATIONS} operations, has {count}");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let decode = |operation| decode(operation, backend.settings.max_file_size);
-    let ops = request
-        .operations
-        .into_iter()
-        .map(decode)
-        .collect::<Result<Vec<_>, _>>()?;
+    let ops = request.operations.into_iter().map(operation_from_proto);
+    let ops = ops.collect::<Result<Vec<_>, _>>()?;
+    check_ops(backend, &ops)?;
+    let sizes = ops.iter().map(allocated_size).collect();
+    let outcomes = carry_out(backend, call, ops, request.atomic).await?;
+    results_of(backend, call, outcomes, sizes).await
+}
+
+/// Refuses a request that is beyond a limit.
+pub(super) fn check_ops(backend: &Backend, ops: &[ClientOp]) -> Result<(), Failure> {
+    for op in ops {
+        check_op(op, backend.settings.max_file_size)?;
+    }
     let parts = ops.iter().map(|op| match op {
         ClientOp::Compose { parts, .. } => parts.len(),
         _ => 0,
@@ -43,11 +50,22 @@ pub(super) async fn change(
         let why = format!("the files of a request can have {MAX_OPERATIONS} parts, not {parts}");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let sizes: Vec<u64> = ops.iter().map(allocated_size).collect();
-    check_blocks(&ops, backend.settings.block_size)?;
-    let outcomes = carry_out(backend, call, ops, request.atomic).await?;
+    Ok(check_blocks(ops, backend.settings.block_size)?)
+}
+
+/// The answer for the client. `sizes`: see [`allocated_size`].
+pub(super) async fn results_of(
+    backend: &Backend,
+    call: &Call,
+    outcomes: Vec<Applied>,
+    sizes: Vec<u64>,
+) -> Result<v1::ChangeResponse, Failure> {
     let mut results = Vec::with_capacity(outcomes.len());
-    for (outcome, size) in outcomes.into_iter().zip(sizes) {
+    // The repeat of a session's request may come without its steps.
+    for (outcome, size) in outcomes
+        .into_iter()
+        .zip(sizes.into_iter().chain(std::iter::repeat(0)))
+    {
         let result = match outcome {
             Ok(outcome) => result_of(backend, call, outcome, size).await?,
             Err(refusal) => P::Refusal(refused(refusal)),
@@ -118,11 +136,10 @@ fn answers_of(outcome: Outcome) -> Vec<Applied> {
     }
 }
 
-/// Decodes an operation, and refuses what only other parts of the cluster may ask for.
-fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Failure> {
-    let op = operation_from_proto(operation)?;
+/// Refuses what is too large, and what only other parts of the cluster may ask for.
+fn check_op(op: &ClientOp, max_file_size: u64) -> Result<(), Failure> {
     let refused = |why: String| Err(Refusal::invalid_argument(why).into());
-    match &op {
+    match op {
         ClientOp::Allocate { target, size: 0, .. } => {
             refused(format!("a write needs a size of more than 0 bytes: {target}"))
         }
@@ -139,7 +156,7 @@ fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Fail
             target, size, before, ..
         } => {
             check_size(size.saturating_add(*before), max_file_size, target)?;
-            Ok(op)
+            Ok(())
         }
         ClientOp::Put {
             target,
@@ -154,7 +171,7 @@ fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Fail
         } => {
             check_size(content.len() as u64, max_file_size, target)?;
             match Some(crc32c::crc32c(content)) == checksums.crc32c {
-                true => Ok(op),
+                true => Ok(()),
                 false => refused(format!("the content differs from its CRC-32C: {target}")),
             }
         }
@@ -164,12 +181,12 @@ fn decode(operation: v1::Operation, max_file_size: u64) -> Result<ClientOp, Fail
                 Part::File { .. } => 0, // only the state knows its size
             });
             check_size(written.fold(0, u64::saturating_add), max_file_size, target)?;
-            Ok(op)
+            Ok(())
         }
         ClientOp::Finalize {
             target, staged: None, ..
         } => refused(format!("first_block must not be 0: {target}")),
-        _ => Ok(op),
+        _ => Ok(()),
     }
 }
 
@@ -196,9 +213,9 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
 }
 
 /// The bytes that an operation allocates.
-fn allocated_size(op: &ClientOp) -> u64 {
+pub(super) fn allocated_size(op: &ClientOp) -> u64 {
     match op {
-        ClientOp::Allocate { size, .. } => *size,
+        ClientOp::Allocate { size, .. } | ClientOp::Stage { size, .. } => *size,
         _ => 0,
     }
 }
@@ -216,6 +233,16 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: u64) 
             at: moment_to_proto(at),
         }),
         Outcome::Finalized { since } => P::Finalized(v1::Finalized { version: since.0 }),
+        Outcome::Written {
+            since,
+            size,
+            replaced,
+        } => P::Written(v1::Written {
+            version: since.0,
+            size,
+            replaced: replaced.0,
+        }),
+        Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size).await?;
             let located = located.into_iter().map(|located| {

@@ -5,11 +5,11 @@
 use std::time::Instant;
 
 use minfs_proto::blocks::{MAX_INLINE_BYTES, PAGE_BLOCKS};
-use minfs_proto::ids::BlockId;
+use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::{refusals, v1};
 use minfs_security::tickets::Operation;
 
-use super::reads::{block, existing, node};
+use super::reads::{block, by_name_or_inode, node};
 use super::refused;
 use crate::actors::gateway::about::path_of;
 use crate::actors::gateway::backend::Backend;
@@ -19,7 +19,8 @@ use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::connections::Encoded;
 use crate::domain::access::Demand;
-use crate::domain::command::{Refusal, Target};
+use crate::domain::command::{Handle, Refusal, Target};
+use crate::domain::inodes::resolve;
 use crate::domain::state::{Entry, Stamp, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, entry_at};
@@ -113,7 +114,13 @@ async fn locate_now(
     let room = if request.contents { MAX_CONTENTS } else { 0 };
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
-        let (name, entry) = existing(view, look.demand(), &target, at, LastLink::Follow)?;
+        let (name, entry) = by_name_or_inode(
+            view,
+            look.demand(),
+            (&target, request.inode),
+            at,
+            LastLink::Follow,
+        )?;
         if entry.is_directory() {
             return Err(refusals::is_a_directory(&target).into());
         }
@@ -227,6 +234,15 @@ fn located_before(
         Stamp(request.stored)
     };
     let is_it = |entry: &Entry| entry.is_file() && entry.stored() == stored && entry.size == request.size;
+    if request.inode != 0 {
+        let (seen, inode) = (target.clone(), InodeId(request.inode));
+        let entry = resolve(view, demand, &Handle { target: seen, inode }, at)??.entry;
+        // Who reads an inode wants its present content.
+        return match is_it(&entry) {
+            true => Ok(entry),
+            false => Err(refusals::other_version_required(target).into()),
+        };
+    }
     // The second moment finds it when a directory above it was renamed or deleted.
     let earlier = (at == Stamp::PRESENT).then_some(version.max(view.counters()?.horizon));
     let mut why = Refusal::from(refusals::other_version_required(target));

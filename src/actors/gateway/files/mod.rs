@@ -1,6 +1,6 @@
 //! The service `minfs.v1.FileSystem`, for clients of today. `changes` carries out operations, `reads` answers questions
 //! about the present and the past, `locations` finds the blocks of files, `objects` lists directories as an object
-//! store does, `watch` follows changes.
+//! store does, `watch` follows changes, `sessions` serves mounts.
 
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ mod objects;
 mod operations;
 mod pages;
 mod reads;
+mod sessions;
 mod watch;
 
 pub(super) use operations::OPERATIONS;
@@ -51,13 +52,41 @@ impl FileSystem for FileService {
             operation.set(kind);
         }
         let (call, message) = self.0.accept(request);
-        let memory = operations::memory_for(&message, self.0.settings.block_size);
+        let memory = operations::memory_for(message.operations.iter(), self.0.settings.block_size);
         let _memory = self
             .0
             .reserve(&call, memory)
             .map_err(|failure| self.0.status(failure))?;
         self.0
             .respond(&call, changes::change(&self.0, &call, message).await)
+    }
+
+    async fn change_in_session(
+        &self,
+        request: Request<SessionRequest>,
+    ) -> Result<Response<ChangeResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        let operations = message.steps.iter().filter_map(|step| step.operation.as_ref());
+        let memory = operations::memory_for(operations, self.0.settings.block_size);
+        let _memory = self
+            .0
+            .reserve(&call, memory)
+            .map_err(|failure| self.0.status(failure))?;
+        self.0
+            .respond(&call, sessions::change(&self.0, &call, message).await)
+    }
+
+    async fn renew_session(
+        &self,
+        request: Request<RenewSessionRequest>,
+    ) -> Result<Response<RenewSessionResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, sessions::renew(&self.0, &call, message).await)
+    }
+
+    async fn locate_patched(&self, _: Request<Block>) -> Result<Response<Block>, Status> {
+        Err(Status::unimplemented("no block is patched"))
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<Node>, Status> {

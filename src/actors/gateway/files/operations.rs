@@ -1,10 +1,10 @@
 //! Names the kind of a `Change` for the metrics, and estimates its memory.
 
-use minfs_proto::v1::ChangeRequest;
 use minfs_proto::v1::operation::Operation as O;
+use minfs_proto::v1::{ChangeRequest, Operation};
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 22] = [
+pub(in crate::actors::gateway) const OPERATIONS: [&str; 26] = [
     "create",
     "delete",
     "rename",
@@ -26,6 +26,10 @@ pub(in crate::actors::gateway) const OPERATIONS: [&str; 22] = [
     "move_inside",
     "delete_object",
     "delete_version",
+    "open_session",
+    "stage",
+    "write",
+    "link",
     SEVERAL,
 ];
 
@@ -36,10 +40,10 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
     Some(match request.operations.as_slice() {
         [] => return None,
         [single] => match single.operation.as_ref()? {
-            O::Create(_) => "create",
+            O::Create(_) | O::CreateSpecial(_) => "create",
             O::Delete(_) => "delete",
             O::Rename(_) => "rename",
-            O::SetAttributes(_) => "set_attributes",
+            O::SetAttributes(_) | O::SetInode(_) => "set_attributes",
             O::SetRules(_) => "set_rules",
             O::SetReplicas(_) => "set_replicas",
             O::Copy(_) => "copy",
@@ -57,27 +61,32 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::MoveInside(_) => "move_inside",
             O::DeleteObject(_) => "delete_object",
             O::DeleteVersion(_) => "delete_version",
+            O::OpenSession(_) => "open_session",
+            O::Stage(_) => "stage",
+            O::Write(_) => "write",
+            O::Link(_) => "link",
+            // These need a session.
+            O::CloseSession(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) => return None,
         },
         _ => SEVERAL,
     })
 }
 
 /// About the bytes that a request takes as structs until it is answered, beside those of its message.
-pub(super) fn memory_for(request: &ChangeRequest, block_size: u64) -> usize {
+pub(super) fn memory_for<'r>(operations: impl Iterator<Item = &'r Operation>, block_size: u64) -> usize {
     const OPERATION: usize = 512;
     const ELEMENT: usize = 96;
     const BLOCK: usize = 400;
     /// More are refused.
     const MAX_BLOCKS: u64 = 1 << 17;
-    let (mut elements, mut blocks) = (0, 0_u64);
-    for operation in request
-        .operations
-        .iter()
-        .filter_map(|operation| operation.operation.as_ref())
-    {
+    let (mut count, mut elements, mut blocks) = (0, 0, 0_u64);
+    for operation in operations.filter_map(|operation| operation.operation.as_ref()) {
+        count += 1;
         let attributes = match operation {
             O::Create(create) => &create.attributes,
             O::SetAttributes(set) => &set.attributes,
+            O::CreateSpecial(create) => &create.attributes,
+            O::SetInode(set) => &set.attributes,
             O::Finalize(finalize) => &finalize.attributes,
             O::Put(put) => &put.attributes,
             O::Compose(compose) => {
@@ -95,5 +104,5 @@ pub(super) fn memory_for(request: &ChangeRequest, block_size: u64) -> usize {
             .map(|change| change.set_extended.len() + change.remove_extended.len());
         elements += names.sum::<usize>();
     }
-    request.operations.len() * OPERATION + elements * ELEMENT + blocks.min(MAX_BLOCKS) as usize * BLOCK
+    count * OPERATION + elements * ELEMENT + blocks.min(MAX_BLOCKS) as usize * BLOCK
 }

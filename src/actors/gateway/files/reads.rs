@@ -22,15 +22,19 @@ use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::domain::access::{Demand, Sight};
-use crate::domain::command::{Refusal, Target};
+use crate::domain::command::{Handle, Refusal, Target};
 use crate::domain::held_space::snapshots_holding_space;
+use crate::domain::inodes::resolve;
+use crate::domain::names::link_count;
 use crate::domain::past::{Page, children_at, last_that_stood};
 use crate::domain::replicas::replicas_of;
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, Place, place_of};
 use crate::domain::versions::place_at;
-use crate::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
+use crate::encoding::{
+    moment_from_proto, moment_to_proto, special_to_proto, target_from_proto, time_to_proto,
+};
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -49,7 +53,7 @@ pub(super) async fn stat(
     let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
-        let (name, entry) = existing(view, look.demand(), &target, at, last_link)?;
+        let (name, entry) = by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
         Ok(node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?)
@@ -129,6 +133,10 @@ fn renewed(
             };
             let at = moment_from_proto(block.at);
             let place = match VERSION_MOMENTS.contains(&at.0) {
+                _ if block.inode != 0 => {
+                    let (target, inode) = (target.clone(), InodeId(block.inode));
+                    resolve(view, look.demand(), &Handle { target, inode }, at)?.map(Place::from)
+                }
                 true => place_at(view, look.demand(), target, at, LastLink::Follow)?,
                 false => place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from),
             };
@@ -384,6 +392,22 @@ pub(super) fn existing(
     Ok((name, entry))
 }
 
+/// The same for a request that may have an inode. Then it names a [`Handle`].
+pub(super) fn by_name_or_inode(
+    view: &StateView<'_>,
+    demand: Demand<'_>,
+    (target, inode): (&Target, u64),
+    at: Stamp,
+    last_link: LastLink,
+) -> Result<(String, Entry), ScanError> {
+    if inode == 0 {
+        return existing(view, demand, target, at, last_link);
+    }
+    let (target, inode) = (target.clone(), InodeId(inode));
+    let found = resolve(view, demand, &Handle { target, inode }, at)??;
+    Ok((found.name, found.entry))
+}
+
 pub(super) fn directory_at(
     view: &StateView<'_>,
     reader: &Reader,
@@ -428,7 +452,13 @@ pub(super) fn node(
     entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
+    let ((special, device), ctime) = (special_to_proto(entry.attributes.special), entry.ctime());
     let mut node = v1::Node {
+        mtime_ns: entry.attributes.mtime_ns,
+        atime: entry.attributes.atime.map(time_to_proto),
+        ctime: entry.origin.ctime.map(time_to_proto),
+        special: special.into(),
+        device,
         name,
         inode: entry.inode.0,
         size: entry.size,
@@ -442,6 +472,12 @@ pub(super) fn node(
         has_version_id: entry.origin.has_id,
         ..v1::Node::default()
     };
+    if at == Stamp::PRESENT
+        && entry.kind != EntryKind::Directory
+        && let Some((links, changed)) = link_count(view, entry.inode)?
+    {
+        (node.links, node.ctime) = (Some(links), Some(time_to_proto(ctime.max(changed))));
+    }
     match entry.kind {
         EntryKind::File { checksums, .. } => {
             node.md5 = checksums.md5;
@@ -459,7 +495,12 @@ pub(super) fn node(
                 node.files = record.totals.files;
                 node.version_bytes = record.versions.bytes;
                 node.version_files = record.versions.files;
-                node.mtime_ms = record.mtime_ms;
+                (node.mtime_ms, node.mtime_ns) = (record.mtime_ms, record.mtime_ns);
+                node.links = record.subdirectories.map(|count| count + 2);
+                node.ctime = Some(time_to_proto(match record.mtime_is_set {
+                    true => ctime,
+                    false => ctime.max(record.mtime()),
+                }));
                 node.quota = Some(v1::Quota {
                     bytes: record.quota.bytes,
                     files: record.quota.files,

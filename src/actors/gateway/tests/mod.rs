@@ -30,7 +30,9 @@ use crate::actors::raft_node::messages::{
     AwaitLeader, AwaitRead, GetStatus, Leader, LeadershipChanged, MemberStatus, NodeStatus, Propose,
     ProposeError, RaftStatus, ReadError, Role,
 };
-use crate::actors::scheduler::messages::{AllowMassDelete, GetUpkeepStatus, UpkeepStatus};
+use crate::actors::scheduler::messages::{
+    AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
+};
 use crate::actors::store::CopyAtSnapshot;
 use crate::connections::{Capacity, Threads};
 use crate::domain::command::{Applied, ClientOp, Command, Op, Refusal, UpkeepOp};
@@ -342,6 +344,20 @@ impl Handler<GetOrders> for Neighbour {
 
     fn handle(&mut self, _: GetOrders, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.orders)
+    }
+}
+
+impl Handler<SessionRenewed> for Neighbour {
+    type Result = ();
+
+    fn handle(&mut self, _: SessionRenewed, _: &mut Self::Context) {}
+}
+
+impl Handler<LockWanted> for Neighbour {
+    type Result = bool;
+
+    fn handle(&mut self, _: LockWanted, _: &mut Self::Context) -> bool {
+        false
     }
 }
 

@@ -159,6 +159,13 @@ impl Secured {
                     atomic: false,
                 }))
             }
+            Rpc::ChangeInSession => ask!(files.change_in_session(v1::SessionRequest {
+                session: 1,
+                number: 1,
+                steps: Vec::new(),
+            })),
+            Rpc::RenewSession => ask!(files.renew_session(v1::RenewSessionRequest::default())),
+            Rpc::LocatePatched => ask!(files.locate_patched(v1::Block::default())),
             Rpc::Stat => ask!(files.stat(v1::StatRequest {
                 target,
                 ..Default::default()

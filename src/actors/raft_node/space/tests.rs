@@ -351,7 +351,13 @@ impl Fixture {
 
     async fn read(&self) -> Result<(), ReadError> {
         let deadline = Instant::now() + Duration::from_secs(30);
-        self.node.send(AwaitRead { deadline }).await.unwrap()
+        self.node
+            .send(AwaitRead {
+                deadline,
+                is_linearizable: false,
+            })
+            .await
+            .unwrap()
     }
 }
 

@@ -50,6 +50,9 @@ impl Model {
         let stamp = Stamp(self.last_stamp().0 + 1).max(by_clock);
         let moment = Moment { stamp, now };
         let changed = match op {
+            ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => {
+                unreachable!("mounts have a model of their own")
+            }
             ClientOp::Create {
                 target,
                 kind,
@@ -117,7 +120,7 @@ impl Model {
         }
         let inode = new.draw_inode();
         let kind = match kind {
-            NewKind::File => Kind::File(Default::default()),
+            NewKind::File | NewKind::Special(_) => Kind::File(Default::default()),
             NewKind::Symlink(to) => Kind::Link(to.clone()),
             NewKind::Directory => Kind::Directory(Folder {
                 mtime: change.mtime_ms.unwrap_or(at.now),

@@ -245,6 +245,7 @@ impl Model {
         match &command.op {
             Op::Client(op) => vec![self.change(now, op, given.first(), restored)],
             Op::Upkeep(op) => vec![self.upkeep(now, op, given.first())],
+            Op::Session(_) => unreachable!("mounts have a model of their own"),
             // The histories begin with their users.
             Op::User(_) => vec![Ok(Outcome::Changed)],
             Op::Group(Group { ops, atomic }) => {

@@ -94,9 +94,7 @@ impl Node {
             mtime,
             attributes: Attributes {
                 mode,
-                uid: 0,
-                gid: 0,
-                extended: BTreeMap::new(),
+                ..Attributes::new_for(&crate::domain::state::EntryKind::Directory)
             },
             kind,
         }
@@ -196,6 +194,7 @@ impl Node {
             uid,
             gid,
             extended,
+            ..
         } = &mut self.attributes;
         *mode = change.mode.unwrap_or(*mode);
         *uid = change.uid.unwrap_or(*uid);

@@ -1,0 +1,177 @@
+//! What mounts ask for. `minfs.proto` explains each part for clients.
+
+use bytes::Bytes;
+use minfs_proto::ids::{BlockId, InodeId};
+
+use super::{AllocationPlan, AttributeChange, ClientOp, Target};
+use crate::domain::state::{Lock, SessionId, Stamp, Time};
+
+/// A file, link or directory, whatever its name is by now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Handle {
+    /// Where the client saw it last.
+    pub target: Target,
+    /// Its inode.
+    pub inode: InodeId,
+}
+
+/// A request of a session. Its changes happen each by itself, and once.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SessionGroup {
+    /// The session.
+    pub session: SessionId,
+    /// Higher than that of the session's request before.
+    pub number: u64,
+    /// In the order in which they happen.
+    pub ops: Vec<ClientOp>,
+    /// The time of each, by the client's clock.
+    pub times: Vec<Time>,
+}
+
+/// A change of a session, or of a file that is named by its inode.
+#[derive(Clone, Debug, PartialEq)]
+pub enum MountOp {
+    /// Begins a session.
+    OpenSession,
+    /// Ends the session of the request.
+    CloseSession,
+    /// Gives a file or a symbolic link one more name.
+    Link {
+        /// What gets the name.
+        file: Handle,
+        /// The new name.
+        to: Target,
+    },
+    /// Changes owner, permissions, times or extended attributes.
+    SetInode {
+        /// What is changed.
+        file: Handle,
+        /// The new values, without a time.
+        attributes: AttributeChange,
+        /// The last change of the content.
+        mtime: Option<Time>,
+        /// The last access.
+        atime: Option<Time>,
+    },
+    /// Keeps a file reachable by its inode.
+    Pin(Handle),
+    /// Gives up a pin, with its locks.
+    Unpin(InodeId),
+    /// Takes, gives up or tests a lock.
+    Lock {
+        /// The file.
+        file: Handle,
+        /// The owner and the range.
+        lock: Lock,
+        /// What to do with it.
+        action: LockAction,
+    },
+}
+
+/// What [`MountOp::Lock`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockAction {
+    /// Takes the lock, unless another one is in the way.
+    Take,
+    /// Only looks for one that is in the way.
+    Test,
+    /// Gives up what the owner has in the range.
+    Release,
+}
+
+/// Changes bytes of a file in one step.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Write {
+    /// The file.
+    pub file: Handle,
+    /// The file first gets this size.
+    pub truncate: Option<u64>,
+    /// In order: a later one covers an earlier one.
+    pub ranges: Vec<WriteRange>,
+    /// At last, a smaller file grows to this size.
+    pub extend_to: u64,
+    /// The version that the session has written last needs no place in the past.
+    pub amends: bool,
+    /// The ranges have the bytes that the file has there.
+    pub compacts: bool,
+    /// The block that the file must have at each of these offsets.
+    pub expected: Vec<(u64, BlockId)>,
+    /// For the ranges with content. The leader fills it in.
+    pub plan: Option<AllocationPlan>,
+}
+
+/// New bytes of a file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WriteRange {
+    /// Where they begin. `None`: at the end of the file.
+    pub offset: Option<u64>,
+    /// What they are.
+    pub source: Source,
+}
+
+/// Where the bytes of a [`WriteRange`] come from.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Source {
+    /// The command.
+    Content(Bytes),
+    /// An allocation of [`ClientOp::Stage`].
+    Staged {
+        /// Its first block.
+        first: BlockId,
+        /// Where the bytes begin in it.
+        offset: u64,
+        /// How many they are.
+        length: u64,
+    },
+    /// So many zeros, as far as the file reaches.
+    Zeros(u64),
+    /// Whole blocks of a file.
+    Shared {
+        /// The file, which may be the written one.
+        file: Handle,
+        /// The moment; [`Stamp::PRESENT`] for the present.
+        at: Stamp,
+        /// Where the bytes begin in it.
+        offset: u64,
+        /// How many they are.
+        length: u64,
+    },
+}
+
+impl Write {
+    /// The bytes of content that it carries.
+    pub fn inline_bytes(&self) -> usize {
+        let bytes = |range: &WriteRange| match &range.source {
+            Source::Content(content) => content.len(),
+            Source::Staged { .. } | Source::Zeros(_) | Source::Shared { .. } => 0,
+        };
+        self.ranges.iter().map(bytes).sum()
+    }
+
+    pub(super) fn size_hint(&self) -> usize {
+        let path = |range: &WriteRange| match &range.source {
+            Source::Shared { file, .. } => file.target.size_hint(),
+            Source::Content(_) | Source::Staged { .. } | Source::Zeros(_) => 0,
+        };
+        self.file.target.size_hint()
+            + self.inline_bytes()
+            + self.ranges.iter().map(|range| 32 + path(range)).sum::<usize>()
+            + 20 * self.expected.len()
+    }
+}
+
+impl MountOp {
+    /// Sessions, pins and locks have limits of their own. A program needs them to free space, too.
+    pub(super) fn grows_state(&self) -> bool {
+        matches!(self, MountOp::Link { .. } | MountOp::SetInode { .. })
+    }
+
+    pub(super) fn size_hint(&self) -> usize {
+        match self {
+            MountOp::OpenSession | MountOp::CloseSession | MountOp::Unpin(_) => 0,
+            MountOp::Link { file, to } => file.target.size_hint() + to.size_hint(),
+            MountOp::SetInode { file, attributes, .. } => file.target.size_hint() + attributes.size_hint(),
+            MountOp::Pin(file) | MountOp::Lock { file, .. } => file.target.size_hint(),
+        }
+    }
+}
