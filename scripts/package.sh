@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a Debian package of the three programs, their systemd units and the configuration.
+# Makes a Debian package of the three programs, their systemd units, the helpers of mount(8) and the configuration.
 #
 #   scripts/package.sh [DIRECTORY]     writes minfs_VERSION_ARCHITECTURE.deb there [target/package]
 #
@@ -24,7 +24,11 @@ files="$(mktemp -d)"
 trap 'rm -rf "$files"' EXIT
 chmod 755 "$files"
 install -D --strip -t "$files/usr/bin" "$programs"/{metaserver,dataserver,minfs}
-install -D -m 644 -t "$files/lib/systemd/system" ops/metaserver.service ops/dataserver.service
+install -D -m 644 -t "$files/lib/systemd/system" ops/metaserver.service ops/dataserver.service ops/minfs-mount@.service
+# mount(8) looks for its helpers here.
+install -d "$files/sbin"
+ln -s /usr/bin/minfs "$files/sbin/mount.minfs"
+ln -s /usr/bin/minfs "$files/sbin/mount.fuse.minfs"
 install -D -m 644 -t "$files/etc/minfs" config.yaml
 install -D -m 644 -t "$files/usr/share/doc/minfs" README.md CHANGELOG.md ops/alerts.yml ops/dashboard.json
 install -D -m 644 LICENSE "$files/usr/share/doc/minfs/copyright"

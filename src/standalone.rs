@@ -6,7 +6,7 @@
 //! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
 //!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
 //! - `ports`, `meta_server`, `ready`: the start.
-//! - `disk`: watches the directory, and keeps a reserve for a full disk.
+//! - `disk`: watches the directory, and keeps a reserve for a full disk. `mount`: the option `--mount`.
 //!
 //! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
 //! If one server cannot work, the process ends and says why.
@@ -39,6 +39,7 @@ mod credentials;
 mod directory;
 mod disk;
 mod meta_server;
+mod mount;
 mod ports;
 mod ready;
 
@@ -46,9 +47,10 @@ use self::credentials::Credentials;
 use self::directory::Directory;
 use self::disk::{Reserve, Watch};
 use self::meta_server::MetaServer;
+use self::mount::Mount;
 use self::ready::Servers;
 
-/// How long requests to S3 may go on after a signal, and how long the whole stop may take. Container runtimes kill after 10 s.
+/// How long requests to S3 and the mount's last writes may go on after a signal, and how long the whole stop may take. Container runtimes kill after 10 s.
 const REQUESTS_END_WITHIN: Duration = Duration::from_secs(5);
 const STOP_WITHIN: Duration = Duration::from_secs(9);
 
@@ -196,23 +198,30 @@ async fn serve(
         stopped,
     ));
     is_ready.store(true, Ordering::SeqCst);
+    let mut mount = Mount::start(&client, arguments.mount.as_deref(), &dir.path).await?;
     // A closed terminal does not end the servers.
     let _ = io::stdout().write_all(credentials.instructions(&endpoint, address).as_bytes());
-    // After a failure nothing more is written, so there is no clean stop.
-    tokio::select! {
+    let failure = tokio::select! {
         biased;
-        _ = stop => {}
-        why = spawn_blocking(|| watch.run()) => return Err(why?.into()),
-        why = meta_server.failed() => return Err(why.into()),
-        why = data_server.failed() => return Err(why.into()),
-        _ = &mut gateway => return Err("the S3 gateway ended".into()),
-        why = servers.watch_disk(&store, is_full) => return Err(why),
+        _ = stop => None,
+        why = spawn_blocking(|| watch.run()) => Some(why?.into()),
+        why = meta_server.failed() => Some(why.into()),
+        why = data_server.failed() => Some(why.into()),
+        _ = &mut gateway => Some("the S3 gateway ended".into()),
+        why = servers.watch_disk(&store, is_full) => Some(why),
+        () = mount.watch() => None,
+    };
+    // After a failure nothing more is written, so there is no clean stop. Only the mount point is freed.
+    if let Some(why) = failure {
+        let _ = mount.stop(Duration::from_millis(500)).await;
+        return Err(why);
     }
     drop(stop_gateway);
-    let _ = timeout(REQUESTS_END_WITHIN, gateway).await;
+    let gateway = timeout(REQUESTS_END_WITHIN, gateway);
+    let (unmounted, _) = tokio::join!(mount.stop(REQUESTS_END_WITHIN), gateway);
     data_server.stop().await;
     meta_server.stop().await;
-    Ok(())
+    unmounted
 }
 
 /// Starts the DataServer when the state is complete and fits its directory. Returns when it takes blocks.

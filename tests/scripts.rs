@@ -176,6 +176,15 @@ fn the_package_has_programs_that_run_and_what_their_units_need() {
             format!("{server} {version}\n")
         );
     }
+    assert!(
+        dir.path()
+            .join("lib/systemd/system/minfs-mount@.service")
+            .exists()
+    );
+    for helper in ["sbin/mount.minfs", "sbin/mount.fuse.minfs"] {
+        let program = std::fs::read_link(dir.path().join(helper)).unwrap();
+        assert_eq!(program, Path::new("/usr/bin/minfs"));
+    }
     assert!(dir.path().join("etc/minfs/config.yaml").exists());
     assert_eq!(
         run(&dir.path().join("usr/bin/minfs"), &["--version"]),

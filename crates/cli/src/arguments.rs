@@ -19,6 +19,7 @@ use super::copy::{Cp, Sync, names_content};
 use super::edit::{Append, Join, Truncate};
 use super::list::Ls;
 use super::members::NodeCommand;
+use super::mount::Mount;
 use super::nodes::{Ln, Rm, Stat};
 use super::past::{Log, Restore, Snapshot};
 use super::rename::Mv;
@@ -206,7 +207,7 @@ pub(super) enum Command {
     Mv(Mv),
     /// Create a symbolic link
     Ln(Ln),
-    /// Change the POSIX permission bits; MinFS stores them and does not enforce them
+    /// Change the POSIX permission bits; only a mount enforces them
     Chmod(Chmod),
     /// Change owner and group
     Chown(Chown),
@@ -242,7 +243,7 @@ pub(super) enum Command {
     /// Shrink or extend a file to a size
     ///
     /// The rules are those of coreutils' truncate: a missing file is created, and a shorter one is extended with zeros. The
-    /// zeros are stored like other bytes: there are no sparse files.
+    /// zeros are stored like other bytes: only a mount makes holes.
     Truncate(Truncate),
     /// Make one file of several
     ///
@@ -408,6 +409,11 @@ pub(super) enum Command {
     /// DIR has everything that belongs to it, and is created if it is missing. The first start makes a key for S3 and keeps
     /// it there. If MINFS_ACCESS_KEY and MINFS_SECRET_KEY are set, they are the key.
     Server(ServerArguments),
+    /// Mount the cluster, or a directory of it, as a file system
+    ///
+    /// It runs until the directory is unmounted (umount DIR, or fusermount3 -u DIR), or until SIGTERM or SIGINT. Then it
+    /// stores its buffered writes, and ends. --timeout is for the start: afterwards, calls wait for the servers.
+    Mount(Box<Mount>),
     /// Make certificates for the servers and users of a secured cluster
     ///
     /// No server is needed. docs/guides/security.md says how a cluster is secured.
@@ -453,6 +459,9 @@ pub struct ServerArguments {
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
     pub domain: Vec<String>,
+    /// Also mount all files at this directory, which is created if it is missing
+    #[arg(long, value_name = "DIR")]
+    pub mount: Option<PathBuf>,
 }
 
 impl Command {
@@ -513,6 +522,7 @@ impl Command {
             | Command::Leader
             | Command::Backup { .. }
             | Command::Server(_)
+            | Command::Mount(_)
             | Command::Security { .. }
             | Command::Node { .. }
             | Command::User { .. }

@@ -4,7 +4,8 @@
 //! one file per group of commands: `list` (ls), `nodes` (mkdir, touch, rm, ln, stat), `rename` (mv), `attributes`
 //! (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit` (append,
 //! truncate, join), `copy` (cp, sync, migrate), `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
-//! `members` and `data_servers` (node), `users` (user, token), `security`, `backup`, `s3`, and `shell`, which runs the others.
+//! `members` and `data_servers` (node), `users` (user, token), `security`, `backup`, `s3`, `mount`, and `shell`, which runs
+//! the others.
 //! `moment` reads the option `--at`, `stand_ins` says where the past is not exact, and `glob` reads the patterns in
 //! cluster paths.
 //!
@@ -30,6 +31,7 @@ mod local;
 mod members;
 mod mirror;
 mod moment;
+mod mount;
 mod nodes;
 mod output;
 mod past;
@@ -51,6 +53,7 @@ mod users;
 mod verify;
 mod walk;
 
+use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -125,6 +128,9 @@ pub enum Failure {
     /// The content of a file, or with `cluster --verify` the state of a node, is damaged.
     #[error("{0}")]
     Damaged(String),
+    /// This machine cannot mount, or a mount has lost writes.
+    #[error("{0}")]
+    Mount(String),
 }
 
 impl From<TransferError> for Failure {
@@ -145,7 +151,7 @@ impl Failure {
     pub fn kind(&self) -> &'static str {
         match self {
             Failure::Client(error) => error.kind(),
-            Failure::Local { .. } => "local_io",
+            Failure::Local { .. } | Failure::Mount(_) => "local_io",
             Failure::Usage(_) => "usage",
             Failure::NotMoved(_) => "unavailable",
             Failure::Damaged(_) => "damaged",
@@ -156,7 +162,11 @@ impl Failure {
     fn reason(&self) -> Option<String> {
         match self {
             Failure::Client(error) => error.reason().map(client::Reason::word),
-            Failure::Local { .. } | Failure::Usage(_) | Failure::NotMoved(_) | Failure::Damaged(_) => None,
+            Failure::Local { .. }
+            | Failure::Usage(_)
+            | Failure::NotMoved(_)
+            | Failure::Damaged(_)
+            | Failure::Mount(_) => None,
         }
     }
 
@@ -169,7 +179,7 @@ impl Failure {
     pub fn exit(&self) -> Exit {
         match self {
             Failure::Client(error) => exit_of(error),
-            Failure::Local { .. } => Exit::LocalIo,
+            Failure::Local { .. } | Failure::Mount(_) => Exit::LocalIo,
             Failure::Usage(_) => Exit::Usage,
             Failure::NotMoved(_) => Exit::Unavailable,
             Failure::Damaged(_) => Exit::Damaged,
@@ -201,17 +211,51 @@ fn exit_of(error: &client::Error) -> Exit {
 /// Runs the process: reads the command line and the environment, runs the command, prints the result. `server` runs
 /// `minfs server`: this crate knows no servers.
 pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    if mount::helper::is_called(&words) {
+        // A helper prints only errors.
+        let run = |words: Vec<_>| execute(Arguments::try_parse_from(&words), &words, Box::new(io::sink()));
+        return mount::helper::main(words, run).into();
+    }
+    match Arguments::try_parse_from(&words) {
         Ok(Arguments {
             command: Command::Server(arguments),
             ..
-        }) => return server(arguments),
-        arguments => arguments,
+        }) => server(arguments),
+        arguments => execute(arguments, &words, Box::new(io::stdout())).into(),
+    }
+}
+
+/// Runs the command line `words`, and returns the exit code.
+fn execute(
+    arguments: Result<Arguments, clap::Error>,
+    words: &[OsString],
+    sink: Box<dyn io::Write + Send>,
+) -> u8 {
+    let mut out = Output::new(sink);
+    let code = match arguments {
+        Ok(Arguments {
+            command: Command::Mount(mount),
+            connection,
+            json,
+        }) => {
+            out.set_json(json);
+            mount::main(*mount, connection, words, &mut out)
+        }
+        Ok(arguments) => in_runtime(arguments, &mut out) as u8,
+        Err(error) => handle_argument_error(&error, &mut out) as u8,
     };
+    match out.finish() {
+        Ok(()) => code,
+        Err(error) => {
+            print_error(&format!("the output cannot be written: {error}"));
+            Exit::LocalIo as u8
+        }
+    }
+}
+
+fn start_log(is_gateway: bool) {
     // The gateway is a server: its operator needs a log.
-    let is_gateway = arguments
-        .as_ref()
-        .is_ok_and(|arguments| matches!(arguments.command, Command::S3(_)));
     let level = if is_gateway { "minfs=info" } else { "off" };
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
         .format(|out, event| {
@@ -225,23 +269,11 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
             io::Write::write_all(out, line.as_bytes())
         })
         .init();
-    let mut out = Output::new(Box::new(io::stdout()));
-    let exit = match arguments {
-        Ok(arguments) => in_runtime(arguments, &mut out),
-        Err(error) => handle_argument_error(&error, &mut out),
-    };
-    let exit = match out.finish() {
-        Ok(()) => exit,
-        Err(error) => {
-            print_error(&format!("the output cannot be written: {error}"));
-            Exit::LocalIo
-        }
-    };
-    ExitCode::from(exit as u8)
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
     let is_gateway = matches!(arguments.command, Command::S3(_));
+    start_log(is_gateway);
     let mut threads = match is_gateway {
         true => tokio::runtime::Builder::new_multi_thread(),
         // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.
@@ -450,6 +482,7 @@ impl Session {
             Command::Security { command } => security::run(out, command),
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),
+            Command::Mount(_) => Err(Failure::Usage("the shell cannot become a mount".to_string())),
             Command::Cluster { verify: true, .. } => verify::verify(client, out).await,
             Command::Cluster { admit, .. } if !admit.is_empty() => cluster::admit(client, out, &admit).await,
             Command::Cluster { .. } => cluster::cluster(client, out).await,

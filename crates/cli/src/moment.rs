@@ -21,6 +21,13 @@ pub(super) struct At {
     at: Option<String>,
 }
 
+impl From<&str> for At {
+    fn from(typed: &str) -> Self {
+        let at = Some(typed.to_owned());
+        Self { at }
+    }
+}
+
 impl At {
     /// Whether the option was given.
     pub(super) fn is_given(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Attaches a file system to a directory, and names what is missing for that. All of it blocks.
 
+mod stale;
+
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -51,6 +53,7 @@ pub(crate) fn attach<F: Filesystem>(
 ) -> Result<Session<F>, Error> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
     device.map_err(Error::Device)?;
+    stale::remove(directory);
     check(directory)?;
     Session::new(file_system, directory, config).map_err(|source| match source.to_string() {
         text if text.contains("user_allow_other") => Error::AllowOther,

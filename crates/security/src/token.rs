@@ -201,7 +201,11 @@ impl Token {
         }
     }
 
-    fn from_file(path: &Path) -> Result<Token, TokenError> {
+    /// The token in this file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has no token.
+    pub fn from_file(path: &Path) -> Result<Token, TokenError> {
         let path = path.to_owned();
         match minfs_proto::text_file::read(&path) {
             Ok(text) => text.parse().map_err(|error| TokenError::Content { path, error }),

@@ -1,4 +1,4 @@
-//! `chmod` and `chown`. MinFS stores permissions and owners and returns them; it does not enforce them.
+//! `chmod` and `chown`. MinFS stores permissions and owners and returns them; only a mount enforces them.
 
 mod mode;
 

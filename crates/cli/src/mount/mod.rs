@@ -1,0 +1,237 @@
+//! `minfs mount`: runs a mount of [`minfs_mount`] until it is unmounted, or until a signal comes.
+//!
+//! `options` reads `-o`, `helper` the command line of mount(8), and `daemon` starts the mount in the background.
+
+mod daemon;
+pub(crate) mod helper;
+mod options;
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::names::escape_typed;
+use minfs_client::{Client, Error, Options, Token};
+use minfs_daemon::connections::ConnectionMetrics;
+use minfs_daemon::logging::{self, Logging, LoggingError};
+use minfs_daemon::monitoring;
+use minfs_mount::Mounted;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::arguments::{Connection, REMOTE};
+use super::moment::At;
+use super::output::{Output, printable};
+use super::{Environment, Exit, Failure, TIMEOUT, print_failure};
+
+/// The options of `minfs mount`.
+#[derive(Debug, clap::Args)]
+#[command(allow_missing_positional = true)]
+pub(crate) struct Mount {
+    /// The directory in the cluster [default: /]
+    path: Option<OsString>,
+    /// The mount point: a local directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Run in the background, and return when the mount is ready
+    #[arg(short, long)]
+    daemon: bool,
+    /// Refuse all changes
+    #[arg(long)]
+    read_only: bool,
+    /// Let the other accounts of this machine in. A user needs user_allow_other in /etc/fuse.conf for it
+    #[arg(long)]
+    allow_other: bool,
+    #[command(flatten)]
+    at: At,
+    /// The most memory for cached blocks, like 512M [default: 128M]
+    #[arg(long, value_name = "SIZE", value_parser = crate::size_change::bytes)]
+    cache_size: Option<u64>,
+    /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// The log; SIGHUP reopens it [default: stderr; with --daemon /var/log/minfs-mount.log for root, else
+    /// ~/.local/state/minfs/mount.log]
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// HTTP port for /metrics, /live and /ready. Without a host: only on this machine [default: none]
+    #[arg(long, value_name = "[HOST:]PORT")]
+    monitoring_port: Option<String>,
+    /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
+    /// as allow_other or cache_size=1G
+    #[arg(short, long, value_name = "OPTIONS")]
+    options: Vec<String>,
+    /// Those of `options` that are for the kernel.
+    #[arg(skip)]
+    for_kernel: Vec<String>,
+}
+
+/// Runs the command, and returns its exit code. `words` is the command line.
+pub(crate) fn main(mut mount: Mount, mut connection: Connection, words: &[OsString], out: &mut Output) -> u8 {
+    let done = options::apply(&mut mount, &mut connection).and_then(|()| {
+        if daemon::enter(&mut mount, out) || !mount.daemon {
+            return in_foreground(mount, connection, out).map(|exit| exit as u8);
+        }
+        daemon::start(&mount, words, out)
+    });
+    done.unwrap_or_else(|failure| print_failure(Err(failure), out) as u8)
+}
+
+fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
+    let logging = Logging {
+        level: "warn,minfs=info".to_owned(),
+        file: mount.log_file.clone(),
+        stderr: false,
+    };
+    logging::init(&logging).map_err(|error| match error {
+        LoggingError::File { path, source } => Failure::Local { path, source },
+        error => Failure::Usage(error.to_string()),
+    })?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(local("the runtime"))?;
+    let ended = runtime.block_on(serve(mount, connection, out));
+    // Do not wait for the threads that talk to the kernel.
+    runtime.shutdown_background();
+    if let (Err(failure), Some(_)) = (&ended, logging.file) {
+        log::error!("{failure}");
+    }
+    ended
+}
+
+async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen().map_err(local("signals"))?;
+    let directory = std::path::absolute(&mount.directory).map_err(local(&mount.directory))?;
+    let mut mounted = tokio::select! {
+        mounted = mount.start(connection, &directory) => mounted?,
+        exit = signals.next() => return Ok(exit),
+    };
+    let (path, shown) = (mount.path(), directory.display().to_string());
+    log::info!("mounted {path} at {shown}");
+    announce(out, &path, &shown);
+    // Whoever has started a daemon may have given up meanwhile.
+    let is_wanted = out.finish().is_ok() && !(mount.daemon && out.closed());
+    if is_wanted {
+        daemon::tell_systemd();
+        tokio::select! {
+            ended = mounted.wait() => {
+                ended?;
+                log::info!("{shown} was unmounted");
+                return Ok(Exit::Ok);
+            }
+            _ = signals.next() => {}
+        }
+    }
+    log::info!("unmounting {shown}; a second signal ends the process at once");
+    tokio::select! {
+        ended = mounted.unmount() => Ok(ended.map(|()| Exit::Ok)?),
+        exit = signals.next() => {
+            log::error!("{shown}: buffered writes may be lost");
+            Ok(exit)
+        }
+    }
+}
+
+/// A script that has started the mount waits for this line.
+fn announce(out: &mut Output, path: &str, directory: &str) {
+    match out.json() {
+        true => out.document(&json!({"path": path, "directory": directory, "pid": std::process::id()})),
+        false => out.line(printable(&format!("mounted {path} at {directory}"))),
+    }
+}
+
+impl Mount {
+    fn path(&self) -> String {
+        let typed = self.path.as_deref().map_or_else(|| "/".to_owned(), escape_typed);
+        typed.strip_prefix(REMOTE).unwrap_or(&typed).to_owned()
+    }
+
+    async fn start(&self, connection: Connection, directory: &Path) -> Result<Mounted, Failure> {
+        let client = self.connect(connection).await?;
+        let listener = self.listen().await?;
+        // A mount must not keep another file system in use. All paths are absolute by now.
+        std::env::set_current_dir("/").map_err(local("/"))?;
+        let defaults = minfs_mount::Options::default();
+        let options = minfs_mount::Options {
+            path: self.path(),
+            read_only: self.read_only,
+            allow_other: self.allow_other,
+            cache_bytes: self.cache_size.unwrap_or(defaults.cache_bytes),
+            mount_options: self.for_kernel.clone(),
+        };
+        let files = Files::new(self.at.client(&client).await?, TransferOptions::default());
+        let mounted = minfs_mount::mount(files, directory, options).await?;
+        if let Some(listener) = listener {
+            let connections = ConnectionMetrics::default();
+            tokio::spawn(monitoring::serve(listener, mounted.monitored(), connections));
+        }
+        Ok(mounted)
+    }
+
+    async fn connect(&self, mut connection: Connection) -> Result<Client, Failure> {
+        let environment = Environment::read();
+        // Certificates are read again when they change.
+        let security = connection.security.settings(&environment.security);
+        let security = security.map_err(Failure::Usage)?;
+        connection.security.tls = Some(security.tls);
+        connection.security.security_dir = std::path::absolute(security.dir).ok();
+        let token = match &self.token_file {
+            Some(file) => Some(Token::from_file(file).map_err(|error| Failure::Usage(error.to_string()))?),
+            None => super::token()?,
+        };
+        let options = Options {
+            timeout: connection.timeout.unwrap_or(TIMEOUT),
+            token,
+            tls: connection.tls(&environment)?,
+            ..Options::default()
+        };
+        Ok(Client::connect(connection.source(&environment)?, options).await?)
+    }
+
+    async fn listen(&self) -> Result<Option<TcpListener>, Failure> {
+        let address = match self.monitoring_port.as_deref() {
+            None | Some("0") => return Ok(None),
+            Some(address) if address.contains(':') => address.to_owned(),
+            Some(port) => format!("127.0.0.1:{port}"),
+        };
+        let listener = TcpListener::bind(&address).await;
+        let named = format!("{address} (--monitoring-port)");
+        listener.map(Some).map_err(local(named))
+    }
+}
+
+fn local(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Failure {
+    let path = path.into();
+    move |source| Failure::Local { path, source }
+}
+
+impl From<minfs_mount::Error> for Failure {
+    fn from(error: minfs_mount::Error) -> Self {
+        match error {
+            minfs_mount::Error::Cluster(error) => Failure::Client(error),
+            minfs_mount::Error::NoPath(_) => Failure::Client(Error::NotFound(error.to_string())),
+            minfs_mount::Error::Option(_) => Failure::Usage(error.to_string()),
+            error => Failure::Mount(error.to_string()),
+        }
+    }
+}
+
+/// SIGINT and SIGTERM. None is missed between two waits.
+struct Signals(Signal, Signal);
+
+impl Signals {
+    fn listen() -> io::Result<Self> {
+        Ok(Self(
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+        ))
+    }
+
+    async fn next(&mut self) -> Exit {
+        tokio::select! {
+            _ = self.0.recv() => Exit::Interrupted,
+            _ = self.1.recv() => Exit::Terminated,
+        }
+    }
+}

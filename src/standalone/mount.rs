@@ -1,0 +1,59 @@
+//! `--mount`: the files of this server as a directory.
+
+use std::fs;
+use std::future::pending;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use minfs_client::Client;
+use minfs_client::files::{Files, TransferOptions};
+use minfs_mount::{Mounted, Options};
+use tokio::time::timeout;
+
+use super::{Result, say};
+
+/// The mount, if there is one.
+pub(super) struct Mount(Option<(Mounted, PathBuf)>);
+
+impl Mount {
+    /// Mounts the root at `directory`, which is created if it is missing. The servers have their files in `data`.
+    pub async fn start(client: &Client, directory: Option<&Path>, data: &Path) -> Result<Mount> {
+        let Some(directory) = directory else {
+            return Ok(Mount(None));
+        };
+        // The mount says what is wrong with its mount point.
+        let _ = fs::create_dir_all(directory);
+        // The servers would wait for their own mount.
+        if let (Ok(point), Ok(data)) = (directory.canonicalize(), data.canonicalize())
+            && (data.starts_with(&point) || point.starts_with(&data))
+        {
+            return Err("--mount and --data must not be inside each other".into());
+        }
+        let files = Files::new(client.clone(), TransferOptions::default());
+        let mounted = minfs_mount::mount(files, directory, Options::default()).await?;
+        Ok(Mount(Some((mounted, directory.to_owned()))))
+    }
+
+    /// Says so when somebody unmounts it. Never returns: the servers go on.
+    pub async fn watch(&mut self) {
+        if let Some((mounted, directory)) = &mut self.0 {
+            match mounted.wait().await {
+                Ok(()) => say(&format!("{} was unmounted", directory.display())),
+                Err(error) => say(&error.to_string()),
+            }
+            self.0 = None;
+        }
+        pending().await
+    }
+
+    /// Unmounts it, and waits at most `limit` until its buffered writes are stored.
+    pub async fn stop(self, limit: Duration) -> Result<()> {
+        let Some((mounted, directory)) = self.0 else {
+            return Ok(());
+        };
+        match timeout(limit, mounted.unmount()).await {
+            Ok(unmounted) => Ok(unmounted?),
+            Err(_) => Err(format!("{}: buffered writes may be lost", directory.display()).into()),
+        }
+    }
+}
