@@ -11,7 +11,10 @@
 //!
 //! In one half of the shared directories, the clients rename; in the other half, which keep every version, they restore.
 //! So the model needs no history of each name (see [`Op::Restore`]).
+//!
+//! `mounts` has the clients that use system calls.
 
+pub mod mounts;
 mod programs;
 
 use std::collections::HashMap;
@@ -35,12 +38,16 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Request, Status};
 
+use self::mounts::{BESIDE_MOUNTS, Mounts, ON_MOUNTS};
 use crate::history::{Answer, Attributes, History, Op, Outcome, Refused};
 use crate::model::BLOCK;
 use crate::support::cluster::Cluster;
 
 /// The time limit of a request. The client sends it to the server, and the server answers before it.
 const DEADLINE: Duration = Duration::from_secs(2);
+
+/// After the last fault, every call must end within this time.
+const LAST_CALLS: Duration = Duration::from_secs(60);
 
 /// How long the clients use one shared directory.
 const SLICE: Duration = Duration::from_secs(4);
@@ -91,6 +98,8 @@ pub struct Ground {
     pub units: Vec<Unit>,
     /// The directories of the ledgers, one for each node.
     pub ledgers: Vec<Arc<str>>,
+    /// `None`: this machine cannot mount.
+    pub mounts: Option<Arc<Mounts>>,
 }
 
 impl Ground {
@@ -127,6 +136,7 @@ impl Ground {
         Ground {
             units,
             ledgers: ledgers.into_iter().map(Arc::from).collect(),
+            mounts: Mounts::start(cluster, length).await.map(Arc::new),
         }
     }
 
@@ -157,6 +167,7 @@ impl Unit {
 pub struct Clients {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
+    mounts: Option<Arc<Mounts>>,
 }
 
 impl Clients {
@@ -184,18 +195,31 @@ impl Clients {
             .all()
             .into_iter()
             .map(|node| tokio::spawn(client(FIRST_LEDGER + node as u32).keep_ledger(node)));
-        Clients {
-            tasks: contenders.chain(ledgers).collect(),
-            stop,
+        let mut tasks: Vec<_> = contenders.chain(ledgers).collect();
+        let mounts = ground.mounts.clone();
+        if let Some(mounts) = &mounts {
+            tasks.extend(ON_MOUNTS.map(|process| tokio::spawn(client(process).use_mount(mounts.clone()))));
+            tasks.push(tokio::spawn(
+                client(BESIDE_MOUNTS).work_beside_mounts(mounts.clone()),
+            ));
         }
+        Clients { stop, tasks, mounts }
     }
 
     /// Stops the clients after their current requests.
-    pub async fn stop(self) {
+    pub async fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        for task in self.tasks {
-            task.await.unwrap();
+        for task in &mut self.tasks {
+            let ended = tokio::time::timeout(LAST_CALLS, task).await;
+            ended.expect("a call hangs after the last fault").unwrap();
         }
+    }
+}
+
+impl Drop for Clients {
+    /// A runtime does not end while one of its threads waits for a mount.
+    fn drop(&mut self) {
+        self.mounts.iter().for_each(|mounts| mounts.kill());
     }
 }
 
@@ -450,6 +474,7 @@ async fn send(node: &mut Node, base: &str, op: &Op) -> Result<Answer, Status> {
         Op::Rename { .. } | Op::Copy { .. } | Op::Restore { .. } | Op::Version { .. } | Op::Write { .. } => {
             programs::send(files, full, op).await?
         }
+        Op::Resize { .. } => unreachable!("only mounts resize"),
     })
 }
 

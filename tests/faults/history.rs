@@ -53,6 +53,8 @@ pub enum Op {
         md5: String,
         condition: Condition,
     },
+    /// `ftruncate` in a mount, of a file that is never deleted or renamed.
+    Resize { path: String, size: u64 },
 }
 
 /// What a rename does with something that has the new name.
@@ -83,6 +85,7 @@ impl Op {
             | Op::Rename { .. }
             | Op::Copy { .. }
             | Op::Restore { .. }
+            | Op::Resize { .. }
             | Op::Write { .. } => true,
             Op::Stat { .. } | Op::List { .. } | Op::Blocks { .. } | Op::Version { .. } => false,
         }
@@ -100,6 +103,7 @@ impl Op {
             | Op::Finalize { path, .. }
             | Op::Restore { path }
             | Op::Version { path }
+            | Op::Resize { path, .. }
             | Op::Write { path, .. } => (path, None),
             Op::Rename { from, to, .. } | Op::Copy { from, to, .. } => (from, Some(to)),
         };

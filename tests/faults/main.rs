@@ -223,6 +223,13 @@ impl Run {
         }
         fleet.stop().await;
         findings.extend(aftermath::repeated_numbers(&records));
+        if let Some(mounts) = &ground.mounts {
+            let failed = clients::mounts::failed_calls(&records);
+            if !failed.is_empty() {
+                println!("the logs of the mounts:\n{}", mounts.logs());
+            }
+            findings.extend(failed);
+        }
         let judged = Instant::now();
         let verdicts = checker::check(&records);
         println!(

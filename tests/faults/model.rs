@@ -104,8 +104,9 @@ pub fn step(state: &State, op: &Op, outcome: &Outcome) -> Step {
         return if fits { Step::Same } else { Step::Impossible };
     }
     let mut after = state.clone();
-    // An exchange of two equal files changes nothing, but it may in another place. So may a restore.
-    let elsewhere = told.is_some() && matches!(op, Op::Rename { .. } | Op::Restore { .. });
+    // An exchange of two equal files changes nothing, but it may in another place. So may a restore, or a resize.
+    let elsewhere =
+        told.is_some() && matches!(op, Op::Rename { .. } | Op::Restore { .. } | Op::Resize { .. });
     match (perform(&mut after, op, told), told) {
         (Err(_), None) => Step::Same,
         (Err(refused), Some(Err(told))) if refused == told => Step::Same,
@@ -146,6 +147,7 @@ fn looks(tree: &Tree, op: &Op, told: Told<'_>) -> Option<bool> {
         | Op::Copy { .. }
         | Op::Restore { .. }
         | Op::Version { .. }
+        | Op::Resize { .. }
         | Op::Write { .. } => return None,
     };
     Some(match (result, told) {
@@ -276,6 +278,14 @@ fn perform(state: &mut State, op: &Op, told: Told<'_>) -> Result<bool, Refused> 
                 Some(_) => false,
             })
         }
+        Op::Resize { path, size } => match parent(tree, path).map(|(parent, name)| parent.get_mut(name))? {
+            Some(Node::File(file)) => {
+                file.size = *size;
+                Ok(done)
+            }
+            Some(Node::Directory(_)) => Err(Refused::FailedPrecondition),
+            None => Err(Refused::NotFound),
+        },
         // `looks` has handled these operations.
         Op::List { .. } => Ok(true),
         Op::Rename { .. } | Op::Copy { .. } | Op::Restore { .. } | Op::Version { .. } | Op::Write { .. } => {
@@ -431,6 +441,7 @@ impl State {
             | Op::Delete { .. }
             | Op::Finalize { .. }
             | Op::Rename { .. }
+            | Op::Resize { .. }
             | Op::Restore { .. } => return vec![],
             Op::Copy { .. } => Answer::Copied { inode: next },
             Op::Write { .. } => Answer::Version(Some(next)),

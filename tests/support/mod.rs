@@ -11,6 +11,7 @@ pub mod http2;
 pub mod load;
 pub mod memory;
 pub mod minfs;
+pub mod mount;
 pub mod network;
 pub mod process;
 pub mod prometheus;

@@ -50,7 +50,8 @@ pub(super) fn perform(state: &mut State, op: &Op, told: Told<'_>) -> Result<bool
         | Op::List { .. }
         | Op::Blocks { .. }
         | Op::Allocate { .. }
-        | Op::Finalize { .. } => unreachable!("an operation of old clients"),
+        | Op::Resize { .. }
+        | Op::Finalize { .. } => unreachable!("an operation of old clients or of a mount"),
     }
 }
 
