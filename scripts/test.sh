@@ -46,6 +46,8 @@ scripts/setup.sh prometheus || true
 scripts/setup.sh rsync || true
 # And with the S3 server and the test of backups.
 scripts/setup.sh s3 || true
+# And with FUSE and the tests of the mount.
+scripts/setup.sh fuse || true
 if ! command -v etcd >/dev/null && ! scripts/setup.sh etcd; then
     if [[ "${CI:-}" == true ]]; then
         echo "test.sh: etcd is missing, and CI skips no tests" >&2

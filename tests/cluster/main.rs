@@ -39,6 +39,7 @@ mod log_files;
 mod members;
 mod mirror_across_a_crash;
 mod monitoring;
+mod mount;
 mod no_quorum;
 mod old_clients_and_the_past;
 mod old_clients_day;

@@ -1,0 +1,129 @@
+//! `minfs mount` with real mounts. The checks are in `tests/mount/`; each test here gives some of them a cluster.
+
+mod driver;
+
+use std::time::Duration;
+
+use minfs_proto::admin::Right;
+use minfs_security::Role;
+
+use self::driver::Site;
+use crate::support::blocks::DataServers;
+use crate::support::cluster::{Cluster, Port, Setup, shared_turn};
+use crate::support::mount::MountPoints;
+use crate::support::s3_gateway::Gateway;
+use crate::support::small_disk::SmallDisk;
+use crate::support::wait::until_newest_format;
+
+/// The time limit for one program. It is long because the machine may be busy.
+const LIMIT: Duration = Duration::from_secs(300);
+
+fn one_node() -> Setup {
+    Setup {
+        nodes: 1,
+        cluster: "{ default_replication: 1 }",
+        ..Setup::default()
+    }
+}
+
+/// `None`: this machine cannot mount.
+async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
+    let points = MountPoints::new()?;
+    let cluster = Cluster::formed(setup).await;
+    let data_servers = DataServers::started(&cluster, data_servers).await;
+    until_newest_format(&cluster.any_client().await).await;
+    Some(Site {
+        points,
+        cluster,
+        data_servers,
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_mounts_keep_the_promises_of_posix() {
+    let _turn = shared_turn();
+    let Some(mut site) = site(one_node(), 1).await else {
+        return;
+    };
+    let gateway = Gateway::start(&site.cluster.servers(), &[]);
+    let mut command = site.python("promises.py");
+    gateway.for_program(command.as_std_mut());
+    site.run(&mut command, LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_mounts_and_unmounts_in_every_way() {
+    // It starts `minfs server`.
+    let _turn = crate::standalone::turn();
+    let Some(mut site) = site(one_node(), 1).await else {
+        return;
+    };
+    let port = Port::free();
+    let mut command = site.python("command.py");
+    site.run(command.env("FREE_PORT", port.number.to_string()), LIMIT)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mounts_outlive_servers_and_each_other() {
+    let _turn = shared_turn();
+    let Some(mut site) = site(Setup::default(), 4).await else {
+        return;
+    };
+    site.run(&mut site.python("failures.py"), LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_of_a_secured_cluster_has_the_rights_of_its_user() {
+    let _turn = shared_turn();
+    let Some(points) = MountPoints::new() else {
+        return;
+    };
+    let mut cluster = Cluster::new(one_node());
+    let users = [(Role::User, "anna"), (Role::User, "guest")];
+    let data_servers = DataServers::secured(&mut cluster, 1, &users).await;
+    cluster.add_user("anna", "/anna", Right::Write).await;
+    until_newest_format(&cluster.any_client().await).await;
+    let admin = cluster.security_dir("admin");
+    let mut site = Site {
+        points,
+        cluster,
+        data_servers,
+    };
+    site.run(site.python("secured.py").env("MINFS_SECURITY_DIR", admin), LIMIT)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_refuses_writes_and_loses_nothing() {
+    let _turn = shared_turn();
+    let Some(points) = MountPoints::new() else {
+        return;
+    };
+    let cluster = Cluster::formed(one_node()).await;
+    let mut data_servers = DataServers::new(cluster.servers(), 1);
+    let Some(disk) = SmallDisk::mount(data_servers.data_dir(0), 48) else {
+        return;
+    };
+    data_servers.start(0);
+    let client = cluster.any_client().await;
+    data_servers.alive(&client, 1).await;
+    until_newest_format(&client).await;
+    let mut site = Site {
+        points,
+        cluster,
+        data_servers,
+    };
+    site.run(&mut site.python("full.py"), LIMIT).await;
+    // The DataServer's directory can only be removed without it.
+    drop(disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "scripts/mount-suites.sh runs it"]
+async fn suites() {
+    let mut site = site(Setup::default(), 4).await.expect("the suites need FUSE");
+    // Each program that a suite runs has a limit of its own.
+    let limit = Duration::from_secs(24 * 3600);
+    site.run(&mut site.python("suites.py"), limit).await;
+}

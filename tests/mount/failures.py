@@ -1,0 +1,76 @@
+"""Mounts outlive servers and each other. The cluster has three MetaServers and four DataServers."""
+
+import fcntl
+import os
+import random
+import signal
+import threading
+from errno import EAGAIN
+from pathlib import Path
+
+import programs
+from harness import KIB, MIB, Mount, ask, check, ended, main, opened, python, refused, together, until, write_durably
+
+
+def waits_for_a_mount(process):
+    return "request_wait_answer" in Path(f"/proc/{process.pid}/wchan").read_text()
+
+
+@check
+def calls_go_on_when_the_leader_and_a_dataserver_are_killed(a, b):
+    done, written = threading.Event(), {}
+
+    def work():
+        while not done.is_set():
+            n = len(written)
+            content = random.Random(n).randbytes([3 * KIB, 200 * KIB, MIB][n % 3])
+            write_durably(a / "new", content)
+            (a / "new").rename(a / str(n))
+            assert (b / str(n)).read_bytes() == content
+            written[n] = content
+
+    def faults():
+        try:
+            for fault in ("kill-leader", "kill-dataserver 0", "start-dataserver 0"):
+                ask(fault)
+                enough = len(written) + 4
+                until(f"files are written after {fault}", lambda enough=enough: len(written) >= enough)
+        finally:
+            done.set()
+
+    with opened(a / "lock") as held, opened(b / "lock") as other:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        together(work, faults)
+        refused(EAGAIN, fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    assert all((b / str(n)).read_bytes() == content for n, content in written.items())
+
+
+@check
+def without_servers_calls_wait_and_can_be_interrupted(a, b):
+    write_durably(a / "synced", b"before all were killed")
+    call = "import os, sys; print(flush=True); input(); os.mkdir(sys.argv[1])"
+    interrupted, patient = python(call, a / "never"), python(call, a / "later")
+    for process in (interrupted, patient):
+        process.stdout.readline()
+    ask("kill-metaservers")
+    try:
+        for process in (interrupted, patient):
+            print(file=process.stdin, flush=True)
+            until("the call waits", lambda process=process: waits_for_a_mount(process))
+        interrupted.send_signal(signal.SIGINT)
+        ended(interrupted, code=-signal.SIGINT, limit=10)
+        assert patient.poll() is None
+    finally:
+        ask("start-metaservers")
+    ended(patient)
+    assert sorted(os.listdir(b)) == ["later", "synced"]
+    assert (b / "synced").read_bytes() == b"before all were killed"
+
+
+@check
+def a_killed_mount_leaves_no_lock_and_loses_nothing_that_was_synced(a, b):
+    with Mount() as doomed:
+        return programs.sqlite_with_a_killed_mount(doomed, doomed.path / a.name, b, commits=3)
+
+
+main()

@@ -1,0 +1,215 @@
+"""What the checks of the mount share. tests/cluster/mount/ starts their cluster, and runs one file of checks.
+
+A check is a function with `@check`. Its arguments are one new directory, as two mounts show it.
+"""
+
+import contextlib
+import errno
+import itertools
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from pathlib import Path
+
+PROGRAM = os.environ["PROGRAM"]
+WORK = Path(os.environ["WORK"])
+KIB, MIB = 1 << 10, 1 << 20
+# The time limit for a fact. It is long because the machine may be busy.
+EVENTUALLY = 40
+
+checks = []
+numbers = itertools.count()
+
+
+class Skipped(Exception):
+    """This machine cannot run the check. In CI that is a failure."""
+
+
+def check(function):
+    checks.append(function)
+    return function
+
+
+def need_root():
+    if os.geteuid() != 0:
+        raise Skipped("it needs root")
+
+
+def ask(request):
+    """Has tests/cluster/mount/driver.rs do something to the cluster."""
+    sys.stdout.write(f"? {request}\n")
+    return int(sys.stdin.readline())
+
+
+def until(what, fact, limit=EVENTUALLY):
+    end = time.monotonic() + limit
+    while not (found := fact()):
+        assert time.monotonic() < end, f"not within {limit} s: {what}"
+        time.sleep(0.02)
+    return found
+
+
+def start(*command, **options):
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.Popen([str(word) for word in command], text=True, errors="replace", **pipes | options)
+
+
+def ended(process, code=0, limit=120):
+    """Waits for the process and checks its exit code. Returns its output."""
+    try:
+        said, _ = process.communicate(timeout=limit)
+    finally:
+        process.kill()
+    assert process.returncode == code, f"{process.args} ended with {process.returncode}:\n{(said or '')[-6000:]}"
+    return said
+
+
+def has_ended(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+    except OSError:
+        return True
+
+
+def run(*command, code=0, limit=120, **options):
+    return ended(start(*command, **options), code, limit)
+
+
+def minfs(*arguments, **options):
+    return run(PROGRAM, *arguments, **options)
+
+
+def python(program, *arguments):
+    """Starts another process, whose locks and signals are its own. It can wait for a line on stdin."""
+    return start(sys.executable, "-S", "-c", program, *arguments, stdin=subprocess.PIPE)
+
+
+def refused(number, call, *arguments, **named):
+    try:
+        call(*arguments, **named)
+    except OSError as error:
+        assert error.errno == number, f"expected {errno.errorcode[number]}: {error}"
+    else:
+        raise AssertionError(f"expected {errno.errorcode[number]}: {call.__name__}{arguments}"[:300])
+
+
+@contextlib.contextmanager
+def opened(path, flags=os.O_RDWR | os.O_CREAT):
+    file = os.open(path, flags, 0o644)
+    try:
+        yield file
+    finally:
+        os.close(file)
+
+
+def write_durably(path, content):
+    with open(path, "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file)
+
+
+def together(*calls):
+    """Runs the calls at the same time. Raises the first error."""
+    errors = []
+
+    def one(call):
+        try:
+            call()
+        except BaseException as error:
+            errors.append(error)
+
+    threads = [threading.Thread(target=one, args=[call], daemon=True) for call in calls]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    if errors:
+        raise errors[0]
+
+
+def local(name="local"):
+    """A new directory that is in no mount."""
+    path = WORK / f"{name}-{next(numbers)}"
+    path.mkdir()
+    return path
+
+
+def remote(path):
+    """The path in the cluster of a path in a mount of the root."""
+    return "/" + "/".join(path.relative_to(WORK).parts[1:])
+
+
+def mounts_at(path):
+    """The lines of /proc/self/mounts for this mount point, as lists of words."""
+    lines = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
+    return [words for words in lines if words[1].replace("\\040", " ") == str(path)]
+
+
+class Mount:
+    """`minfs mount` in the foreground. It is ready when the constructor returns."""
+
+    def __init__(self, *arguments, at=None, before=(), program=PROGRAM, **options):
+        self.path = at or local("mount")
+        self.log = WORK / f"mount-{next(numbers)}.log"
+        with open(self.log, "w") as log:
+            self.process = start(*before, program, "mount", *arguments, self.path, stderr=log, **options)
+        assert self.process.stdout.readline().startswith("mounted "), self.log.read_text()
+
+    def kill(self):
+        """Leaves a stale mount point."""
+        self.process.kill()
+        self.process.wait()
+
+    def stop(self, how=signal.SIGTERM):
+        self.process.send_signal(how)
+        ended(self.process)
+        assert not mounts_at(self.path)
+
+    def memory(self, which):
+        status = dict(line.split(":", 1) for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines())
+        return int(status[which].split()[0]) * KIB
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, failed, *_):
+        if failed:
+            self.kill()
+        elif self.process.poll() is None:
+            self.stop()
+
+
+def run_check(function, mounts):
+    """Returns whether it passed. What the function returns is printed: its counts."""
+    name, began = function.__name__, time.monotonic()
+    try:
+        directory = name.replace("_", "-")[:60].strip("-")
+        minfs("mkdir", f"/{directory}")
+        counts = function(*(mount.path / directory for mount in mounts))
+    except Skipped as why:
+        print(f"SKIPPED {name}: {why}", file=sys.stderr)
+        return "CI" not in os.environ
+    except Exception:
+        print(f"FAILED {name}\n{traceback.format_exc()}")
+        return False
+    print(f"ok {name} ({time.monotonic() - began:.1f} s)" + (f": {counts}" if counts else ""))
+    return True
+
+
+def main(*arguments):
+    """Runs the checks, or those whose names have a word of MINFS_MOUNT_ONLY. `arguments` are for the two mounts."""
+    words = os.environ.get("MINFS_MOUNT_ONLY", "").split()
+    chosen = [one for one in checks if not words or any(word in one.__name__ for word in words)]
+    with Mount(*arguments) as first, Mount(*arguments) as second:
+        passed = [run_check(one, [first, second]) for one in chosen]
+        alive = [mount.process.poll() is None for mount in (first, second)]
+    print(f"{sum(passed)} of {len(passed)} passed")
+    if not all(passed + alive):
+        for log in sorted(WORK.glob("*.log")):
+            print(f"--- the end of {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
+        sys.exit(1)
