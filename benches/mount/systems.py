@@ -1,0 +1,151 @@
+"""Starts each file system on this machine, and mounts it twice. All servers listen on loopback, and report to nobody."""
+
+import os
+import random
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+SCRIPTS = Path(__file__).absolute().parents[2] / "scripts"
+TOOLS = Path.home() / ".cache/minfs"
+# Seconds until a server or a mount has failed to start.
+PATIENCE = 120
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return True
+    return False
+
+
+def free_ports() -> int:
+    """The first of 20 ports that are free, as are those 1,000, 2,000 and 3,000 above."""
+    while True:
+        first = random.randrange(12_000, 28_000)
+        if not any(listens(first + n + above) for n in range(20) for above in range(0, 4000, 1000)):
+            return first
+
+
+@dataclass
+class Site:
+    """One system in one directory. `running` ends all that was started."""
+
+    dir: Path
+    running: ExitStack
+    port: int
+
+    def mount_points(self) -> list[Path]:
+        return [self.dir / "first", self.dir / "second"]
+
+    def directory(self, name: str) -> Path:
+        (self.dir / name).mkdir()
+        return self.dir / name
+
+    def run(self, *command: object, environment: dict[str, str] | None = None) -> None:
+        with (self.dir / "log").open("ab") as log:
+            words = [str(word) for word in command]
+            subprocess.run(words, env=os.environ | (environment or {}), stdout=log, stderr=log, check=True)
+
+    def start(self, *command: object, ready: Callable[[], bool]) -> None:
+        with (self.dir / "log").open("ab") as log:
+            words = [str(word) for word in command]
+            process = subprocess.Popen(words, cwd=self.dir, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.running.callback(process.wait)
+        self.running.callback(process.kill)
+        end = time.monotonic() + PATIENCE
+        while not ready():
+            if process.poll() is not None or time.monotonic() > end:
+                raise RuntimeError(f"{words} does not start:\n{(self.dir / 'log').read_text(errors='replace')[-3000:]}")
+            time.sleep(0.05)
+
+    def serve(self, port: int, *command: object) -> None:
+        def answers() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        self.start(*command, ready=answers)
+
+    def mount(self, at: Path, *command: object) -> None:
+        at.mkdir()
+        self.running.callback(subprocess.run, ["fusermount3", "-uzq", str(at)], check=False)
+        self.start(*command, ready=at.is_mount)
+
+    def minfs(self, *arguments: object) -> list[object]:
+        return [Path(os.environ["MINFS_BIN_DIR"]) / "minfs", "--server", f"localhost:{self.port}", *arguments]
+
+
+def minfs(site: Site) -> None:
+    environment = {
+        "MINFS_CLUSTER_DIR": str(site.dir / "cluster"),
+        "MINFS_BASE_PORT": str(site.port),
+        "MINFS_DATA_BASE_PORT": str(site.port + 10),
+        "MINFS_SKIP_ETCD": "1",
+    }
+    site.running.callback(site.run, SCRIPTS / "stop-cluster.sh", environment=environment)
+    site.run(SCRIPTS / "start-cluster.sh", environment=environment)
+    for at in site.mount_points():
+        site.mount(at, *site.minfs("mount", at))
+
+
+def juicefs(site: Site) -> None:
+    program, redis = TOOLS / "juicefs/bin/juicefs", f"redis://127.0.0.1:{site.port}/1"
+    durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+    site.serve(site.port, "redis-server", "--bind", "127.0.0.1", "--port", site.port, "--dir", site.directory("redis"), *durable)
+    site.run(program, "--no-agent", "format", "--storage", "file", "--bucket", f"{site.directory('objects')}/", redis, "bench")
+    for n, at in enumerate(site.mount_points()):
+        own = ["--cache-dir", site.directory(f"cache-{n}"), "--metrics", f"127.0.0.1:{site.port + 1 + n}"]
+        site.mount(at, program, "--no-agent", "mount", "--no-usage-report", *own, redis, at)
+
+
+def seaweedfs(site: Site) -> None:
+    program = TOOLS / "weed/bin/weed"
+
+    def serve(kind: str, n: int, data: str, *options: str) -> str:
+        """Returns SeaweedFS's way to name a server with both ports."""
+        port, grpc = site.port + n, site.port + n + 3000
+        own = [f"-port={port}", f"-port.grpc={grpc}", f"-{data}={site.directory(f'{kind}-{n}')}"]
+        site.serve(grpc, program, kind, "-ip=127.0.0.1", *own, *options)
+        return f"127.0.0.1:{port}.{grpc}"
+
+    master = serve("master", 0, "mdir", "-defaultReplication=002", "-volumeSizeLimitMB=1024", "-telemetry=false")
+    for n in range(1, 5):
+        serve("volume", n, "dir", f"-master={master}", "-max=100")
+    filer = serve("filer", 5, "defaultStoreDir", f"-master={master}")
+    for n, at in enumerate(site.mount_points()):
+        site.mount(at, program, "mount", f"-filer={filer}", f"-dir={at}", f"-cacheDir={site.directory(f'cache-{n}')}")
+
+
+@dataclass
+class System:
+    title: str
+    start: Callable[[Site], None]
+    # What has happened when fsync returns.
+    durable: str
+
+
+SYSTEMS = {
+    "minfs": System(
+        "MinFS",
+        minfs,
+        "three MetaServers and four DataServers, three replicas. Each change is flushed on two MetaServers, and each block on "
+        "at least two DataServers.",
+    ),
+    "juicefs": System(
+        "JuiceFS",
+        juicefs,
+        "one Redis with `appendfsync always`, so each change of metadata is flushed once. Blocks are one copy in a local "
+        "directory, and are not flushed.",
+    ),
+    "seaweedfs": System(
+        "SeaweedFS",
+        seaweedfs,
+        "one master, one filer and four volume servers, three replicas. With its default settings it flushes neither.",
+    ),
+}
