@@ -19,7 +19,7 @@ from .sandbox import PATIENCE, environment, wait_until
 
 # The ports differ from those of the quick start, which runs at the same time.
 _META_SERVERS = "localhost:19090,localhost:19091"
-_MONITORING_PORTS = {"MetaServer": [22090, 22091], "DataServer": [21001], "S3 gateway": [22000]}
+_MONITORING_PORTS = {"MetaServer": [22090, 22091], "DataServer": [21001], "S3 gateway": [22000], "Mount": [22001]}
 _CONFIG = """
 raft:
   peers:
@@ -143,6 +143,9 @@ def _cluster(programs: Path) -> Iterator[Cluster]:
         cluster.run(f"minfs --timeout {PATIENCE}s touch /file")
         cluster.run(f"minfs --timeout {PATIENCE}s rm /file")
         cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/s3 s3 --listen localhost:19000")
+        (cluster.dir / "mount").mkdir()
+        running.callback(subprocess.run, ["fusermount3", "-uzq", f"{directory}/mount"], check=False)
+        cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/admin mount --monitoring-port 22001 mount")
         yield cluster
 
 

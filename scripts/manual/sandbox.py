@@ -1,4 +1,4 @@
-"""Where the servers of the checks run: in a network namespace that has only a loopback interface.
+"""Where the servers of the checks run: in a network namespace that has only a loopback interface, with mounts of their own.
 
 So they can use the default ports, and no command of the manual reaches a real cluster. No process outlives the script.
 """
@@ -34,7 +34,7 @@ def environment(home: Path) -> dict[str, str]:
 
 
 def restart_isolated() -> NoReturn:
-    unshare = ["unshare", "--net"] if os.geteuid() == 0 else ["unshare", "--net", "--map-root-user"]
+    unshare = ["unshare", "--net", "--mount", *([] if os.geteuid() == 0 else ["--map-root-user"])]
     try:
         subprocess.run([*unshare, "true"], check=True)
     except (OSError, subprocess.CalledProcessError) as error:
