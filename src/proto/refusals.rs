@@ -100,6 +100,7 @@ wordings! {
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
         NoSpace: space_is_held(need, have, healthy, full, text) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full; {text}";
+        NoSpace: disks_full(text) = "the disks of the DataServers are full: {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
         InlineRefused: too_much_inline() =
             "the MetaServers have too much content that DataServers lack: write to DataServers";

@@ -439,7 +439,7 @@ pub(super) fn checked(target: impl Into<Target>) -> Result<Target> {
     Ok(target)
 }
 
-fn result_of(result: OperationResult) -> Result<Outcome> {
+pub(super) fn result_of(result: OperationResult) -> Result<Outcome> {
     match result.result {
         Some(Outcome::Refusal(refusal)) => Err(refusal.into()),
         Some(outcome) => Ok(outcome),

@@ -141,6 +141,13 @@ impl Client {
         }
     }
 
+    /// The same with another limit for the first attempt.
+    pub(super) fn with_attempt_timeout(&self, limit: Duration) -> Self {
+        let mut client = self.clone();
+        client.options.attempt_timeout = limit;
+        client
+    }
+
     /// The addresses (`host:port`) of all MetaServers that the client knows.
     pub fn addresses(&self) -> Vec<String> {
         self.inner.servers.addresses()

@@ -59,6 +59,7 @@
 //! - `client`: [`Client`], its options and connections
 //! - `namespace`, `changes`: reads and changes of files and directories
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
+//! - `session`: changes that happen exactly once, locks and pins: what a mount needs
 //! - `watch`: the changes below a directory, as they happen
 //! - [`names`]: local names that are not UTF-8
 //! - `cluster`: operations on the servers
@@ -93,6 +94,7 @@ mod namespace;
 mod retry;
 mod rpc;
 mod servers;
+mod session;
 mod stand_ins;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, clippy::new_without_default, clippy::unwrap_used)]
@@ -120,6 +122,7 @@ pub use self::endpoints::Source;
 pub use self::error::Error;
 pub use self::moment::Moment;
 pub use self::namespace::Pages;
+pub use self::session::Session;
 pub use self::users::NewKey;
 pub use self::watch::Watch;
 

@@ -470,6 +470,12 @@ pub struct Pages {
 }
 
 impl Pages {
+    /// Only the names behind `name`, and `limit` of them at most. 0: all. More may come if a server fails meanwhile.
+    pub fn after(mut self, name: &str, limit: u32) -> Self {
+        (self.answers.request.after, self.answers.request.limit) = (name.to_owned(), limit);
+        self
+    }
+
     /// The next names. `None`: there are no more.
     ///
     /// # Errors

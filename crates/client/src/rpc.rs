@@ -27,6 +27,7 @@ calls! {
     Read files.locate_page(v1::LocatePageRequest) -> v1::LocatePageResponse;
     Read files.renew_ticket(v1::Block) -> v1::Block;
     Read files.locate_patched(v1::Block) -> v1::Block;
+    Read files.renew_session(v1::RenewSessionRequest) -> v1::RenewSessionResponse;
     Read files.list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
     Read files.list_versions(v1::ListObjectsRequest) -> v1::ListVersionsResponse;
     Read files.stat_version(v1::StatVersionRequest) -> v1::ObjectVersion;

@@ -1,6 +1,6 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
-//! durable files ([`durable`]) and their modes ([`private`]), the parsing of settings ([`values`]), and monitoring: an HTTP server
+//! durable files ([`durable`]) and their modes ([`private`]), the parsing of settings ([`values`]) and times ([`times`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
 pub mod calls;
@@ -12,4 +12,5 @@ pub mod metrics;
 pub mod monitoring;
 pub mod private;
 pub mod record;
+pub mod times;
 pub mod values;

@@ -1,17 +1,67 @@
 //! Mounts a MinFS cluster as a POSIX file system, through FUSE.
+//!
+//! ```text
+//! kernel → kernel, requests → names, metadata, listing, past, space → Client ┬→ MetaServers
+//!                           → file (buffers, read-ahead, locks) → Session    ┘
+//!                                                               → Files → DataServers
+//! ```
+//!
+//! Only `write` is buffered. Every other change waits for the servers, and every name and attribute is read from them.
+//!
+//! - `mount_point`: attaches the file system
+//! - `kernel`: translates requests. `requests`, `processes`: run and interrupt them. `notices`: what the kernel is told
+//! - `fs`: the shared state. `inodes`: what the kernel knows. `sessions`: the session and its pins
+//! - `names`, `metadata`, `listing`, `space`: directories, attributes and `statfs`
+//! - `long_names`: names that are too long when they are escaped
+//! - `past`: the directory `.past`
+//! - `file`: open files
+//! - `attributes`, `errno`: the cluster's attributes and errors as the kernel's
+//! - `metrics`, `error`
 
+mod attributes;
+mod errno;
 mod error;
+mod file;
+mod fs;
+mod inodes;
+mod kernel;
+mod listing;
+mod long_names;
+mod metadata;
+mod metrics;
 mod mount_point;
+mod names;
+mod notices;
+mod past;
+mod processes;
+mod requests;
+mod sessions;
+mod space;
 
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use minfs_client::files::Files;
+use fuser::{Errno, SessionUnmounter};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use minfs_client::files::{Files, writes_given_up};
+use minfs_client::{Kind, Moment, Reason, Session};
 use minfs_daemon::monitoring::Monitored;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::sync::oneshot;
+use tokio::task::{JoinSet, spawn_blocking};
 
 pub use self::error::Error;
+use self::fs::Fs;
+use self::metrics::Monitor;
+use self::mount_point::refused;
+use self::requests::Requests;
+
+/// How often old writes are committed, and surplus inodes dropped.
+const TICK: Duration = Duration::from_millis(100);
+
+/// How long the end of a mount waits for the servers to close its session. They end a silent one by themselves.
+const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// What is mounted, and how. The moment is that of the client: a mount of the past is read-only.
 #[derive(Debug, Clone)]
@@ -42,25 +92,22 @@ impl Default for Options {
 }
 
 /// A file system that is mounted. It is served by the runtime that has called [`mount`], so no task of that runtime may use the
-/// mount point with a call that blocks.
-#[derive(Debug)]
+/// mount point with a call that blocks. If it is dropped, it is unmounted, and buffered writes may be lost.
 pub struct Mounted {
+    fs: Arc<Fs>,
     directory: PathBuf,
-    unmounter: fuser::SessionUnmounter,
-    serving: JoinHandle<std::io::Result<()>>,
+    is_writable: bool,
+    unmounter: Option<SessionUnmounter>,
+    /// The end of the kernel's requests.
+    served: Option<oneshot::Receiver<io::Result<()>>>,
+    upkeep: JoinSet<()>,
+    /// The session that is still to be closed.
+    closing: Option<Session>,
 }
 
-struct Empty;
-
-impl fuser::Filesystem for Empty {}
-
-impl Monitored for Empty {
-    fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        async { Ok(()) }.boxed()
-    }
-
-    fn metrics(&self) -> BoxFuture<'_, prometheus_client::registry::Registry> {
-        async { minfs_daemon::metrics::registry() }.boxed()
+impl std::fmt::Debug for Mounted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Mounted").field(&self.directory).finish()
     }
 }
 
@@ -68,20 +115,101 @@ impl Monitored for Empty {
 ///
 /// # Errors
 /// Each variant of [`Error`] but [`Error::LostWrites`].
-pub async fn mount(files: Files, directory: &Path, options: Options) -> Result<Mounted, Error> {
-    files.client().stat(&options.path).await?;
-    let mut session = mount_point::attach(Empty, directory, &mount_point::config(&options)?)?;
-    Ok(Mounted {
-        directory: directory.to_owned(),
-        unmounter: session.unmount_callable(),
-        serving: spawn_blocking(|| session.run()),
+pub fn mount(
+    files: Files,
+    directory: &Path,
+    mut options: Options,
+) -> BoxFuture<'static, Result<Mounted, Error>> {
+    let directory = directory.to_owned();
+    Box::pin(async move {
+        let is_present = files.client().moment() == Moment::PRESENT;
+        options.read_only |= !is_present;
+        let config = mount_point::config(&options)?;
+        let files = files.with_client(files.client().linearizable());
+        let root = root_of(&files, &options.path).await?;
+        let fs = Arc::new(Fs::new(files, options.path, root, options.cache_bytes));
+        let mut mounted = Mounted {
+            fs: fs.clone(),
+            directory: directory.clone(),
+            is_writable: !options.read_only,
+            unmounter: None,
+            served: None,
+            upkeep: JoinSet::new(),
+            closing: None,
+        };
+        match is_present {
+            true => fs.open_first_session().await?,
+            false => drop(fs.sessions.refuse(Errno::EROFS)),
+        }
+        if let Err(error) = mounted.attach(config).await {
+            mounted.drain().await?;
+            return Err(error);
+        }
+        if is_present {
+            mounted.upkeep.spawn(fs.clone().keep_session());
+        }
+        mounted.upkeep.spawn(tend_files(fs.clone()));
+        mounted.upkeep.spawn(tend_inodes(fs));
+        Ok(mounted)
     })
 }
 
+async fn root_of(files: &Files, path: &str) -> Result<u64, Error> {
+    match files.client().stat(path).await {
+        Ok(node) if node.kind() == Kind::Directory => Ok(node.inode),
+        Err(error) if !matches!(error.reason(), Some(Reason::NotFound | Reason::ParentNotFound)) => {
+            Err(error.into())
+        }
+        Ok(_) | Err(_) => Err(Error::NoPath(path.to_owned())),
+    }
+}
+
+async fn tend_files(fs: Arc<Fs>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        fs.tend_files();
+    }
+}
+
+async fn tend_inodes(fs: Arc<Fs>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let mut surplus = fs.inodes().surplus();
+        surplus.retain(|(number, _)| fs.open_file(*number).is_none());
+        if !surplus.is_empty() {
+            fs.notices.drop_inodes(surplus).await;
+        }
+    }
+}
+
 impl Mounted {
+    async fn attach(&mut self, config: fuser::Config) -> Result<(), Error> {
+        let (fs, directory) = (self.fs.clone(), self.directory.clone());
+        let requests = Requests::new(fs.clone());
+        let attached = spawn_blocking(move || mount_point::attach(requests, &directory, &config)).await;
+        let refused = |error| refused(&self.directory, error);
+        let mut session = attached.map_err(|died| refused(died.into()))??;
+        fs.notices.connect(&session).map_err(refused)?;
+        self.unmounter = Some(session.unmount_callable());
+        let (tell, served) = oneshot::channel();
+        self.served = Some(served);
+        // Not a task: a file that stays open keeps it running, and the runtime would wait for that.
+        let thread = std::thread::Builder::new()
+            .name("mount".to_owned())
+            .spawn(move || {
+                let served = session.run();
+                fs.notices.disconnect();
+                let _ = tell.send(served);
+            });
+        thread.map(drop).map_err(refused)
+    }
+
     /// Its metrics and its readiness, for [`minfs_daemon::monitoring::serve`].
     pub fn monitored(&self) -> Box<dyn Monitored> {
-        Box::new(Empty)
+        Box::new(Monitor {
+            fs: self.fs.clone(),
+            needs_session: self.is_writable,
+        })
     }
 
     /// Waits until somebody unmounts it. Then stores the buffered writes and closes the session. It can be cancelled, and be
@@ -90,8 +218,13 @@ impl Mounted {
     /// # Errors
     /// [`Error::LostWrites`], [`Error::Kernel`].
     pub async fn wait(&mut self) -> Result<(), Error> {
-        let _ = (&mut self.serving).await;
-        Ok(())
+        let served = match &mut self.served {
+            Some(served) => served.await.unwrap_or(Ok(())),
+            None => Ok(()),
+        };
+        (self.served, self.unmounter) = (None, None);
+        self.drain().await?;
+        served.map_err(|error| refused(&self.directory, error))
     }
 
     /// Unmounts it, also if it is in use. Stores the buffered writes and closes the session. While the servers are away, that waits
@@ -100,7 +233,34 @@ impl Mounted {
     /// # Errors
     /// [`Error::LostWrites`], [`Error::Kernel`].
     pub async fn unmount(mut self) -> Result<(), Error> {
-        let unmounted = self.unmounter.unmount();
-        unmounted.map_err(|source| mount_point::refused(&self.directory, source))
+        let mut unmounter = self.unmounter.take();
+        let unmounted = spawn_blocking(move || unmounter.as_mut().map_or(Ok(()), SessionUnmounter::unmount));
+        let unmounted = unmounted.await.unwrap_or_else(|died| Err(died.into()));
+        self.drain().await?;
+        unmounted.map_err(|error| refused(&self.directory, error))
+    }
+
+    fn drain(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        async move {
+            let fs = self.fs.clone();
+            join_all(fs.all_files().iter().map(|file| file.write_mapped_pages(&fs))).await;
+            self.upkeep.shutdown().await;
+            self.closing = fs.sessions.refuse(Errno::EIO).or(self.closing.take());
+            let lost = fs.flush_all().await.len();
+            writes_given_up().await;
+            if let Some(session) = self.closing.take() {
+                let _ = tokio::time::timeout(CLOSE_WITHIN, session.close()).await;
+            }
+            (lost == 0).then_some(()).ok_or(Error::LostWrites(lost))
+        }
+        .boxed()
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.unmounter.as_mut().map(SessionUnmounter::unmount) {
+            log::warn!("{} stays mounted: {error}", self.directory.display());
+        }
     }
 }

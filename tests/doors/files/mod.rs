@@ -1,6 +1,7 @@
 //! The client's transfers.
 
 mod edit;
+mod session;
 mod together;
 
 use std::path::{Path, PathBuf};

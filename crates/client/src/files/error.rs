@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::{Error, Reason};
 
+/// How the message of a read ends if each DataServer has answered that it lacks the block, or has a damaged one.
+pub(super) const NO_REPLICA: &str = "; no replica is left";
+
 /// Why a transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
@@ -58,6 +61,16 @@ impl TransferError {
             TransferError::Meta(error) => error.reason(),
             TransferError::Changed(_) => Some(Reason::ConditionFailed),
             TransferError::Local { .. } | TransferError::DataServers(_) | TransferError::Damaged(_) => None,
+        }
+    }
+
+    /// Whether servers are away, so that the same transfer can succeed later. If not, it was refused, or data is lost.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            TransferError::Meta(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => true,
+            TransferError::Meta(error) => error.reason() == Some(Reason::TooFewDataServers),
+            TransferError::DataServers(message) => !message.ends_with(NO_REPLICA),
+            TransferError::Local { .. } | TransferError::Changed(_) | TransferError::Damaged(_) => false,
         }
     }
 

@@ -50,7 +50,7 @@ pub use self::open_writes::writes_given_up;
 pub use self::read::{BlockPlace, Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::temporary::Preserve;
-pub use self::write::{Begun, Committed, Destination, Stored, WriteOptions, Writer, Written};
+pub use self::write::{Begun, Committed, Destination, Patch, Staged, Stored, WriteOptions, Writer, Written};
 use super::Client;
 
 /// Limits of a transfer.

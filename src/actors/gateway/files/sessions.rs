@@ -96,5 +96,10 @@ pub(super) async fn renew(
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,
+        plan: Some(v1::AllocationPlan {
+            block_size: backend.settings.block_size,
+            replication: backend.settings.replication,
+            servers: Vec::new(),
+        }),
     })
 }

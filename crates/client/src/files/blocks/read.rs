@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use super::direct::{DirectRead, NotRead};
 use crate::files::data_servers::{ReadFailure, read_failure, within_limit, wrong_length};
+use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
 use crate::files::{Files, Permit, TransferError};
 
@@ -160,7 +161,14 @@ impl StoredRead {
                 true => "no DataServer has it".to_owned(),
                 false => each.collect::<Vec<_>>().join("; "),
             };
-            TransferError::DataServers(format!("block {} cannot be read: {why}", self.block.id))
+            let is_lost =
+                |(_, failure): &(_, _)| matches!(failure, ReadFailure::NotFound | ReadFailure::Corrupt(_));
+            let end = if self.failures.iter().all(is_lost) {
+                NO_REPLICA
+            } else {
+                ""
+            };
+            TransferError::DataServers(format!("block {} cannot be read: {why}{end}", self.block.id))
         })
     }
 

@@ -280,6 +280,35 @@ impl Opened {
         bytes(self.whole())
     }
 
+    /// The first offset from `offset` on that is in a hole, or with `in_hole` false in none, as `lseek` finds it. The end of the file
+    /// is a hole. `None`: there is none, or `offset` is not in the file.
+    ///
+    /// # Errors
+    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    pub async fn seek_hole(&self, offset: u64, in_hole: bool) -> Result<Option<u64>, TransferError> {
+        let (size, mut at) = (self.node().size, offset);
+        while at < size {
+            let page = self.file.page_at(at).await?;
+            let missing = || self.file.damaged(&format!("no block has byte {at}"));
+            let Placed { block, offset, .. } = page.block_at(at).ok_or_else(missing)?;
+            let extents = block.extents.iter().map(|it| it.offset..it.offset + it.length);
+            let whole = (!self.files.has_extents(block)).then_some(0..block.size);
+            for data in extents.chain(whole) {
+                match (offset + data.start, offset + data.end) {
+                    (_, end) if end <= at => (),
+                    (start, _) if !in_hole => return Ok(Some(start.max(at))),
+                    (start, _) if start > at => return Ok(Some(at)),
+                    (_, end) => at = end,
+                }
+            }
+            if in_hole && at < offset + block.size {
+                return Ok(Some(at));
+            }
+            at = offset + block.size;
+        }
+        Ok((in_hole && offset < size).then_some(size))
+    }
+
     /// The numbers of the blocks that have exactly the bytes `range`. `None`: it does not begin and end with blocks.
     ///
     /// # Errors

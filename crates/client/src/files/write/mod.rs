@@ -10,6 +10,7 @@
 //! - `draft`: a version of a file that is being written. `extents`: where its bytes are
 //! - `upload`: cuts bytes into blocks, and sends several at once
 //! - `commit`, `destination`: the file gets the new version in one step
+//! - `patch`, `spans`: changes in place, in a session. They take only the block layer of this way
 //!
 //! Invariant: nobody sees a byte before the commit. What is dropped before it is given up.
 
@@ -19,13 +20,16 @@ mod destination;
 mod draft;
 mod edit;
 mod extents;
+mod patch;
 mod put;
+mod spans;
 mod stream;
 mod upload;
 mod writer;
 
 pub use self::commit::Committed;
 pub use self::destination::Destination;
+pub use self::patch::{Patch, Staged};
 pub use self::put::Stored;
 pub use self::stream::Begun;
 pub use self::upload::Written;

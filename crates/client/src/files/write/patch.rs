@@ -1,0 +1,318 @@
+//! Changes bytes of a file in place, in a [`Session`]: `Stage`, the block layer, `Write`.
+//!
+//! All of it waits without a limit while servers are away. A [`Patch`] keeps its bytes until it is committed, so it can store them
+//! again.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use minfs_proto::refusals;
+use minfs_proto::v1::write_range::Source;
+use minfs_proto::v1::{
+    self, Allocated, Block, ExpectedBlock, Handle, Stage, StagedBytes, Time, Write, WriteRange,
+};
+use tokio::time::sleep;
+
+use super::spans::{Span, allocations, bytes_of};
+use super::{Result, Work};
+use crate::changes::allocated;
+use crate::client::missing_content;
+use crate::files::open_writes::OpenWrite;
+use crate::files::{Files, Opened, TransferError};
+use crate::{Error, Operation, Outcome, Reason, Session};
+
+/// The most bytes that travel in the log.
+const MAX_INLINE: u64 = 16 << 10;
+
+/// The pause before something is tried again.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// How often bytes are staged while DataServers say that they are full. The leader learns it with their next heartbeat.
+const TRIES_WHEN_FULL: u32 = 2;
+
+/// How often a patch may compact blocks. Each time removes one piece of the file at least, or the extents of one block.
+const MAX_COMPACTIONS: u32 = 2048;
+
+/// A file with too many pieces is compacted in stretches of up to so many blocks.
+const STRETCH: usize = 64;
+
+/// A change of a file's content that happens in one step.
+#[derive(Debug, Default)]
+pub struct Patch {
+    /// The change without `content`. Its ranges come first.
+    pub write: Write,
+    /// Bytes with their offsets in the file. They are in order and do not overlap.
+    pub content: Vec<(u64, Bytes)>,
+    /// `content` goes to the end of the file. Its offsets say where that probably is.
+    pub appends: bool,
+    /// The cluster's block size, in bytes. Another value makes more patched blocks.
+    pub block_size: u64,
+    /// The time of the change.
+    pub time: Time,
+}
+
+/// The content of a [`Patch`] as ranges of a `Write`. Its allocations are given up when it is dropped.
+#[derive(Debug, Default)]
+pub struct Staged {
+    ranges: Vec<WriteRange>,
+    open: Vec<OpenWrite>,
+}
+
+impl Files {
+    /// Stores the content of `patch` on DataServers, unless it is small enough for the log. Several patches can do so at once.
+    ///
+    /// # Errors
+    /// The refusal of `Stage`, such as [`Reason::QuotaExceeded`] or [`Reason::NoSpace`].
+    pub fn stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
+        Box::pin(async move {
+            let spans = Span::all(&patch.content);
+            if spans.iter().map(Span::len).sum::<u64>() > MAX_INLINE {
+                return self.stage_patiently(patch).await;
+            }
+            let inline = |span: &Span| WriteRange {
+                offset: (!patch.appends).then_some(span.offset),
+                source: Some(Source::Content(bytes_of(
+                    std::slice::from_ref(span),
+                    0..span.len(),
+                ))),
+            };
+            let ranges = spans.iter().map(inline).collect();
+            Ok(Staged {
+                ranges,
+                open: Vec::new(),
+            })
+        })
+    }
+
+    /// Carries out `patch`, whose content is `staged`. Compacts the file if it has too many extents or pieces for that.
+    ///
+    /// # Errors
+    /// The refusal of `Write`, and the errors of [`Self::stage`] and [`Session::change`].
+    pub fn commit_patch<'a>(
+        &'a self,
+        session: &'a Session,
+        patch: &'a Patch,
+        mut staged: Staged,
+    ) -> Work<'a, v1::Written> {
+        Box::pin(async move {
+            let mut compactions = 0;
+            loop {
+                let refusal = match send(session, patch.write.clone(), &staged, patch.time).await {
+                    Err(TransferError::Meta(refusal)) => refusal,
+                    written => return written,
+                };
+                let compacted = match refusal.reason() {
+                    Some(Reason::InlineRefused | Reason::WriteNotOpen) => {
+                        staged = self.stage_patiently(patch).await?;
+                        continue;
+                    }
+                    Some(Reason::Fragmented | Reason::TooManyPieces) if compactions < MAX_COMPACTIONS => {
+                        self.compact(session, patch, &refusal).await
+                    }
+                    _ => return Err(refusal.into()),
+                };
+                match compacted {
+                    Ok(Some(written)) => return Ok(written),
+                    Ok(None) => compactions += 1,
+                    // Another client was faster, and may have done the same.
+                    Err(error) if error.reason() == Some(Reason::ConditionFailed) => (),
+                    Err(error) if error.may_pass() && !is_full(&error) => sleep(PAUSE).await,
+                    Err(error) => return Err(or_no_space(error)),
+                }
+            }
+        })
+    }
+
+    async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
+        let mut when_full = 0;
+        loop {
+            let error = match self.stage_once(patch).await {
+                Err(error) => error,
+                staged => return staged,
+            };
+            when_full += u32::from(is_full(&error));
+            if !error.may_pass() || when_full >= TRIES_WHEN_FULL {
+                return Err(or_no_space(error));
+            }
+            log::warn!("a write waits: {error}");
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn stage_once(&self, patch: &Patch) -> Result<Staged> {
+        let groups = allocations(Span::all(&patch.content), patch.block_size.max(1));
+        let sizes = groups.iter().map(|spans| spans.iter().map(Span::len).sum());
+        let mut staged = Staged::default();
+        let allocations = self
+            .allocate_for(&patch.write, sizes.collect(), &mut staged)
+            .await?;
+        let mut stores = Vec::new();
+        for (spans, allocated) in groups.iter().zip(&allocations) {
+            let mut at = 0;
+            for span in spans {
+                let offset = (!patch.appends).then_some(span.offset);
+                staged
+                    .ranges
+                    .push(range_of(allocated, offset, at..at + span.len()));
+                at += span.len();
+            }
+            for (block, range) in placed(allocated) {
+                stores.push(async move {
+                    let _permit = self.permit(block.size).await?;
+                    self.store(block, allocated.replication, bytes_of(spans, range))
+                        .await
+                });
+            }
+        }
+        stream::iter(stores)
+            .buffer_unordered(self.options.jobs)
+            .try_collect::<Vec<_>>()
+            .await?;
+        Ok(staged)
+    }
+
+    /// One allocation for each of `sizes`. `staged` owns them.
+    async fn allocate_for(
+        &self,
+        write: &Write,
+        sizes: Vec<u64>,
+        staged: &mut Staged,
+    ) -> Result<Vec<Allocated>> {
+        let stage = |size| {
+            let file = write.file.clone();
+            Operation::Stage(Stage {
+                file,
+                size,
+                plan: None,
+            })
+        };
+        let results = self.client.change_each(sizes.into_iter().map(stage).collect());
+        let results: Vec<_> = results.await?.into_iter().map(|it| allocated(it?)).collect();
+        let open = results.iter().flatten();
+        staged
+            .open
+            .extend(open.map(|it| OpenWrite::new(&self.client, it)));
+        Ok(results.into_iter().collect::<crate::Result<_>>()?)
+    }
+
+    /// Writes the blocks again that have caused `refusal`. Returns the outcome of `patch` if that has happened with it.
+    async fn compact(
+        &self,
+        session: &Session,
+        patch: &Patch,
+        refusal: &Error,
+    ) -> Result<Option<v1::Written>> {
+        let file: Handle = patch.write.file.clone().unwrap_or_default();
+        let opened = self.open_handle(file).await?;
+        let offset = refusal.to_string().split(' ').find_map(|word| word.parse().ok());
+        let range = match (refusal.reason(), offset) {
+            (Some(Reason::Fragmented), Some(offset)) => {
+                let block = opened.block_at(offset).await?;
+                block.map(|block| block.offset..block.offset + block.size)
+            }
+            _ => most_broken(&opened).await?,
+        };
+        let mut range = range.ok_or_else(|| refusal.clone())?;
+        // A block that is cut keeps all its stored bytes, so its rest is written in the same step.
+        let cut = patch
+            .write
+            .truncate
+            .filter(|size| range.start < *size && *size < range.end);
+        let cut = cut.filter(|_| patch.content.is_empty() && patch.write.ranges.is_empty());
+        range.end = cut.unwrap_or(range.end);
+        let mut write = match cut {
+            Some(_) => patch.write.clone(),
+            None => Write {
+                file: patch.write.file.clone(),
+                amends: patch.write.amends,
+                compacts: true,
+                ..Write::default()
+            },
+        };
+        let mut at = range.start;
+        while let Some(block) = opened.block_at(at).await?.filter(|_| at < range.end) {
+            write.expected.push(ExpectedBlock {
+                offset: at,
+                id: block.id,
+            });
+            at = block.offset + block.size;
+        }
+        let (mut staged, size) = (Staged::default(), range.end - range.start);
+        for allocated in self.allocate_for(&write, vec![size], &mut staged).await? {
+            for (block, within) in placed(&allocated) {
+                let data = opened.read_at(range.start + within.start, block.size as usize);
+                self.store(block, allocated.replication, data.await?).await?;
+            }
+            staged
+                .ranges
+                .push(range_of(&allocated, Some(range.start), 0..size));
+        }
+        let written = send(session, write, &staged, patch.time).await?;
+        Ok(cut.map(|_| written))
+    }
+}
+
+async fn send(session: &Session, mut write: Write, staged: &Staged, time: Time) -> Result<v1::Written> {
+    write.ranges.extend_from_slice(&staged.ranges);
+    match session.change(Operation::Write(write), time).await? {
+        Outcome::Written(written) => {
+            staged.open.iter().for_each(OpenWrite::keep);
+            Ok(written)
+        }
+        _ => Err(missing_content("Write").into()),
+    }
+}
+
+fn range_of(allocated: &Allocated, offset: Option<u64>, within: Range<u64>) -> WriteRange {
+    let source = Some(Source::Staged(StagedBytes {
+        first_block: allocated.blocks.first().map_or(0, |block| block.id),
+        offset: within.start,
+        length: within.end - within.start,
+    }));
+    WriteRange { offset, source }
+}
+
+/// The blocks of an allocation, each with its bytes in it.
+fn placed(allocated: &Allocated) -> impl Iterator<Item = (&Block, Range<u64>)> {
+    allocated.blocks.iter().scan(0, |end, block| {
+        *end += block.size;
+        Some((block, *end - block.size..*end))
+    })
+}
+
+/// The bytes of the stretch with the most pieces. `None`: none would have fewer if it were written again.
+async fn most_broken(opened: &Opened) -> Result<Option<Range<u64>>> {
+    let (mut best, mut most) = (None, 1);
+    let (mut at, mut last_id) = (0, 0);
+    while at < opened.node().size && most < STRETCH / 2 {
+        let mut starts = Vec::new();
+        for _ in 0..STRETCH {
+            let Some(block) = opened.block_at(at).await? else {
+                at = u64::MAX;
+                break;
+            };
+            starts.extend((block.id != last_id + 1).then_some(block.offset));
+            (at, last_id) = (block.offset + block.size, block.id);
+        }
+        if let [first, .., last] = starts[..]
+            && starts.len() - 1 > most
+        {
+            (best, most) = (Some(first..last), starts.len() - 1);
+        }
+    }
+    Ok(best)
+}
+
+fn is_full(error: &TransferError) -> bool {
+    matches!(error, TransferError::DataServers(why) if why.contains("disk is nearly full"))
+}
+
+/// Gives the refusal of full DataServers the reason that the leader's refusal has.
+fn or_no_space(error: TransferError) -> TransferError {
+    match is_full(&error) {
+        true => Error::from(refusals::disks_full(error)).into(),
+        false => error,
+    }
+}

@@ -1,0 +1,102 @@
+//! Attributes and times: those of the cluster as the kernel's, and back.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{FileAttr, FileType, INodeNo};
+use minfs_client::files::time_of;
+use minfs_client::names::unescape;
+use minfs_client::proto::v1::{Special, Time};
+use minfs_client::{Kind, Moment, Node};
+
+pub(crate) const SETUID: u32 = 0o4000;
+pub(crate) const SETGID: u32 = 0o2000;
+
+/// Programs choose their buffers by it. It is the kernel's usual read-ahead.
+const IO_BYTES: u32 = 128 << 10;
+
+const NS_PER_MS: i128 = 1_000_000;
+
+pub(crate) fn now() -> Time {
+    cluster_time(SystemTime::now())
+}
+
+pub(crate) fn cluster_time(time: SystemTime) -> Time {
+    let ns = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos() as i128,
+        Err(before) => -(before.duration().as_nanos() as i128),
+    };
+    Time {
+        ms: ns.div_euclid(NS_PER_MS).clamp(i64::MIN.into(), i64::MAX.into()) as i64,
+        ns: ns.rem_euclid(NS_PER_MS) as u32,
+    }
+}
+
+pub(crate) fn local_time(time: Time) -> SystemTime {
+    time_of(time.ms) + Duration::from_nanos(time.ns.into())
+}
+
+/// Gives `node` the times of a write.
+pub(crate) fn set_written(node: &mut Node, time: Time) {
+    (node.mtime_ms, node.mtime_ns, node.ctime) = (time.ms, time.ns, Some(time));
+}
+
+pub(crate) fn file_type(node: &Node) -> FileType {
+    match (node.kind(), node.special()) {
+        (Kind::Directory, _) => FileType::Directory,
+        (Kind::Symlink, _) => FileType::Symlink,
+        (Kind::File, Special::None) => FileType::RegularFile,
+        (Kind::File, Special::Fifo) => FileType::NamedPipe,
+        (Kind::File, Special::Socket) => FileType::Socket,
+        (Kind::File, Special::CharacterDevice) => FileType::CharDevice,
+        (Kind::File, Special::BlockDevice) => FileType::BlockDevice,
+    }
+}
+
+/// What `stat` shows of `node`, which the kernel knows as `number`.
+pub(crate) fn attr_of(number: u64, node: &Node) -> FileAttr {
+    let mtime = local_time(Time {
+        ms: node.mtime_ms,
+        ns: node.mtime_ns,
+    });
+    let changed = time_of(Moment::of_change(node.version).unix_ms());
+    let (size, changed) = match node.kind() {
+        // The size of a directory in the cluster is that of all below it. `du` would count it twice.
+        Kind::Directory => (4096, changed.max(mtime)),
+        Kind::Symlink => (unescape(&node.link_to).len() as u64, changed),
+        Kind::File => (node.size, changed),
+    };
+    FileAttr {
+        ino: INodeNo(number),
+        size,
+        blocks: size.div_ceil(512),
+        atime: node.atime.map_or(mtime, local_time),
+        mtime,
+        ctime: node.ctime.map_or(changed, local_time),
+        crtime: UNIX_EPOCH,
+        kind: file_type(node),
+        perm: (node.mode & 0o7777) as u16,
+        nlink: u32::try_from(node.links.unwrap_or(1)).unwrap_or(1),
+        uid: node.uid,
+        gid: node.gid,
+        rdev: node.device as u32,
+        blksize: IO_BYTES,
+        flags: 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_keep_their_nanoseconds_also_before_1970() {
+        let distance = Duration::new(7, 1_000_001);
+        for (time, ms, ns) in [
+            (UNIX_EPOCH + distance, 7001, 1),
+            (UNIX_EPOCH - distance, -7002, 999_999),
+        ] {
+            assert_eq!(cluster_time(time), Time { ms, ns });
+            assert_eq!(local_time(Time { ms, ns }), time);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The one map from errors to the numbers that programs get, and the one place where reads wait for servers.
+
+use std::time::Duration;
+
+use fuser::Errno;
+use minfs_client::Reason;
+use minfs_client::files::TransferError;
+
+pub(crate) type Result<T, E = Errno> = std::result::Result<T, E>;
+
+/// The pause before servers are asked again. The client has tried all of them by then.
+pub(crate) const PAUSE: Duration = Duration::from_millis(250);
+
+/// The number for `error`. Logs what the number does not explain.
+pub(crate) fn errno(error: impl Into<TransferError>) -> Errno {
+    let error = error.into();
+    let errno = error.reason().map_or(Errno::EIO, of_reason);
+    match errno {
+        Errno::EIO | Errno::ENOSPC => log::warn!("{error}"),
+        _ => log::debug!("{error}"),
+    }
+    errno
+}
+
+fn of_reason(reason: Reason) -> Errno {
+    match reason {
+        Reason::NotFound | Reason::ParentNotFound | Reason::PastExpired => Errno::ENOENT,
+        Reason::AlreadyExists => Errno::EEXIST,
+        Reason::InvalidArgument | Reason::IntoItself | Reason::WriteMismatch => Errno::EINVAL,
+        Reason::PermissionDenied => Errno::EACCES,
+        Reason::NotADirectory => Errno::ENOTDIR,
+        Reason::IsADirectory => Errno::EISDIR,
+        Reason::NotEmpty => Errno::ENOTEMPTY,
+        Reason::TooManyLinks => Errno::ELOOP,
+        Reason::NameTooLong => Errno::ENAMETOOLONG,
+        Reason::QuotaExceeded => Errno::EDQUOT,
+        Reason::FileTooLarge | Reason::TooManyPieces => Errno::EFBIG,
+        Reason::NoSpace | Reason::AttributesTooLarge | Reason::LimitReached => Errno::ENOSPC,
+        Reason::FormatNotRaised => Errno::EROFS,
+        Reason::StaleHandle => Errno::ESTALE,
+        Reason::TooManyNames => Errno::EMLINK,
+        Reason::NotSupported => Errno::EPERM,
+        _ => Errno::EIO,
+    }
+}
+
+/// For a request about an inode. With `ESTALE` the kernel looks the path up again.
+pub(crate) fn gone(errno: Errno) -> Errno {
+    match errno {
+        Errno::ENOENT => Errno::ESTALE,
+        other => other,
+    }
+}
+
+/// Repeats a read until servers answer it.
+pub(crate) async fn patiently<T, E, F>(read: impl Fn() -> F) -> Result<T>
+where
+    E: Into<TransferError>,
+    F: Future<Output = Result<T, E>>,
+{
+    loop {
+        match read().await.map_err(Into::into) {
+            Err(error) if error.may_pass() => log::warn!("a read waits: {error}"),
+            answer => return answer.map_err(errno),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use minfs_client::Error;
+    use minfs_client::proto::refusals;
+
+    use super::*;
+
+    #[test]
+    fn each_refusal_has_the_number_of_a_local_file_system() {
+        for (refusal, expected) in [
+            (refusals::not_empty("/a"), Errno::ENOTEMPTY),
+            (refusals::parent_not_found("/a"), Errno::ENOENT),
+            (refusals::name_too_long("/a"), Errno::ENAMETOOLONG),
+            (refusals::moved_into_itself("/a", "/a/b"), Errno::EINVAL),
+            (refusals::quota_reserved("/a", 1, "bytes", 2), Errno::EDQUOT),
+            (refusals::too_few_with_space(3, 1, 3, 2), Errno::ENOSPC),
+            (refusals::disks_full("block 7"), Errno::ENOSPC),
+            (refusals::beyond_largest_file(9, 8, "/a"), Errno::EFBIG),
+            (refusals::too_many_names(1024, "/a"), Errno::EMLINK),
+            (refusals::link_with_versioning("/a"), Errno::EPERM),
+            (refusals::stale_handle(7, "/a"), Errno::ESTALE),
+            (refusals::format_not_raised(), Errno::EROFS),
+            (refusals::session_ended(7), Errno::EIO),
+        ] {
+            assert_eq!(errno(Error::from(refusal.clone())), expected, "{refusal:?}");
+        }
+        assert_eq!(errno(Error::Denied(String::new())), Errno::EACCES);
+        assert_eq!(errno(TransferError::Damaged(String::new())), Errno::EIO);
+    }
+}

@@ -1,0 +1,157 @@
+//! Changes of content that bring no bytes: truncation, holes, and blocks of another file. Each waits for the servers.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{Errno, FallocateFlags};
+use minfs_client::proto::v1::write_range::Source;
+use minfs_client::proto::v1::{ExpectedBlock, SharedBytes, Write, WriteRange};
+use minfs_client::{Error, Operation};
+
+use super::{File, OpenFile};
+use crate::attributes::now;
+use crate::errno::Result;
+use crate::fs::Fs;
+use crate::sessions::block_size;
+
+/// The most bytes of one `copy_file_range`. Its answer has 32 bits.
+const MAX_COPY: u64 = 2 << 30;
+
+/// Bytes that cannot be shared are copied in pieces of this size.
+const PIECE: u64 = 1 << 20;
+
+fn write_of(offset: u64, source: Source) -> Write {
+    let (offset, source) = (Some(offset), Some(source));
+    Write {
+        ranges: vec![WriteRange { offset, source }],
+        ..Write::default()
+    }
+}
+
+impl File {
+    async fn change(self: &Arc<Self>, fs: &Arc<Fs>, pid: u32, write: Write) -> Result<()> {
+        fs.present(self.number)?;
+        self.edit(fs, fs.sessions.of(pid).await?, write).await
+    }
+
+    /// Refuses an `open` for writing if the user may only read. Otherwise only `close` would tell.
+    pub(super) async fn check_right_to_write(&self, fs: &Fs, pid: u32) -> Result<()> {
+        let session = fs.sessions.of(pid).await?;
+        let options = fs.transfers.client().options();
+        if options.token.is_none() && options.tls.identity().is_none() {
+            return Ok(());
+        }
+        // No block has the number 0, so this is refused in any case.
+        let write = Write {
+            file: Some(self.state().address.handle()),
+            expected: vec![ExpectedBlock::default()],
+            compacts: true,
+            ..Write::default()
+        };
+        match session.change(Operation::Write(write), now()).await {
+            Err(Error::Denied(_)) => Err(Errno::EACCES),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(crate) async fn truncate(self: &Arc<Self>, fs: &Arc<Fs>, pid: u32, size: u64) -> Result<()> {
+        let write = Write {
+            truncate: Some(size),
+            ..Write::default()
+        };
+        self.change(fs, pid, write).await
+    }
+}
+
+impl OpenFile {
+    /// New room is a hole. It counts for quotas, but takes no space on DataServers.
+    pub(crate) async fn allocate(&self, fs: &Arc<Fs>, pid: u32, range: Range<u64>, mode: i32) -> Result<()> {
+        self.check()?;
+        let mode = FallocateFlags::from_bits(mode).ok_or(Errno::EOPNOTSUPP)?;
+        let mut write = Write::default();
+        if mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE) {
+            write = write_of(range.start, Source::Zeros(range.end - range.start));
+        }
+        if !mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
+            write.extend_to = range.end;
+        }
+        match write == Write::default() {
+            true => Ok(()),
+            false => self.file.change(fs, pid, write).await,
+        }
+    }
+
+    /// Copies the bytes `range` of `source` to `offset`. Shares whole blocks. Returns how many bytes it has copied.
+    pub(crate) async fn copy(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        offset: u64,
+        source: &OpenFile,
+        range: Range<u64>,
+    ) -> Result<u64> {
+        self.check().and(source.check())?;
+        source.file.flush(fs).await;
+        source.file.refresh(fs, Duration::ZERO).await?;
+        let size = source.file.node().size;
+        let end = range.end.min(size).min(range.start + MAX_COPY);
+        let block_size = block_size(&fs.sessions.of(pid).await?);
+        let (mut at, mut may_share) = (range.start, range.start % block_size == offset % block_size);
+        let mut shares_last_block = end == size && offset + end.saturating_sub(at) >= self.file.attr().size;
+        while at < end {
+            let to = offset + (at - range.start);
+            let whole = if shares_last_block {
+                end
+            } else {
+                end - end % block_size
+            };
+            let copied = if may_share && at % block_size == 0 && whole > at {
+                match self.share(fs, pid, to, &source.file, at..whole).await {
+                    // The blocks are not what they seemed to be.
+                    Err(Errno::EINVAL | Errno::EFBIG) => {
+                        may_share = std::mem::take(&mut shares_last_block);
+                        continue;
+                    }
+                    shared => shared.map(|()| whole - at),
+                }
+            } else {
+                let piece = at..end.min(at + PIECE).min((at + 1).next_multiple_of(block_size));
+                self.copy_bytes(fs, pid, to, source, piece).await
+            };
+            match copied {
+                Err(errno) if at == range.start => return Err(errno),
+                Err(_) | Ok(0) => break,
+                Ok(copied) => at += copied,
+            }
+        }
+        Ok(at - range.start)
+    }
+
+    async fn share(&self, fs: &Arc<Fs>, pid: u32, to: u64, source: &File, range: Range<u64>) -> Result<()> {
+        let address = source.state().address.clone();
+        let shared = SharedBytes {
+            file: Some(address.handle()),
+            at: address.tree.moment.number(),
+            offset: range.start,
+            length: range.end - range.start,
+        };
+        self.file
+            .change(fs, pid, write_of(to, Source::Shared(shared)))
+            .await
+    }
+
+    async fn copy_bytes(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        to: u64,
+        source: &OpenFile,
+        range: Range<u64>,
+    ) -> Result<u64> {
+        let data = source.read(fs, range, super::MAX_AGE).await?.concat();
+        let admitted = self.admit(fs, pid, data.len()).await?;
+        self.file.buffer(fs, admitted, Some(to), &data);
+        Ok(data.len() as u64)
+    }
+}

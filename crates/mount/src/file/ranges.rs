@@ -1,0 +1,151 @@
+//! Sets of byte ranges, and written bytes.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A set of bytes, as ranges that neither overlap nor touch: the end of each by its start.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Ranges(BTreeMap<u64, u64>);
+
+impl Ranges {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn last_before(&self, end: u64) -> Option<Range<u64>> {
+        self.0.range(..end).next_back().map(|(start, end)| *start..*end)
+    }
+
+    pub(super) fn overlaps(&self, range: &Range<u64>) -> bool {
+        self.last_before(range.end)
+            .is_some_and(|last| last.end > range.start)
+    }
+
+    pub(super) fn covers(&self, range: &Range<u64>) -> bool {
+        self.last_before(range.end)
+            .is_some_and(|last| last.start <= range.start && last.end >= range.end)
+    }
+
+    pub(super) fn insert(&mut self, mut range: Range<u64>) {
+        while let Some(near) = self
+            .last_before(range.end.saturating_add(1))
+            .filter(|it| it.end >= range.start)
+        {
+            self.0.remove(&near.start);
+            range = range.start.min(near.start)..range.end.max(near.end);
+        }
+        if !range.is_empty() {
+            self.0.insert(range.start, range.end);
+        }
+    }
+
+    pub(super) fn remove(&mut self, range: &Range<u64>) {
+        while let Some(hit) = self.last_before(range.end).filter(|it| it.end > range.start) {
+            self.0.remove(&hit.start);
+            let rests = [hit.start..range.start, range.end..hit.end].into_iter();
+            self.0.extend(
+                rests
+                    .filter(|rest| !rest.is_empty())
+                    .map(|rest| (rest.start, rest.end)),
+            );
+        }
+    }
+}
+
+/// Written bytes by their offsets. They do not overlap, and none crosses the border of a block. So a block that was written in
+/// order is sent without another copy.
+#[derive(Debug, Default)]
+pub(super) struct Dirty(pub(super) BTreeMap<u64, Vec<u8>>);
+
+impl Dirty {
+    /// Takes bytes that are within one block.
+    pub(super) fn write(&mut self, mut offset: u64, mut data: &[u8], block_size: u64) {
+        while !data.is_empty() {
+            let next = self
+                .0
+                .range(offset + 1..)
+                .next()
+                .map_or(u64::MAX, |(start, _)| *start);
+            let (here, rest) = data.split_at((data.len() as u64).min(next - offset) as usize);
+            let block = offset - offset % block_size;
+            match self.0.range_mut(block..=offset).next_back() {
+                Some((start, bytes)) if *start + bytes.len() as u64 >= offset => {
+                    let at = (offset - start) as usize;
+                    let (over, behind) = here.split_at(here.len().min(bytes.len() - at));
+                    bytes[at..at + over.len()].copy_from_slice(over);
+                    bytes.extend_from_slice(behind);
+                }
+                _ => {
+                    // Behind a full block, the next one will probably be filled, too.
+                    let before = block.checked_sub(block_size).and_then(|start| self.0.get(&start));
+                    let goes_on = offset == block && before.is_some_and(|it| it.len() as u64 == block_size);
+                    let mut bytes =
+                        Vec::with_capacity(if goes_on { block_size as usize } else { here.len() });
+                    bytes.extend_from_slice(here);
+                    self.0.insert(offset, bytes);
+                }
+            }
+            (offset, data) = (offset + here.len() as u64, rest);
+        }
+    }
+
+    /// The offset behind its last byte.
+    pub(super) fn end(&self) -> u64 {
+        self.0
+            .last_key_value()
+            .map_or(0, |(start, bytes)| start + bytes.len() as u64)
+    }
+}
+
+/// Of `length` bytes at `start`, those in `range`: their offset in the file, and their indices.
+pub(super) fn within(start: u64, length: usize, range: &Range<u64>) -> Option<(u64, Range<usize>)> {
+    let (from, to) = (range.start.max(start), range.end.min(start + length as u64));
+    (from < to).then(|| (from, (from - start) as usize..(to - start) as usize))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn ranges_are_a_set_of_bytes(changes in vec((any::<bool>(), 0..24u64, 1..8u64), 0..12), from in 0..24u64, length in 1..8u64) {
+            let (mut ranges, mut model) = (Ranges::default(), [false; 32]);
+            for (is_in, start, length) in changes {
+                match is_in {
+                    true => ranges.insert(start..start + length),
+                    false => ranges.remove(&(start..start + length)),
+                }
+                model[start as usize..][..length as usize].fill(is_in);
+            }
+            let asked = &model[from as usize..][..length as usize];
+            prop_assert_eq!(ranges.overlaps(&(from..from + length)), asked.contains(&true));
+            prop_assert_eq!(ranges.covers(&(from..from + length)), !asked.contains(&false));
+            prop_assert_eq!(ranges.len(), model.split(|is_in| !is_in).filter(|run| !run.is_empty()).count());
+        }
+
+        #[test]
+        fn later_writes_cover_earlier_ones(writes in vec((0..32usize, vec(any::<u8>(), 1..9)), 0..12)) {
+            let (mut dirty, mut model, mut found) = (Dirty::default(), [None; 32], [None; 32]);
+            for (offset, mut data) in writes {
+                data.truncate(8 - offset % 8);
+                dirty.write(offset as u64, &data, 8);
+                model[offset..].iter_mut().zip(data).for_each(|(place, byte)| *place = Some(byte));
+            }
+            for (start, bytes) in dirty.0 {
+                prop_assert!(start % 8 + bytes.len() as u64 <= 8);
+                for (place, byte) in found[start as usize..].iter_mut().zip(bytes) {
+                    prop_assert_eq!(place.replace(byte), None);
+                }
+            }
+            prop_assert_eq!(found, model);
+        }
+    }
+}

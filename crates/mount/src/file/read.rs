@@ -1,0 +1,293 @@
+//! Reads a file: its committed version, with the buffered writes on top.
+//!
+//! The kernel caches pages. This module only reads ahead: behind reads that follow each other it fetches four times as much as they
+//! have taken, up to [`WINDOW`]. All files share one budget. When that is used up, reads fetch only their own bytes.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use fuser::Errno;
+use futures::future::{FutureExt, RemoteHandle, Shared};
+use futures::stream::TryStreamExt;
+use minfs_client::Reason;
+use minfs_client::files::{Opened, Patch, TransferError};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::ranges::{Ranges, within};
+use super::{File, OpenFile};
+use crate::errno::{PAUSE, Result, errno, gone, patiently};
+use crate::fs::{Fs, locked};
+
+/// The most bytes that are fetched ahead of one reader, and the most of one fetch.
+const WINDOW: u64 = 32 << 20;
+const FETCH: u64 = 4 << 20;
+
+/// Reading ahead begins after so many bytes in a row.
+const SEQUENTIAL: u64 = 128 << 10;
+
+/// What is fetched ahead is dropped when its reader pauses for this time.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// A file is located again when so many ranges were written since.
+const MAX_WRITTEN: usize = 1024;
+
+/// The blocks of a file as they were located. They stay true where this mount has not written since.
+pub(super) struct View {
+    opened: Arc<Opened>,
+    written: Ranges,
+}
+
+impl View {
+    /// The view after `patch` was committed to a file of `size` bytes.
+    pub(super) fn after(mut self, patch: &Patch, size: u64) -> Option<View> {
+        match patch.appends {
+            true => self.written.insert(size..u64::MAX),
+            false => {
+                let ranges = patch.content.iter().map(|(at, data)| *at..at + data.len() as u64);
+                ranges.for_each(|range| self.written.insert(range));
+            }
+        }
+        (!patch.content.is_empty() && self.written.len() <= MAX_WRITTEN).then_some(self)
+    }
+}
+
+/// Bytes that arrive or have arrived. `None`: the fetch has failed. It ends when it is dropped.
+type Fetch = Shared<RemoteHandle<Option<Arc<(Vec<Bytes>, OwnedSemaphorePermit)>>>>;
+
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    /// The bytes that were read in a row.
+    streak: Range<u64>,
+    used: Option<Instant>,
+    /// Consecutive ranges of `of`.
+    fetches: VecDeque<(Range<u64>, Fetch)>,
+    of: Option<Arc<Opened>>,
+}
+
+impl ReadAhead {
+    pub(super) fn clear_if_idle(&mut self) {
+        if self.used.is_some_and(|used| used.elapsed() > IDLE) {
+            *self = Self::default();
+        }
+    }
+
+    /// Notes a read, and fetches ahead. Returns the fetches that have a part of it.
+    fn advance(&mut self, fs: &Fs, opened: &Arc<Opened>, range: &Range<u64>) -> Vec<(u64, Fetch)> {
+        let is_same = self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, opened));
+        let is_fetched = self
+            .fetches
+            .iter()
+            .any(|(fetched, _)| fetched.contains(&range.start));
+        if !is_same || !is_fetched && range.start != self.streak.end {
+            *self = Self::default();
+            (self.of, self.streak) = (Some(opened.clone()), range.clone());
+        }
+        (self.streak.end, self.used) = (self.streak.end.max(range.end), Some(Instant::now()));
+        while self
+            .fetches
+            .front()
+            .is_some_and(|(first, _)| first.end <= range.start)
+        {
+            self.fetches.pop_front();
+        }
+        let taken = self.streak.end - self.streak.start;
+        let window = if taken < SEQUENTIAL {
+            0
+        } else {
+            (4 * taken).min(WINDOW)
+        };
+        let mut at = self.fetches.back().map_or(range.start, |(last, _)| last.end);
+        while at < (range.start + window).min(opened.node().size) {
+            let end = (at + 1).next_multiple_of(window.next_power_of_two().min(FETCH));
+            let fetched = at..end.min(opened.node().size);
+            let Ok(room) = fs
+                .read_ahead
+                .clone()
+                .try_acquire_many_owned((fetched.end - at) as u32)
+            else {
+                break;
+            };
+            let chunks = opened.stream(fetched.clone()).try_collect();
+            let (task, fetch) = chunks
+                .map(|chunks| Some(Arc::new((chunks.ok()?, room))))
+                .remote_handle();
+            tokio::spawn(task);
+            at = fetched.end;
+            self.fetches.push_back((fetched, fetch.shared()));
+        }
+        let needed = self
+            .fetches
+            .iter()
+            .take_while(|(fetched, _)| fetched.start < range.end);
+        needed
+            .map(|(fetched, fetch)| (fetched.start, fetch.clone()))
+            .collect()
+    }
+}
+
+/// The next step of a read.
+enum Plan {
+    Flush,
+    Locate,
+    /// The bytes that the file has of the range: those of the view if they are needed, and the buffered ones.
+    Read(Range<u64>, Option<Arc<Opened>>, Vec<(u64, Bytes)>),
+}
+
+impl File {
+    /// Asks for the version and its blocks.
+    pub(super) async fn locate(&self, fs: &Fs) -> Result<()> {
+        let address = self.state().address.clone();
+        let transfers = match address.tree.id {
+            0 => fs.transfers.clone(),
+            _ => fs.transfers.with_client(fs.client(address.tree.moment)),
+        };
+        let mut handle = address.handle();
+        // In the past, a file stays at its place.
+        if !address.is_present() {
+            handle.inode = 0;
+        }
+        let _gate = self.gate.read().await;
+        let asked = Instant::now();
+        let opened = patiently(|| transfers.open_handle(handle.clone()))
+            .await
+            .map_err(gone)?;
+        if opened.node().inode != address.inode {
+            return Err(Errno::ESTALE);
+        }
+        let mut state = self.state();
+        state.accept(opened.node(), asked);
+        if state.node.version == opened.node().version {
+            let (opened, written) = (Arc::new(opened), Ranges::default());
+            state.view = Some(View { opened, written });
+        }
+        Ok(())
+    }
+
+    fn plan(&self, wanted: &Range<u64>) -> Plan {
+        let mut state = self.state();
+        state.note_pages();
+        let range = wanted.start..wanted.end.min(state.pending.size_after(state.node.size));
+        let Some(buffered) = state.pending.bytes_in(&range, state.node.size) else {
+            return Plan::Flush;
+        };
+        let mut covered = Ranges::default();
+        buffered
+            .iter()
+            .for_each(|(at, data)| covered.insert(*at..at + data.len() as u64));
+        let committed = range.start..range.end.min(state.node.size);
+        if committed.is_empty() || covered.covers(&committed) {
+            return Plan::Read(range, None, buffered);
+        }
+        match state.view.as_ref().filter(|view| !view.written.overlaps(&range)) {
+            Some(view) => Plan::Read(range, Some(view.opened.clone()), buffered),
+            None => Plan::Locate,
+        }
+    }
+
+    /// Decides whether a read of `opened` is tried again after `error`.
+    async fn recover(&self, opened: &Arc<Opened>, error: TransferError) -> Result<()> {
+        self.state()
+            .view
+            .take_if(|view| Arc::ptr_eq(&view.opened, opened));
+        match error.reason() {
+            Some(Reason::ConditionFailed | Reason::StaleHandle) => Ok(()),
+            _ if error.may_pass() => {
+                log::warn!("a read waits: {error}");
+                tokio::time::sleep(PAUSE).await;
+                Ok(())
+            }
+            _ => Err(gone(errno(error))),
+        }
+    }
+
+    /// The first offset from `offset` on that is in a hole, or in none. The end of the file is a hole.
+    pub(crate) async fn seek(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, wants_hole: bool) -> Result<u64> {
+        self.flush(fs).await;
+        self.refresh(fs, super::MAX_AGE).await?;
+        loop {
+            let view = self
+                .state()
+                .view
+                .as_ref()
+                .filter(|view| view.written.is_empty())
+                .map(|view| view.opened.clone());
+            let Some(opened) = view else {
+                self.locate(fs).await?;
+                continue;
+            };
+            match opened.seek_hole(offset, wants_hole).await {
+                Ok(found) => return found.ok_or(Errno::ENXIO),
+                Err(error) => self.recover(&opened, error).await?,
+            }
+        }
+    }
+}
+
+impl OpenFile {
+    /// The bytes `wanted`, as far as the file has them. Changes of other clients are seen if they are older than `max_age`.
+    pub(crate) async fn read(
+        &self,
+        fs: &Arc<Fs>,
+        wanted: Range<u64>,
+        max_age: Duration,
+    ) -> Result<Vec<Bytes>> {
+        self.check()?;
+        let file = &self.file;
+        fs.note_use(file.state().address.tree);
+        file.refresh(fs, max_age).await?;
+        loop {
+            match file.plan(&wanted) {
+                Plan::Flush => file.flush(fs).await,
+                Plan::Locate => file.locate(fs).await?,
+                Plan::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
+                Plan::Read(range, Some(opened), buffered) => match self.fetch(fs, &opened, &range).await {
+                    Ok(chunks) => return Ok(joined(&range, chunks, buffered)),
+                    Err(error) => file.recover(&opened, error).await?,
+                },
+            }
+        }
+    }
+
+    async fn fetch(
+        &self,
+        fs: &Fs,
+        opened: &Arc<Opened>,
+        range: &Range<u64>,
+    ) -> Result<Vec<Bytes>, TransferError> {
+        let fetches = locked(&self.read_ahead).advance(fs, opened, range);
+        let (mut chunks, mut rest) = (Vec::new(), range.start..range.end.min(opened.node().size));
+        for (mut start, fetch) in fetches {
+            let Some(fetched) = fetch.await.filter(|_| start <= rest.start) else {
+                break;
+            };
+            for chunk in &fetched.0 {
+                if let Some((_, part)) = within(start, chunk.len(), &rest) {
+                    rest.start += part.len() as u64;
+                    chunks.push(chunk.slice(part));
+                }
+                start += chunk.len() as u64;
+            }
+        }
+        if !rest.is_empty() {
+            chunks.extend(opened.stream(rest).try_collect::<Vec<_>>().await?);
+        }
+        Ok(chunks)
+    }
+}
+
+/// The bytes of `range`: `committed` from its start on, zeros behind them, and `buffered` on top.
+fn joined(range: &Range<u64>, committed: Vec<Bytes>, buffered: Vec<(u64, Bytes)>) -> Vec<Bytes> {
+    let length = range.end.saturating_sub(range.start) as usize;
+    if buffered.is_empty() && committed.iter().map(Bytes::len).sum::<usize>() == length {
+        return committed;
+    }
+    let mut all = committed.concat();
+    all.resize(length, 0);
+    for (at, data) in buffered {
+        all[(at - range.start) as usize..][..data.len()].copy_from_slice(&data);
+    }
+    vec![all.into()]
+}

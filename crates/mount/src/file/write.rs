@@ -1,0 +1,435 @@
+//! Buffers the writes of a file, and commits them in order.
+//!
+//! Writes are collected in a batch. It is *sealed* when it is large or old, or when somebody needs it committed. Then a task stores
+//! its bytes, beside those of other batches, and commits it behind the batch before it.
+//!
+//! Invariant: when a batch fails, all that were written behind it fail, too. So the file has a prefix of its writes.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr};
+use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use minfs_client::Session;
+use minfs_client::files::Patch;
+use minfs_client::proto::v1::{Time, Write, Written};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::ranges::{Dirty, within};
+use super::{File, OpenFile, State};
+use crate::attributes::{SETGID, SETUID, local_time, now, set_written};
+use crate::errno::{Result, errno, gone};
+use crate::fs::Fs;
+use crate::metadata::{CAPABILITY, Changes};
+use crate::sessions::block_size;
+
+/// The most bytes of all files that are written and not committed.
+pub(crate) const MAX_BUFFERED: usize = 96 << 20;
+
+/// A batch is sealed at the next border of blocks when it has so many bytes.
+const BATCH: usize = 16 << 20;
+
+/// Each batch is a piece of its file, and a file has 10,240 at most. So from this size on batches are three times as large.
+const LARGE_FILE: u64 = 4 << 30;
+
+/// The most separate ranges of a batch, and of one block in it. A range can add two extents, and a block has 128 at most.
+const MAX_RANGES: usize = 256;
+const MAX_RANGES_OF_BLOCK: usize = 60;
+
+/// A batch is sealed at this age.
+const MAX_DELAY: Duration = Duration::from_millis(400);
+
+/// The end of a sealed batch.
+pub(super) type Done = Shared<BoxFuture<'static, Result<()>>>;
+
+/// What is not committed yet.
+#[derive(Default)]
+pub(super) struct Pending {
+    sealed: VecDeque<(Arc<Patch>, Done)>,
+    collecting: Option<Batch>,
+    /// Whether the next `Write` may replace the last one in the past.
+    pub(super) amends: bool,
+    /// How often writes were lost, and why they were the last time.
+    pub(super) failures: u64,
+    failure: Option<Errno>,
+}
+
+struct Batch {
+    dirty: Dirty,
+    /// If it goes to the end of the file: where that probably is.
+    appends_at: Option<u64>,
+    admitted: Admitted,
+    /// All bytes that were written, also those that were covered.
+    weight: usize,
+    began: Instant,
+    time: Time,
+}
+
+/// The session and the room for a write.
+pub(crate) struct Admitted {
+    session: Session,
+    room: OwnedSemaphorePermit,
+}
+
+impl Pending {
+    pub(super) fn is_empty(&self) -> bool {
+        self.sealed.is_empty() && self.collecting.is_none()
+    }
+
+    /// The size of a file of `size` bytes when all is committed.
+    pub(super) fn size_after(&self, size: u64) -> u64 {
+        let size = self.sealed.iter().fold(size, |size, (patch, _)| {
+            let lengths = patch
+                .content
+                .iter()
+                .map(|(offset, data)| (offset, data.len() as u64));
+            match patch.appends {
+                true => size + lengths.map(|(_, length)| length).sum::<u64>(),
+                false => lengths.fold(size, |size, (offset, length)| size.max(offset + length)),
+            }
+        });
+        self.collecting
+            .as_ref()
+            .map_or(size, |batch| match batch.appends_at {
+                Some(_) => size + batch.weight as u64,
+                None => size.max(batch.dirty.end()),
+            })
+    }
+
+    pub(super) fn shown_in(&self, mut attr: FileAttr) -> FileAttr {
+        let last = self.sealed.back().map(|(patch, _)| patch.time);
+        if let Some(time) = self.collecting.as_ref().map(|batch| batch.time).or(last) {
+            (attr.mtime, attr.ctime) = (local_time(time), local_time(time));
+            attr.size = self.size_after(attr.size);
+            attr.blocks = attr.size.div_ceil(512);
+        }
+        attr
+    }
+
+    /// The bytes in `range`, the oldest first. `None`: only the commit decides them. `size` is that of the committed file.
+    pub(super) fn bytes_in(&self, range: &Range<u64>, size: u64) -> Option<Vec<(u64, Bytes)>> {
+        let mut found = Vec::new();
+        let is_unknown = |appends: bool| appends && range.end > size;
+        for (patch, _) in &self.sealed {
+            if is_unknown(patch.appends) || patch.content.is_empty() {
+                return None;
+            }
+            for (start, data) in patch.content.iter().filter(|_| !patch.appends) {
+                found.extend(within(*start, data.len(), range).map(|(at, part)| (at, data.slice(part))));
+            }
+        }
+        if let Some(batch) = &self.collecting {
+            if is_unknown(batch.appends_at.is_some()) {
+                return None;
+            }
+            for (start, data) in batch.dirty.0.iter().filter(|_| batch.appends_at.is_none()) {
+                let part = within(*start, data.len(), range);
+                found.extend(part.map(|(at, part)| (at, Bytes::copy_from_slice(&data[part]))));
+            }
+        }
+        Some(found)
+    }
+}
+
+impl State {
+    fn committed(&mut self, patch: &Patch, written: Written, sent: Instant) {
+        let is_only_change = self.as_of.is_some() && written.replaced == self.node.version;
+        if !is_only_change {
+            self.forget_content();
+        }
+        self.view = self
+            .view
+            .take()
+            .and_then(|view| view.after(patch, self.node.size));
+        self.as_of = is_only_change.then_some(sent);
+        (self.node.version, self.node.size) = (written.version, written.size);
+        set_written(&mut self.node, patch.time);
+    }
+}
+
+impl File {
+    /// Buffers `data`. Without an `offset` it goes to the end of the file, in one piece.
+    pub(crate) fn buffer(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        mut admitted: Admitted,
+        offset: Option<u64>,
+        mut data: &[u8],
+    ) {
+        fs.metrics.written.inc_by(data.len() as u64);
+        let (block_size, appends) = (block_size(&admitted.session), offset.is_none());
+        let mut state = self.state();
+        state.note_pages();
+        let fits = |batch: &Batch| {
+            batch.appends_at.is_some() == appends && batch.admitted.session.id() == admitted.session.id()
+        };
+        if !state.pending.collecting.as_ref().is_none_or(fits) {
+            self.seal_in(fs, &mut state);
+        }
+        let behind = state
+            .pending
+            .collecting
+            .as_ref()
+            .filter(|_| appends)
+            .map(|batch| batch.dirty.end());
+        let mut at = offset
+            .or(behind)
+            .unwrap_or_else(|| state.pending.size_after(state.node.size));
+        while !data.is_empty() {
+            let block = at - at % block_size;
+            let (piece, rest) = data.split_at((data.len() as u64).min(block + block_size - at) as usize);
+            let Some(room) = admitted.room.split(piece.len()) else {
+                break;
+            };
+            let batch = match &mut state.pending.collecting {
+                Some(batch) => {
+                    batch.admitted.room.merge(room);
+                    batch
+                }
+                none => none.insert(Batch::new(admitted.session.clone(), room, appends.then_some(at))),
+            };
+            batch.dirty.write(at, piece, block_size);
+            (batch.weight, batch.time) = (batch.weight + piece.len(), now());
+            (at, data) = (at + piece.len() as u64, rest);
+            if (!appends || data.is_empty()) && batch.is_full(at, block..block + block_size) {
+                self.seal_in(fs, &mut state);
+            }
+        }
+    }
+
+    /// Begins to commit all that is buffered. Returns the end of that.
+    pub(crate) fn seal(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<Done> {
+        let mut state = self.state();
+        self.seal_in(fs, &mut state);
+        state.pending.sealed.back().map(|(_, done)| done.clone())
+    }
+
+    pub(super) fn seal_if_old(self: &Arc<Self>, fs: &Arc<Fs>) {
+        let mut state = self.state();
+        if state
+            .pending
+            .collecting
+            .as_ref()
+            .is_some_and(|batch| batch.began.elapsed() >= MAX_DELAY)
+        {
+            self.seal_in(fs, &mut state);
+        }
+    }
+
+    /// Waits until all that is buffered is committed or lost. [`OpenFile::failure`] tells which.
+    pub(crate) async fn flush(self: &Arc<Self>, fs: &Arc<Fs>) {
+        if let Some(done) = self.seal(fs) {
+            let _ = done.await;
+        }
+    }
+
+    fn seal_in(self: &Arc<Self>, fs: &Arc<Fs>, state: &mut State) {
+        let Some(batch) = state.pending.collecting.take() else {
+            return;
+        };
+        let patch = Patch {
+            write: Write::default(),
+            content: batch
+                .dirty
+                .0
+                .into_iter()
+                .map(|(at, data)| (at, data.into()))
+                .collect(),
+            appends: batch.appends_at.is_some(),
+            block_size: block_size(&batch.admitted.session),
+            time: batch.time,
+        };
+        let Admitted { session, room } = batch.admitted;
+        drop(self.enqueue(fs, state, (session, patch), Some(room)));
+    }
+
+    /// Commits `write` behind all that is buffered. Its refusal is no failure of the file.
+    pub(super) fn edit(self: &Arc<Self>, fs: &Arc<Fs>, session: Session, write: Write) -> Done {
+        let mut state = self.state();
+        self.seal_in(fs, &mut state);
+        let patch = Patch {
+            write,
+            time: now(),
+            ..Patch::default()
+        };
+        self.enqueue(fs, &mut state, (session, patch), None)
+    }
+
+    fn enqueue(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        state: &mut State,
+        (session, mut patch): (Session, Patch),
+        room: Option<OwnedSemaphorePermit>,
+    ) -> Done {
+        patch.write.file = Some(state.address.handle());
+        patch.write.amends = std::mem::replace(&mut state.pending.amends, true);
+        let patch = Arc::new(patch);
+        let before = state.pending.sealed.back().map(|(_, done)| done.clone());
+        let failures = room.as_ref().map(|_| state.pending.failures);
+        let (file, fs, of_task) = (self.clone(), fs.clone(), patch.clone());
+        let task = tokio::spawn(async move {
+            let _room = room;
+            let staged = tokio::select! {
+                biased;
+                staged = fs.transfers.stage(&of_task) => staged.map_err(errno),
+                () = session.ended() => Err(Errno::EIO),
+            };
+            if let Some(before) = before {
+                let _ = before.await;
+            }
+            let _gate = file.gate.write().await;
+            let is_behind_failure = failures.is_some_and(|then| then != file.state().pending.failures);
+            let sent = Instant::now();
+            let written = match staged {
+                _ if is_behind_failure => Err(Errno::ECANCELED),
+                Ok(staged) => fs
+                    .transfers
+                    .commit_patch(&session, &of_task, staged)
+                    .await
+                    .map_err(errno),
+                Err(errno) => Err(errno),
+            };
+            file.finish(&fs, &of_task, written.map_err(gone), sent)
+        });
+        let done = task
+            .map(|ended| ended.unwrap_or(Err(Errno::EIO)))
+            .boxed()
+            .shared();
+        state.pending.sealed.push_back((patch, done.clone()));
+        done
+    }
+
+    fn finish(&self, fs: &Fs, patch: &Patch, written: Result<Written>, sent: Instant) -> Result<()> {
+        let mut state = self.state();
+        state.pending.sealed.pop_front();
+        match written {
+            Ok(written) => state.committed(patch, written, sent),
+            Err(errno) => {
+                state.forget_content();
+                if errno != Errno::ECANCELED && !patch.content.is_empty() {
+                    let why = std::io::Error::from_raw_os_error(errno.code());
+                    log::warn!("buffered writes of {} are lost: {why}", state.address.target.path);
+                    fs.metrics.lost_writes.inc();
+                    state.pending.collecting = None;
+                    state.pending.failures += 1;
+                    state.pending.failure = Some(errno);
+                }
+            }
+        }
+        written.map(drop)
+    }
+
+    /// Removes what gives a program privileges. The kernel leaves that to the file system for direct writes.
+    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32) -> Result<()> {
+        let mut changes = Changes::default();
+        {
+            let node = &self.state().node;
+            let bits = if node.mode & 0o010 == 0 {
+                SETUID
+            } else {
+                SETUID | SETGID
+            };
+            changes.attributes.mode = (node.mode & bits != 0).then_some(node.mode & !bits);
+            let capability = node
+                .extended
+                .get_key_value(CAPABILITY)
+                .map(|(name, _)| name.clone());
+            changes.attributes.remove_extended.extend(capability);
+        }
+        match changes.attributes == Changes::default().attributes {
+            true => Ok(()),
+            false => fs.set_inode(pid, self.number, changes).await,
+        }
+    }
+}
+
+impl Batch {
+    fn new(session: Session, room: OwnedSemaphorePermit, appends_at: Option<u64>) -> Self {
+        Self {
+            dirty: Dirty::default(),
+            appends_at,
+            admitted: Admitted { session, room },
+            weight: 0,
+            began: Instant::now(),
+            time: Time::default(),
+        }
+    }
+
+    /// After a write into `block` that has ended at `end`.
+    fn is_full(&self, end: u64, block: Range<u64>) -> bool {
+        let wanted = if end < LARGE_FILE { BATCH } else { 3 * BATCH };
+        self.weight >= wanted + if end == block.end { 0 } else { BATCH / 2 }
+            || self.dirty.0.len() >= MAX_RANGES
+            || self.dirty.0.range(block).count() >= MAX_RANGES_OF_BLOCK
+    }
+}
+
+impl OpenFile {
+    /// The number of the file's failures, and the last one if that number is not `told`.
+    pub(super) fn failure(&self, told: u64) -> (u64, Result<()>) {
+        let pending = &self.file.state().pending;
+        let failure = pending.failure.filter(|_| pending.failures != told);
+        if failure == Some(Errno::EIO) && self.has_written.load(Ordering::Relaxed) {
+            self.is_lost.store(true, Ordering::Relaxed);
+        }
+        (pending.failures, self.check().and(failure.map_or(Ok(()), Err)))
+    }
+
+    /// Waits until `length` bytes may be buffered. Reports a failure early, so that a program does not write on in vain.
+    pub(crate) async fn admit(&self, fs: &Arc<Fs>, pid: u32, length: usize) -> Result<Admitted> {
+        let session = fs.sessions.of(pid).await?;
+        let room = match fs.write_buffer.clone().try_acquire_many_owned(length as u32) {
+            Ok(room) => room,
+            Err(_) => fs.wait_for_room(length as u32).await?,
+        };
+        let (failures, result) = self.failure(self.told_write.load(Ordering::Relaxed));
+        self.told_write.store(failures, Ordering::Relaxed);
+        result?;
+        self.has_written.store(true, Ordering::Relaxed);
+        Ok(Admitted { session, room })
+    }
+
+    pub(crate) async fn sync(&self, fs: &Arc<Fs>) -> Result<()> {
+        self.file.flush(fs).await;
+        let (failures, result) = self.failure(self.told_fsync.load(Ordering::Relaxed));
+        self.told_fsync.store(failures, Ordering::Relaxed);
+        self.told_write.store(failures, Ordering::Relaxed);
+        result
+    }
+}
+
+impl Fs {
+    async fn wait_for_room(self: &Arc<Self>, length: u32) -> Result<OwnedSemaphorePermit> {
+        // Sealed batches give their room back. Sealing more would only make small pieces.
+        let files = self.all_files();
+        if files.iter().all(|file| file.state().pending.sealed.is_empty()) {
+            files.iter().for_each(|file| drop(file.seal(self)));
+        }
+        drop(files);
+        let room = self.write_buffer.clone().acquire_many_owned(length);
+        room.await.map_err(|_| Errno::EIO)
+    }
+
+    /// [`File::flush`] if the inode is an open file.
+    pub(crate) async fn flush_number(self: &Arc<Self>, number: Option<u64>) {
+        if let Some(file) = number.and_then(|number| self.open_file(number)) {
+            file.flush(self).await;
+        }
+    }
+
+    /// Commits the buffered writes of all files. Returns a failure for each file that has lost some.
+    pub(crate) async fn flush_all(self: &Arc<Self>) -> Vec<Errno> {
+        let flushes = self.all_files().into_iter().map(|file| async move {
+            let before = file.state().pending.failures;
+            file.flush(self).await;
+            let pending = &file.state().pending;
+            pending.failure.filter(|_| pending.failures != before)
+        });
+        join_all(flushes).await.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,154 @@
+//! The state of one mount, which all requests share.
+//!
+//! Invariant: no mutex is held across an `await`. Where two are held, the table of files comes first, then a file, then the inodes.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use fuser::Errno;
+use minfs_client::files::Files;
+use minfs_client::proto::limits::MAX_DEPTH;
+use minfs_client::{Client, Moment, Node};
+use tokio::sync::Semaphore;
+
+use crate::errno::{Result, gone, patiently};
+use crate::file::{File, MAX_BUFFERED, OpenFile};
+use crate::inodes::{Address, Inodes, Place, ROOT, Tree, What};
+use crate::listing::Listing;
+use crate::metrics::Metrics;
+use crate::notices::Notices;
+use crate::past::Links;
+use crate::sessions::Sessions;
+
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// What programs have open, by the kernel's file handle.
+pub(crate) struct Handles<T> {
+    last: AtomicU64,
+    open: Mutex<HashMap<u64, Arc<T>>>,
+}
+
+impl<T> Default for Handles<T> {
+    fn default() -> Self {
+        Self {
+            last: AtomicU64::new(0),
+            open: Mutex::default(),
+        }
+    }
+}
+
+impl<T> Handles<T> {
+    pub(crate) fn add(&self, open: T) -> u64 {
+        let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
+        locked(&self.open).insert(handle, Arc::new(open));
+        handle
+    }
+
+    pub(crate) fn get(&self, handle: u64) -> Result<Arc<T>> {
+        locked(&self.open).get(&handle).cloned().ok_or(Errno::EBADF)
+    }
+
+    pub(crate) fn remove(&self, handle: u64) -> Option<Arc<T>> {
+        locked(&self.open).remove(&handle)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<T>> {
+        locked(&self.open).values().cloned().collect()
+    }
+}
+
+pub(crate) struct Fs {
+    /// At the moment of the mounted tree.
+    pub(crate) transfers: Files,
+    /// The path of the mounted directory in the cluster.
+    pub(crate) path: String,
+    root: Address,
+    pub(crate) sessions: Sessions,
+    inodes: Mutex<Inodes>,
+    /// The files that are open or have buffered writes, by the kernel's number.
+    pub(crate) files: Mutex<HashMap<u64, Arc<File>>>,
+    pub(crate) open_files: Handles<OpenFile>,
+    pub(crate) listings: Handles<Listing>,
+    pub(crate) links: Mutex<Links>,
+    /// One permit for each byte.
+    pub(crate) write_buffer: Arc<Semaphore>,
+    pub(crate) read_ahead: Arc<Semaphore>,
+    pub(crate) notices: Notices,
+    pub(crate) metrics: Metrics,
+}
+
+impl Fs {
+    /// `root`: the inode of `path`.
+    pub(crate) fn new(transfers: Files, path: String, root: u64, cache_bytes: u64) -> Self {
+        let moment = transfers.client().moment();
+        let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
+        Self {
+            transfers,
+            path,
+            root: Address::of_directory(Tree { moment, id: 0 }, root),
+            sessions: Sessions::default(),
+            inodes: Mutex::default(),
+            files: Mutex::default(),
+            open_files: Handles::default(),
+            listings: Handles::default(),
+            links: Mutex::default(),
+            write_buffer: Arc::new(Semaphore::new(MAX_BUFFERED)),
+            read_ahead: Arc::new(Semaphore::new(cache_bytes.min(Semaphore::MAX_PERMITS))),
+            notices: Notices::default(),
+            metrics: Metrics::default(),
+        }
+    }
+
+    pub(crate) fn client(&self, moment: Moment) -> Client {
+        self.transfers.client().at(moment)
+    }
+
+    pub(crate) fn inodes(&self) -> MutexGuard<'_, Inodes> {
+        locked(&self.inodes)
+    }
+
+    pub(crate) fn what(&self, number: u64) -> What {
+        let known = self.inodes().get(number).map(|inode| inode.what.clone());
+        let what = known.unwrap_or_else(|| match number {
+            ROOT => What::Real(self.root.clone()),
+            directory => What::Real(Address::of_directory(self.root.tree, directory)),
+        });
+        if let What::Real(address) = &what {
+            self.note_use(address.tree);
+        }
+        what
+    }
+
+    /// The place of an inode, then that of its directory, and so on, as far as they are known.
+    pub(crate) fn places_up_from(&self, number: u64) -> Vec<Place> {
+        let mut inodes = self.inodes();
+        let mut place_of = |number| inodes.get(number).map(|inode| inode.place.clone());
+        // Renames of other clients can leave a circle here.
+        std::iter::successors(place_of(number), |place| place_of(place.parent))
+            .take(MAX_DEPTH as usize)
+            .collect()
+    }
+
+    /// The address of what can be changed.
+    pub(crate) fn present(&self, number: u64) -> Result<Address> {
+        match self.what(number) {
+            What::Real(address) if address.is_present() => Ok(address),
+            What::Real(_) | What::Past(_) | What::Link(_) => Err(Errno::EROFS),
+        }
+    }
+
+    /// Asks the servers for the attributes of an inode.
+    pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
+        let client = self.client(address.tree.moment);
+        let node = match address.is_present() && !address.target.path.is_empty() {
+            true => patiently(|| client.stat_handle(address.handle())).await,
+            false => patiently(|| client.stat_link(address.target.clone())).await,
+        };
+        // Servers of an earlier release answer with whatever has the name.
+        let node = node.map_err(gone)?;
+        (node.inode == address.inode).then_some(node).ok_or(Errno::ESTALE)
+    }
+}

@@ -1,0 +1,592 @@
+//! Translates the kernel's requests into calls of [`Fs`](crate::fs::Fs), and their results into answers.
+
+use std::ffi::OsStr;
+use std::io::{self, IoSlice};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use fuser::{
+    BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags, XattrFlags,
+};
+use futures::FutureExt;
+use minfs_client::names::escape;
+use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
+use minfs_client::{AttributeChange, Node};
+use rustix::fs::{FileType, OFlags};
+use tokio::sync::oneshot;
+
+use crate::file::{END, MAX_AGE, has};
+use crate::inodes::Place;
+use crate::listing::Listing;
+use crate::metadata::Changes;
+use crate::names::new_node;
+use crate::requests::{Call, FLUSH, Requests};
+
+/// How long the kernel may keep names and attributes. Nothing tells it of the changes of other clients.
+const TTL: Duration = Duration::ZERO;
+
+/// No inode number is used twice.
+const GENERATION: Generation = Generation(0);
+
+/// `F_RDLCK`, `F_WRLCK` and `F_UNLCK` are the indices.
+const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
+
+const SEEK_HOLE: i32 = 4;
+
+fn entry(reply: ReplyEntry, attr: FileAttr) {
+    reply.entry(&TTL, &attr, GENERATION);
+}
+
+fn attributes(reply: ReplyAttr, attr: FileAttr) {
+    reply.attr(&TTL, &attr);
+}
+
+fn done(reply: ReplyEmpty, (): ()) {
+    reply.ok();
+}
+
+/// A `size` of 0 asks for the size.
+fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
+    move |reply, data| match data.len() as u32 {
+        length if size == 0 => reply.size(length),
+        length if length <= size => reply.data(&data),
+        _ => reply.error(Errno::ERANGE),
+    }
+}
+
+/// The kernel would put appended bytes into its pages at the size that it has seen last.
+fn caching(flags: i32) -> FopenFlags {
+    match has(flags, OFlags::APPEND) {
+        true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
+        false => FopenFlags::FOPEN_KEEP_CACHE,
+    }
+}
+
+fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> Lock {
+    let mode = LOCK_MODES.get(kind as usize).copied().unwrap_or(LockMode::Unlock);
+    Lock {
+        owner: owner.0,
+        mode: mode.into(),
+        start,
+        end,
+        pid,
+        ..Lock::default()
+    }
+}
+
+impl Requests {
+    fn make(&self, named: (&'static str, &Request), place: Place, node: Node, reply: ReplyEntry) {
+        let work = |call: Call| async move { call.fs.make(call.pid, place, node).await };
+        self.serve(named, reply, work, entry);
+    }
+
+    fn remove(&self, named: (&'static str, &Request), place: Place, reply: ReplyEmpty) {
+        let work = |call: Call| async move { call.fs.remove(call.pid, place).await };
+        self.serve(named, reply, work, done);
+    }
+
+    fn lock(
+        &self,
+        named: (&'static str, &Request),
+        fh: FileHandle,
+        lock: Lock,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let work =
+            |call: Call| async move { call.fs.open_files.get(fh.0)?.set_lock(&call, lock, waits).await };
+        self.serve(named, reply, work, done);
+    }
+}
+
+impl Filesystem for Requests {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let needed =
+            InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS | InitFlags::FUSE_AUTO_INVAL_DATA;
+        let useful = InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        let added = config.add_capabilities(needed | useful & config.capabilities());
+        added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
+        let _ = config.set_max_write(1 << 20);
+        let _ = config.set_max_background(64);
+        Ok(())
+    }
+
+    fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), Errno> {
+        self.signal(id);
+        Ok(())
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let place = Place::new(parent.0, name);
+        let work = |call: Call| async move { call.fs.lookup(place).await };
+        self.serve(("lookup", req), reply, work, entry);
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.fs.inodes().forget(ino.0, lookups);
+    }
+
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let work = |call: Call| async move { call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await };
+        self.serve(("getattr", req), reply, work, attributes);
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        fh: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let mode = mode.map(|mode| mode & 0o7777);
+        let changes = Changes {
+            attributes: AttributeChange {
+                mode,
+                uid,
+                gid,
+                ..AttributeChange::default()
+            },
+            size,
+            atime,
+            mtime,
+        };
+        let work = |call: Call| async move {
+            if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
+                open.check()?;
+            }
+            call.fs.setattr(call.pid, ino.0, changes).await
+        };
+        self.serve(("setattr", req), reply, work, attributes);
+    }
+
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        let work = |call: Call| async move { call.fs.readlink(ino).await };
+        self.serve(("readlink", req), reply, work, |reply, to| {
+            reply.data(to.as_bytes())
+        });
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        rdev: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let node = Node {
+            device: rdev.into(),
+            ..new_node(mode, owner)
+        };
+        self.make(("mknod", req), Place::new(parent.0, name), node, reply);
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
+        self.make(("mkdir", req), Place::new(parent.0, name), node, reply);
+    }
+
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        to: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let node = Node {
+            link_to: escape(to.as_os_str()),
+            ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
+        };
+        self.make(("symlink", req), Place::new(parent.0, name), node, reply);
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        flags: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (place, node) = (Place::new(parent.0, name), new_node(mode, owner));
+        let work = |call: Call| async move { call.fs.create(call.pid, place, node, flags).await };
+        self.serve(("create", req), reply, work, move |reply, (attr, handle)| {
+            reply.created(&TTL, &attr, GENERATION, FileHandle(handle), caching(flags));
+        });
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.remove(("unlink", req), Place::new(parent.0, name), reply);
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.remove(("rmdir", req), Place::new(parent.0, name), reply);
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let (from, to) = (Place::new(parent.0, name), Place::new(new_parent.0, new_name));
+        let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags).await };
+        self.serve(("rename", req), reply, work, done);
+    }
+
+    fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let place = Place::new(parent.0, name);
+        let work = |call: Call| async move { call.fs.link(call.pid, ino.0, place).await };
+        self.serve(("link", req), reply, work, entry);
+    }
+
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let work = |call: Call| async move { call.fs.open(call.pid, ino.0, flags.0).await };
+        self.serve(("open", req), reply, work, move |reply, handle| {
+            reply.opened(FileHandle(handle), caching(flags.0));
+        });
+    }
+
+    fn read(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let max_age = if has(flags.0, OFlags::DIRECT) {
+            Duration::ZERO
+        } else {
+            MAX_AGE
+        };
+        let work = |Call { fs, .. }| async move {
+            let chunks = fs
+                .open_files
+                .get(fh.0)?
+                .read(&fs, offset..offset + u64::from(size), max_age)
+                .await?;
+            fs.metrics
+                .read
+                .inc_by(chunks.iter().map(|chunk| chunk.len() as u64).sum());
+            Ok(chunks)
+        };
+        self.serve(("read", req), reply, work, |reply, chunks: Vec<Bytes>| {
+            reply.data_vectored(&chunks.iter().map(|chunk| IoSlice::new(chunk)).collect::<Vec<_>>());
+        });
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        how: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let (began, length) = (Instant::now(), data.len());
+        // Pages of a mapping come with the flags of any `open`.
+        let has = |wanted| has(flags.0, wanted) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let offset = (!has(OFlags::APPEND)).then_some(offset);
+        let syncs = has(OFlags::SYNC | OFlags::DIRECT);
+        let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let open = match self.fs.open_files.get(fh.0) {
+            Ok(open) => open,
+            Err(errno) => return reply.error(errno),
+        };
+        // Most writes need not wait. They are copied only once, from the kernel's request.
+        if !syncs && !drops_privileges {
+            let _runtime = self.runtime.enter();
+            if let Some(admitted) = open.admit(&self.fs, req.pid(), length).now_or_never() {
+                let written = admitted.map(|admitted| open.file.buffer(&self.fs, admitted, offset, data));
+                self.fs.metrics.count("write", began, written.err());
+                return match written {
+                    Ok(()) => reply.written(length as u32),
+                    Err(errno) => reply.error(errno),
+                };
+            }
+        }
+        let data = data.to_vec();
+        let work = |Call { fs, pid, .. }| async move {
+            if drops_privileges {
+                open.file.drop_privileges(&fs, pid).await?;
+            }
+            open.file
+                .buffer(&fs, open.admit(&fs, pid, length).await?, offset, &data);
+            if syncs { open.sync(&fs).await } else { Ok(()) }
+        };
+        self.serve(("write", req), reply, work, move |reply, ()| {
+            reply.written(length as u32)
+        });
+    }
+
+    fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        // The locks go also if the process does not wait for that.
+        let (fs, (tell, closed)) = (self.fs.clone(), oneshot::channel());
+        self.start(async move {
+            let _ = tell.send(async { fs.close(&*fs.open_files.get(fh.0)?, owner.0).await }.await);
+        });
+        let work = |_| closed.map(|closed| closed.unwrap_or(Err(Errno::EIO)));
+        self.serve((FLUSH, req), reply, work, done);
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        if let Some(open) = self.fs.open_files.remove(fh.0) {
+            self.start(self.fs.clone().release(open));
+        }
+        reply.ok();
+    }
+
+    fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
+        let work = |Call { fs, .. }| async move { fs.open_files.get(fh.0)?.sync(&fs).await };
+        self.serve(("fsync", req), reply, work, done);
+    }
+
+    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        reply.opened(
+            FileHandle(self.fs.listings.add(Listing::default())),
+            FopenFlags::empty(),
+        );
+    }
+
+    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
+        self.serve(("readdir", req), reply, work, move |reply, window| {
+            window.answer(offset, reply)
+        });
+    }
+
+    fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.fs.listings.remove(fh.0);
+        reply.ok();
+    }
+
+    /// Names are durable anyway. `syncfs` does not reach a mount, so `sync DIRECTORY` takes its place.
+    fn fsyncdir(&self, req: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        let work = |call: Call| async move { call.fs.flush_all().await.pop().map_or(Ok(()), Err) };
+        self.serve(("fsyncdir", req), reply, work, done);
+    }
+
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let work = |call: Call| async move { call.fs.space(ino.0).await };
+        self.serve(("statfs", req), reply, work, |reply, space| space.answer(reply));
+    }
+
+    fn setxattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (attribute, flags) = (
+            (escape(name), Some(value.to_vec())),
+            XattrFlags::from_bits_truncate(flags),
+        );
+        let work = |call: Call| async move { call.fs.setxattr(call.pid, ino.0, attribute, flags).await };
+        self.serve(("setxattr", req), reply, work, done);
+    }
+
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (attribute, flags) = ((escape(name), None), XattrFlags::XATTR_REPLACE);
+        let work = |call: Call| async move { call.fs.setxattr(call.pid, ino.0, attribute, flags).await };
+        self.serve(("removexattr", req), reply, work, done);
+    }
+
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = escape(name);
+        let work = |call: Call| async move { call.fs.getxattr(ino.0, &name).await };
+        self.serve(("getxattr", req), reply, work, sized(size));
+    }
+
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let is_root = req.uid() == Some(0);
+        let work = |call: Call| async move { call.fs.listxattr(ino.0, is_root).await };
+        self.serve(("listxattr", req), reply, work, sized(size));
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let lock = Lock {
+            test: true,
+            ..lock_of(owner, (start, end), kind, pid)
+        };
+        let work = |call: Call| async move { call.fs.open_files.get(fh.0)?.test_lock(&call, lock).await };
+        self.serve(
+            ("getlk", req),
+            reply,
+            work,
+            |reply, conflict: Option<LockConflict>| {
+                let conflict = conflict.unwrap_or_default();
+                let kind = LOCK_MODES
+                    .iter()
+                    .position(|mode| *mode == conflict.mode())
+                    .unwrap_or_default();
+                reply.locked(conflict.start, conflict.end.min(END), kind as i32, conflict.pid);
+            },
+        );
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.lock(
+            ("setlk", req),
+            fh,
+            lock_of(owner, (start, end), kind, pid),
+            waits,
+            reply,
+        );
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = Lock {
+            flock: true,
+            ..lock_of(owner, (0, END), kind, pid)
+        };
+        self.lock(("flock", req), fh, lock, waits, reply);
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let range = offset..offset + length;
+        let work = |Call { fs, pid, .. }| async move {
+            fs.open_files.get(fh.0)?.allocate(&fs, pid, range, mode).await
+        };
+        self.serve(("fallocate", req), reply, work, done);
+    }
+
+    fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let work = |Call { fs, .. }| async move {
+            let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
+            fs.open_files
+                .get(fh.0)?
+                .file
+                .seek(&fs, offset, whence == SEEK_HOLE)
+                .await
+        };
+        self.serve(("lseek", req), reply, work, |reply, found| {
+            reply.offset(found as i64)
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        from: FileHandle,
+        start: u64,
+        _: INodeNo,
+        to: FileHandle,
+        offset: u64,
+        length: u64,
+        _: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let work = |Call { fs, pid, .. }| async move {
+            let (from, to) = (fs.open_files.get(from.0)?, fs.open_files.get(to.0)?);
+            to.copy(&fs, pid, offset, &from, start..start.saturating_add(length))
+                .await
+        };
+        self.serve(("copy_file_range", req), reply, work, |reply, copied| {
+            reply.written(copied as u32)
+        });
+    }
+}

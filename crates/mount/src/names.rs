@@ -1,0 +1,259 @@
+//! Looks names up, and changes them. The kernel keeps no name and no attribute, so each answer is true when it is given.
+
+use std::sync::Arc;
+
+use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
+use minfs_client::proto::v1::{Create, CreateSpecial, Delete, Link, Rename, Special};
+use minfs_client::{AttributeChange, Kind, Node, Operation, Outcome, Replace, Target};
+use rustix::fs::OFlags;
+
+use crate::attributes::{SETGID, attr_of, now, set_written};
+use crate::errno::{Result, patiently};
+use crate::file::has;
+use crate::fs::Fs;
+use crate::inodes::{Address, Place, What};
+use crate::metadata::Changes;
+use crate::past::PAST;
+
+/// What a new name stands for. `mode` has the type and the permissions, as in `stat`.
+pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
+    use rustix::fs::FileType as Type;
+    let (kind, special) = match Type::from_raw_mode(mode) {
+        Type::Directory => (Kind::Directory, Special::None),
+        Type::Symlink => (Kind::Symlink, Special::None),
+        Type::Fifo => (Kind::File, Special::Fifo),
+        Type::Socket => (Kind::File, Special::Socket),
+        Type::CharacterDevice => (Kind::File, Special::CharacterDevice),
+        Type::BlockDevice => (Kind::File, Special::BlockDevice),
+        Type::RegularFile | Type::Unknown => (Kind::File, Special::None),
+    };
+    Node {
+        kind: kind.into(),
+        special: special.into(),
+        mode: mode & 0o7777,
+        uid: owner.uid,
+        gid: owner.gid,
+        ..Node::default()
+    }
+}
+
+impl Fs {
+    pub(crate) async fn lookup(&self, place: Place) -> Result<FileAttr> {
+        let parent = match self.what(place.parent) {
+            What::Real(parent) => parent,
+            What::Past(directory) => return self.lookup_moment(directory, place).await,
+            What::Link(_) => return Err(Errno::ENOTDIR),
+        };
+        let client = self.client(parent.tree.moment);
+        let node = match patiently(|| client.stat_link(parent.child(&place.name))).await {
+            Err(Errno::ENOENT) if &*place.name == PAST && parent.tree.id == 0 => {
+                return self.lookup_past(&parent, place).await;
+            }
+            node => node?,
+        };
+        // The answer may lack buffered writes, or be older than their commit.
+        let shown = match self.open_file(parent.tree.number(node.inode)) {
+            Some(file) => {
+                file.move_to(parent.of_child(&place.name, &node));
+                Some(file.attr_beside(self, &node).await?)
+            }
+            None => None,
+        };
+        let attr = self.enter(&parent, place, &node);
+        Ok(shown.unwrap_or(attr))
+    }
+
+    /// Counts the lookup of `node` that the kernel gets next.
+    pub(crate) fn enter(&self, parent: &Address, place: Place, node: &Node) -> FileAttr {
+        let address = parent.of_child(&place.name, node);
+        let attr = attr_of(parent.tree.number(node.inode), node);
+        self.inodes().remember(place, What::Real(address), attr);
+        attr
+    }
+
+    /// Creates `node`.
+    pub(crate) async fn make(&self, pid: u32, place: Place, mut node: Node) -> Result<FileAttr> {
+        let parent = self.present(place.parent)?;
+        // The kernel has just asked for them, to check the permissions.
+        let known = self.inodes().get(place.parent).map(|inode| inode.attr);
+        let above = match known {
+            Some(attr) => attr,
+            None => attr_of(place.parent, &self.stat(&parent).await?),
+        };
+        if u32::from(above.perm) & SETGID != 0 {
+            node.gid = above.gid;
+            node.mode |= if node.kind() == Kind::Directory { SETGID } else { 0 };
+        }
+        let target = Some(parent.child(&place.name));
+        let attributes = Some(AttributeChange {
+            mode: Some(node.mode),
+            uid: Some(node.uid),
+            gid: Some(node.gid),
+            set_extended: place.attribute().into_iter().collect(),
+            ..AttributeChange::default()
+        });
+        let operation = match node.special() {
+            Special::None => Operation::Create(Create {
+                target,
+                kind: node.kind,
+                link_to: node.link_to.clone(),
+                attributes,
+            }),
+            special => Operation::CreateSpecial(CreateSpecial {
+                target,
+                special: special.into(),
+                device: node.device,
+                attributes,
+            }),
+        };
+        let time = now();
+        let Outcome::Created(created) = self.sessions.change(pid, operation, time).await? else {
+            return Err(Errno::EIO);
+        };
+        node.inode = created.inode;
+        set_written(&mut node, time);
+        Ok(self.enter(&parent, place, &node))
+    }
+
+    /// Creates and opens a file. Returns its attributes and its handle.
+    pub(crate) async fn create(
+        self: &Arc<Self>,
+        pid: u32,
+        place: Place,
+        node: Node,
+        flags: i32,
+    ) -> Result<(FileAttr, u64)> {
+        loop {
+            match self.make(pid, place.clone(), node.clone()).await {
+                Ok(attr) => return Ok((attr, self.open_created(attr.ino.0, node, flags)?)),
+                Err(Errno::EEXIST) if !has(flags, OFlags::EXCL) => (),
+                Err(errno) => return Err(errno),
+            }
+            // Another client has created it since the kernel's lookup.
+            let attr = match self.lookup(place.clone()).await {
+                Err(Errno::ENOENT) => continue,
+                attr => attr?,
+            };
+            let is_allowed = node.uid == 0 || node.uid == attr.uid && attr.perm & 0o6600 == 0o600;
+            // The kernel checks no permission of a file that it takes for new. With `ESTALE` it begins again, but only once.
+            let opened = match attr.kind == FileType::RegularFile && is_allowed {
+                true => self.open_existing(pid, attr.ino.0, flags).await,
+                false => Err(Errno::ESTALE),
+            };
+            let opened = opened.inspect_err(|_| self.inodes().forget(attr.ino.0, 1));
+            return Ok((attr, opened?));
+        }
+    }
+
+    async fn open_existing(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<u64> {
+        if has(flags, OFlags::TRUNC) {
+            self.file(number)?.truncate(self, pid, 0).await?;
+        }
+        self.open(pid, number, flags).await
+    }
+
+    pub(crate) async fn link(self: &Arc<Self>, pid: u32, number: u64, place: Place) -> Result<FileAttr> {
+        let parent = self.present(place.parent)?;
+        let mut address = self.present(number).map_err(|_| Errno::EXDEV)?;
+        self.flush_number(Some(number)).await;
+        self.prepare_for(pid, Some(number), &place).await?;
+        let to = parent.child(&place.name);
+        let link = Link {
+            file: Some(address.handle()),
+            to: Some(to.clone()),
+        };
+        self.sessions.change(pid, Operation::Link(link), now()).await?;
+        address.target = to;
+        let attr = self.getattr(number, None).await?;
+        self.inodes().remember(place, What::Real(address), attr);
+        Ok(attr)
+    }
+
+    /// Removes a file, a link or an empty directory.
+    pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place) -> Result<()> {
+        let delete = Delete {
+            target: Some(self.to_change(&place).await?),
+            recursive: false,
+        };
+        self.sessions
+            .change(pid, Operation::Delete(delete), now())
+            .await?;
+        self.inodes().unlink(&place);
+        Ok(())
+    }
+
+    pub(crate) async fn rename(
+        self: &Arc<Self>,
+        pid: u32,
+        from: Place,
+        to: Place,
+        flags: RenameFlags,
+    ) -> Result<()> {
+        let replace = match flags {
+            RenameFlags::RENAME_NOREPLACE => Replace::No,
+            RenameFlags::RENAME_EXCHANGE => Replace::Exchange,
+            flags if flags.is_empty() => Replace::Yes,
+            _ => return Err(Errno::EINVAL),
+        };
+        let (source, destination) = (self.to_change(&from).await?, self.to_change(&to).await?);
+        let (moving, replaced) = {
+            let inodes = self.inodes();
+            (inodes.at(&from), inodes.at(&to))
+        };
+        self.prepare_for(pid, moving, &to).await?;
+        if replace == Replace::Exchange {
+            self.prepare_for(pid, replaced, &from).await?;
+        }
+        let outdated = from.attribute().filter(|_| from.name != to.name);
+        let rename = Rename {
+            from: Some(source.clone()),
+            to: Some(destination.clone()),
+            replace: replace.into(),
+        };
+        self.sessions
+            .change(pid, Operation::Rename(rename), now())
+            .await?;
+        let moved = self.inodes().unlink(&from);
+        let exchanged = self.inodes().unlink(&to).filter(|_| replace == Replace::Exchange);
+        for (number, place, target) in [(moved, to, destination), (exchanged, from, source)] {
+            let address = number.and_then(|number| self.inodes().relink(number, place, target));
+            if let Some((file, address)) = number.and_then(|number| self.open_file(number)).zip(address) {
+                file.move_to(address);
+            }
+        }
+        if let Some((number, (attribute, _))) = moved.zip(outdated) {
+            let mut changes = Changes::default();
+            changes.attributes.remove_extended.push(attribute);
+            // The rename has happened, and the attribute does no harm. Another link may need it.
+            if self
+                .inodes()
+                .get(number)
+                .is_some_and(|it| it.attr.nlink == 1 || it.attr.kind == FileType::Directory)
+            {
+                let _ = self.set_inode(pid, number, changes).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets an inode get the name `place`, if that is a shortened one.
+    async fn prepare_for(self: &Arc<Self>, pid: u32, number: Option<u64>, place: &Place) -> Result<()> {
+        let Some(attribute) = place.attribute() else {
+            return Ok(());
+        };
+        let mut changes = Changes::default();
+        changes.attributes.set_extended.extend([attribute]);
+        self.set_inode(pid, number.ok_or(Errno::ESTALE)?, changes).await
+    }
+
+    /// The target of a name that is about to change. Buffered writes of its file come first, as the program has ordered them.
+    async fn to_change(self: &Arc<Self>, place: &Place) -> Result<Target> {
+        let parent = self.present(place.parent)?;
+        let number = self.inodes().at(place);
+        if let Some(number) = number {
+            self.present(number)?;
+        }
+        self.flush_number(number).await;
+        Ok(parent.child(&place.name))
+    }
+}

@@ -1,0 +1,78 @@
+//! Tells the kernel to drop pages and inodes. That can wait for requests to this mount, so it happens on other threads.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex};
+
+use fuser::{FileType, Filesystem, INodeNo, Notifier, Session};
+use minfs_client::proto::ids::ID_LIMIT;
+use tokio::task::spawn_blocking;
+
+use crate::fs::locked;
+use crate::inodes::Inode;
+
+/// `FUSE_NOTIFY_PRUNE` of Linux 6.18, which fuser lacks.
+const PRUNE: u32 = 9;
+
+#[derive(Default)]
+pub(crate) struct Notices(Mutex<Option<Arc<(Notifier, File)>>>);
+
+impl Notices {
+    pub(crate) fn connect<F: Filesystem>(&self, session: &Session<F>) -> io::Result<()> {
+        let device = session.as_fd().try_clone_to_owned()?.into();
+        *locked(&self.0) = Some(Arc::new((session.notifier(), device)));
+        Ok(())
+    }
+
+    /// Closes the device. As long as it is open, the kernel waits for answers.
+    pub(crate) fn disconnect(&self) {
+        *locked(&self.0) = None;
+    }
+
+    async fn send(&self, notice: impl FnOnce(&Notifier, &File) -> io::Result<()> + Send + 'static) {
+        let Some(kernel) = locked(&self.0).clone() else {
+            return;
+        };
+        if let Ok(Err(error)) = spawn_blocking(move || notice(&kernel.0, &kernel.1)).await {
+            log::debug!("the kernel refuses a notice: {error}");
+        }
+    }
+
+    /// Drops the pages of a file. The kernel first writes those that `mmap` has changed. `guard` is held until that has ended.
+    pub(crate) async fn drop_pages(&self, number: u64, guard: impl Send + 'static) {
+        self.send(move |notifier, _| {
+            let _guard = guard;
+            notifier.inval_inode(INodeNo(number), 0, 0)
+        })
+        .await;
+    }
+
+    /// Makes the kernel forget those of `inodes` that are not in use.
+    pub(crate) async fn drop_inodes(&self, inodes: Vec<(u64, Inode)>) {
+        self.send(move |notifier, device| {
+            if prune(device, inodes.iter().map(|(number, _)| *number)).is_ok() {
+                return Ok(());
+            }
+            // This also hits names in use. A working directory would lose its path, and a mount on it would be detached.
+            let may_go = |(number, inode): &&(u64, Inode)| {
+                inode.attr.kind != FileType::Directory || *number >= ID_LIMIT
+            };
+            for (_, Inode { place, .. }) in inodes.iter().filter(may_go) {
+                notifier.inval_entry(INodeNo(place.parent), &place.local_name())?;
+            }
+            Ok(())
+        })
+        .await;
+    }
+}
+
+/// Sends `fuse_out_header`, `fuse_notify_prune_out` and the numbers.
+fn prune(mut device: &File, numbers: impl ExactSizeIterator<Item = u64>) -> io::Result<()> {
+    let count = numbers.len() as u32;
+    let words = [32 + 8 * count, PRUNE, 0, 0, count, 0, 0, 0].into_iter();
+    let message = words
+        .flat_map(u32::to_ne_bytes)
+        .chain(numbers.flat_map(u64::to_ne_bytes));
+    device.write_all(&message.collect::<Vec<_>>())
+}

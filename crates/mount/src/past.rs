@@ -1,0 +1,175 @@
+//! `.past`: in each directory, the same directory at earlier moments. It lists the snapshots, and opens any past time.
+//!
+//! A distance such as `10m-ago` is a link to a fixed time. The link stays the same while that time is in use, so that `cp -r` copies
+//! one moment.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use fuser::{Errno, FileAttr, FileType, INodeNo};
+use futures::stream::{self, StreamExt};
+use minfs_client::names::unescape;
+use minfs_client::{Kind, Moment, Node};
+use minfs_daemon::times::{parse_distance, parse_time};
+
+use crate::attributes::{attr_of, cluster_time};
+use crate::errno::{Result, patiently};
+use crate::fs::{Fs, locked};
+use crate::inodes::{Address, Place, ROOT, Tree, What, number_of};
+use crate::listing::Entry;
+
+pub(crate) const PAST: &str = ".past";
+
+/// A link moves on when its moment was not used for this time.
+const IN_USE: Duration = Duration::from_secs(10);
+
+/// The most links that stay the same.
+const MAX_LINKS: usize = 64;
+
+/// The links that are in use, by their names: the time of each in Unix milliseconds, and its last use.
+#[derive(Default)]
+pub(crate) struct Links(HashMap<String, (i64, Instant)>);
+
+impl Links {
+    /// The time of the link `name`. Whole minutes are exact in the past, so a distance of whole minutes leads to one.
+    fn time(&mut self, name: &str, distance: Duration, now_ms: i64) -> i64 {
+        self.0.retain(|_, (_, used)| used.elapsed() < IN_USE);
+        let distance = i64::try_from(distance.as_millis()).unwrap_or(i64::MAX);
+        let unit = if distance > 0 && distance % 60_000 == 0 {
+            60_000
+        } else {
+            1000
+        };
+        let fresh = (now_ms - distance).max(0) / unit * unit;
+        let time = self.0.get(name).map_or(fresh, |(time, _)| *time);
+        if self.0.len() < MAX_LINKS {
+            self.0.insert(name.to_owned(), (time, Instant::now()));
+        }
+        time
+    }
+}
+
+/// The tree that a name in `.past` opens. The kernel lets a directory have only one place, so no two names share numbers.
+fn tree_at(place: &Place, moment: Moment) -> Tree {
+    let id = number_of((place, moment));
+    Tree { moment, id }
+}
+
+impl Fs {
+    /// Keeps the links to the moment of `tree` as they are.
+    pub(crate) fn note_use(&self, tree: Tree) {
+        if tree.id != 0 {
+            let mut links = locked(&self.links);
+            let to_it = links
+                .0
+                .values_mut()
+                .filter(|(time, _)| Moment::time(*time) == tree.moment);
+            to_it.for_each(|(_, used)| *used = Instant::now());
+        }
+    }
+
+    /// Looks up `.past` itself.
+    pub(crate) async fn lookup_past(&self, parent: &Address, place: Place) -> Result<FileAttr> {
+        let mut attr = attr_of(number_of(&place), &self.stat(parent).await?);
+        attr.nlink = 1;
+        self.inodes().remember(place, What::Past(parent.inode), attr);
+        Ok(attr)
+    }
+
+    /// Looks up a name in the `.past` of `directory`.
+    pub(crate) async fn lookup_moment(&self, directory: u64, place: Place) -> Result<FileAttr> {
+        let now_ms = cluster_time(SystemTime::now()).ms;
+        let client = self.client(Moment::PRESENT);
+        let snapshots = patiently(|| client.snapshots()).await?.snapshots;
+        let moment = match snapshots.iter().find(|snapshot| snapshot.name == *place.name) {
+            Some(snapshot) => Moment::of_change(snapshot.at),
+            None => {
+                let distance = place.name.strip_suffix("-ago").unwrap_or(&place.name);
+                if let Ok(Some(distance)) = parse_distance(distance) {
+                    let time = locked(&self.links).time(&place.name, distance, now_ms);
+                    return self.link_to(place, time);
+                }
+                let time = parse_time(&place.name, chrono::Local::now()).ok().flatten();
+                let time = time
+                    .map(|time| time.timestamp_millis())
+                    .filter(|time| *time <= now_ms);
+                Moment::time(time.ok_or(Errno::ENOENT)?)
+            }
+        };
+        let node = self.directory_at(directory, place.parent, moment).await?;
+        let tree = tree_at(&place, moment);
+        Ok(self.enter(&Address::of_directory(tree, node.inode), place, &node))
+    }
+
+    fn link_to(&self, place: Place, unix_ms: i64) -> Result<FileAttr> {
+        let time = chrono::DateTime::from_timestamp_millis(unix_ms).ok_or(Errno::ENOENT)?;
+        let form = if unix_ms % 60_000 == 0 { "%FT%RZ" } else { "%FT%TZ" };
+        let to = time.format(form).to_string();
+        let mut inodes = self.inodes();
+        let attr = FileAttr {
+            ino: INodeNo(number_of((&place, &to))),
+            kind: FileType::Symlink,
+            perm: 0o777,
+            size: to.len() as u64,
+            ..inodes.get(place.parent).ok_or(Errno::ESTALE)?.attr
+        };
+        inodes.remember(place, What::Link(to), attr);
+        Ok(attr)
+    }
+
+    /// What `directory` was at `moment`, under any name. If it is younger: the directory that had its path then. `past` is the
+    /// kernel's number of its `.past`.
+    async fn directory_at(&self, directory: u64, past: u64, moment: Moment) -> Result<Node> {
+        let client = self.client(moment);
+        let itself = Address::of_directory(Tree { moment, id: 0 }, directory).target;
+        let node = match patiently(|| client.stat_link(itself.clone())).await {
+            Err(Errno::ENOENT) => {
+                let path = self.path_above(past).ok_or(Errno::ENOENT)?;
+                patiently(|| client.stat_link(&path)).await?
+            }
+            node => node?,
+        };
+        (node.kind() == Kind::Directory)
+            .then_some(node)
+            .ok_or(Errno::ENOENT)
+    }
+
+    /// The path in the cluster of the directory that has `number`.
+    fn path_above(&self, number: u64) -> Option<String> {
+        let places = self.places_up_from(number);
+        places.last().filter(|place| place.parent == ROOT)?;
+        let names = places.iter().skip(1).rev().map(|place| &place.name);
+        let top = self.path.trim_end_matches('/').to_owned();
+        let path = names.fold(top, |path, name| format!("{path}/{name}"));
+        Some(if path.is_empty() { "/".to_owned() } else { path })
+    }
+
+    /// The snapshots that have `directory`. `past` is the kernel's number of its `.past`.
+    pub(crate) async fn list_past(&self, directory: u64, past: u64) -> Result<Vec<Entry>> {
+        let client = self.client(Moment::PRESENT);
+        let mut snapshots = patiently(|| client.snapshots()).await?.snapshots;
+        snapshots.retain(|it| !it.name.contains(['/', '\0']) && !matches!(&*it.name, "." | ".."));
+        let entries = stream::iter(snapshots).map(|snapshot| async move {
+            let (name, moment) = (unescape(&snapshot.name), Moment::of_change(snapshot.at));
+            let node = self.directory_at(directory, past, moment).await.ok()?;
+            let number = tree_at(&Place::new(past, &name), moment).number(node.inode);
+            Some(Entry::directory(&name, number))
+        });
+        let entries: Vec<_> = entries.buffered(16).collect().await;
+        Ok(entries.into_iter().flatten().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_leads_to_a_whole_minute_and_stays_while_it_is_in_use() {
+        let (mut links, minute) = (Links::default(), Duration::from_secs(60));
+        assert_eq!(links.time("1m-ago", minute, 659_999), 540_000);
+        assert_eq!(links.time("1m-ago", minute, 660_000), 540_000);
+        assert_eq!(links.time("60s-ago", minute, 660_000), 600_000);
+        assert_eq!(links.time("2s-ago", minute / 30, 659_999), 657_000);
+    }
+}

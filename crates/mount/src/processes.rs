@@ -1,0 +1,95 @@
+//! Decides when a request that waits is given up, by what `/proc` says about its process.
+//!
+//! The kernel reports every signal as an interrupt. But few programs expect `EINTR` from a file because a child has ended or a timer
+//! has fired. So only signals that ask a program to end count. A change that is given up is withdrawn, but may have happened.
+
+use std::fs::read_to_string;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// A process that handles its signal gets `EINTR` after this time. Usually the answer comes earlier.
+const HANDLED: Duration = Duration::from_secs(1);
+
+/// The time for a process that cannot be seen, and for one that exits: no signal reaches that any more.
+const UNREACHABLE: Duration = Duration::from_secs(5);
+
+/// `PF_EXITING`
+const EXITING: u64 = 4;
+
+fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .map(str::trim)
+}
+
+/// The process of a thread.
+pub(crate) fn process_of(thread: u32) -> Option<u32> {
+    let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
+    field(&status, "Tgid:")?.parse().ok()
+}
+
+/// Waits until the thread `pid` should not wait any longer.
+pub(crate) async fn gives_up(pid: u32, is_interrupted: impl Fn() -> bool) {
+    let began = Instant::now();
+    loop {
+        sleep(INTERVAL).await;
+        // `stat` blocks while its process is in `exec`, which may wait for this mount.
+        let seen = spawn_blocking(move || {
+            let read = |name| read_to_string(format!("/proc/{pid}/{name}")).ok();
+            Some(patience(&read("status")?, &read("stat")?))
+        });
+        let limit = seen.await.ok().flatten();
+        let limit = limit.unwrap_or_else(|| is_interrupted().then_some(UNREACHABLE));
+        if limit.is_some_and(|limit| began.elapsed() >= limit) {
+            return;
+        }
+    }
+}
+
+/// How long a thread waits, by its files in `/proc`. `None`: without a limit.
+fn patience(status: &str, stat: &str) -> Option<Duration> {
+    let mask = |name| field(status, name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
+    let pending = (mask("SigPnd:")? | mask("ShdPnd:")?) & !mask("SigBlk:")?;
+    let is_pending = |signal: Signal| pending >> (signal.as_raw() - 1) & 1 == 1;
+    // The name of the program is the second field, and may have spaces.
+    let fields = stat.rsplit_once(") ")?.1;
+    let number = |field: usize| fields.split_whitespace().nth(field - 3)?.parse::<u64>().ok();
+    let is_exiting = number(9)? & EXITING != 0;
+    if is_pending(Signal::KILL) || is_exiting && number(52).is_some_and(|exit_code| exit_code & 0x7f != 0) {
+        return Some(Duration::ZERO);
+    }
+    let is_asked_to_end = [Signal::INT, Signal::TERM, Signal::QUIT, Signal::HUP]
+        .into_iter()
+        .any(is_pending);
+    is_exiting
+        .then_some(UNREACHABLE)
+        .or(is_asked_to_end.then_some(HANDLED))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_process_that_should_end_stops_waiting() {
+        let patience_of = |pending: u64, flags: u64, exit_code: u64| {
+            let status = format!("SigPnd:\t0\nShdPnd:\t{pending:016x}\nSigBlk:\t1\n");
+            patience(
+                &status,
+                &format!("7 (a) b) S 1 1 1 0 0 {flags} {}{exit_code}\n", "0 ".repeat(42)),
+            )
+        };
+        let (hangup, interrupt, kill, alarm, child) = (1, 1 << 1, 1 << 8, 1 << 13, 1 << 16);
+        assert_eq!(patience_of(alarm | child | hangup, 0, 0), None);
+        assert_eq!(patience_of(interrupt, 0, 0), Some(HANDLED));
+        assert_eq!(patience_of(kill, 0, 0), Some(Duration::ZERO));
+        assert_eq!(patience_of(0, EXITING, 2), Some(Duration::ZERO));
+        assert_eq!(patience_of(0, EXITING, 256), Some(UNREACHABLE));
+    }
+}

@@ -1,0 +1,177 @@
+//! Keeps a session open, and opens the next one when it ends. Pins the open files in it.
+//!
+//! Invariant: before a new session is used, all that has lost a lock is marked. So a program that believes in a lost lock changes
+//! nothing.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use fuser::Errno;
+use futures::future::join_all;
+use minfs_client::proto::v1::Time;
+use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::attributes::now;
+use crate::errno::{PAUSE, Result, errno};
+use crate::file::OpenFile;
+use crate::fs::{Fs, locked};
+use crate::processes::process_of;
+
+/// A file that is open for so long is pinned. Most files are closed earlier, and cost no change.
+const PIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The most time between the lookup of a file and its `open`.
+const OPEN_WITHIN: Duration = Duration::from_secs(1);
+
+/// A new cluster raises its format within this time.
+const RAISED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The size of the cluster's blocks, in bytes.
+pub(crate) fn block_size(session: &Session) -> u64 {
+    session.plan().map_or(4 << 20, |plan| plan.block_size)
+}
+
+#[derive(Clone, Default)]
+enum Link {
+    #[default]
+    Opening,
+    Open(Session),
+    /// Changes fail with this number.
+    Refused(Errno),
+}
+
+#[derive(Default)]
+pub(crate) struct Sessions {
+    link: watch::Sender<Link>,
+    /// The processes that have lost a lock, until they close its file.
+    lost_locks: Mutex<Vec<(u32, Weak<OpenFile>)>>,
+}
+
+impl Sessions {
+    /// The session, unless it is known to have ended.
+    pub(crate) fn current(&self) -> Option<Session> {
+        match &*self.link.borrow() {
+            Link::Open(session) if !session.has_ended() => Some(session.clone()),
+            Link::Open(_) | Link::Opening | Link::Refused(_) => None,
+        }
+    }
+
+    /// Waits for the session in which the thread `pid` may change something.
+    pub(crate) async fn of(&self, pid: u32) -> Result<Session> {
+        let mut link = self.link.subscribe();
+        loop {
+            let seen = link.borrow_and_update().clone();
+            match seen {
+                Link::Refused(errno) => return Err(errno),
+                Link::Open(session) if !session.has_ended() => {
+                    return (!self.has_lost_lock(pid)).then_some(session).ok_or(Errno::EIO);
+                }
+                Link::Open(_) | Link::Opening => link.changed().await.map_err(|_| Errno::EIO)?,
+            }
+        }
+    }
+
+    fn has_lost_lock(&self, thread: u32) -> bool {
+        let mut lost = locked(&self.lost_locks);
+        lost.retain(|(_, open)| open.strong_count() > 0);
+        !lost.is_empty() && process_of(thread).is_some_and(|pid| lost.iter().any(|(loser, _)| *loser == pid))
+    }
+
+    /// Carries out a change for the thread `pid`.
+    pub(crate) async fn change(&self, pid: u32, operation: Operation, time: Time) -> Result<Outcome> {
+        loop {
+            match self.of(pid).await?.change(operation.clone(), time).await {
+                // It has neither happened nor returned, so the next session may have it.
+                Err(error) if error.reason() == Some(Reason::SessionEnded) => (),
+                outcome => return outcome.map_err(errno),
+            }
+        }
+    }
+
+    /// Refuses all further changes. Returns the session that was open.
+    pub(crate) fn refuse(&self, errno: Errno) -> Option<Session> {
+        let session = self.current();
+        self.link.send_replace(Link::Refused(errno));
+        session
+    }
+}
+
+impl Fs {
+    /// Opens the first session. If the servers refuse, the mount is read-only for now.
+    pub(crate) async fn open_first_session(&self) -> Result<(), Error> {
+        let began = Instant::now();
+        loop {
+            match self.open_session().await {
+                Err(error) if !error.is_user_mistake() => return Err(error),
+                Err(error)
+                    if error.reason() == Some(Reason::FormatNotRaised) && began.elapsed() < RAISED_WITHIN =>
+                {
+                    sleep(PAUSE / 2).await;
+                }
+                Err(error) => break log::warn!("the mount is read-only until it gets a session: {error}"),
+                Ok(()) => break,
+            }
+        }
+        Ok(())
+    }
+
+    async fn open_session(&self) -> Result<(), Error> {
+        let opened = Session::open(&self.client(Moment::PRESENT)).await;
+        let link = match &opened {
+            Ok(session) => {
+                log::info!("session {} is open", session.id());
+                self.metrics.sessions.inc();
+                Link::Open(session.clone())
+            }
+            Err(Error::Denied(_)) => Link::Refused(Errno::EACCES),
+            Err(error) if error.is_user_mistake() => Link::Refused(Errno::EROFS),
+            Err(error) => return Err(error.clone()),
+        };
+        self.sessions.link.send_replace(link);
+        opened.map(drop)
+    }
+
+    /// Never ends.
+    pub(crate) async fn keep_session(self: Arc<Self>) {
+        loop {
+            let link = self.sessions.link.borrow().clone();
+            if let Link::Open(session) = link {
+                tokio::select! {
+                    () = session.ended() => (),
+                    () = self.keep_pins(&session) => (),
+                }
+                log::warn!(
+                    "session {} has ended: its locks and buffered writes are lost",
+                    session.id()
+                );
+                for file in self.all_files() {
+                    locked(&self.sessions.lost_locks).extend(file.lose_locks());
+                    file.seal(&self);
+                }
+                self.sessions.link.send_replace(Link::Opening);
+            }
+            if let Err(error) = self.open_session().await {
+                log::debug!("no session: {error}");
+                sleep(PAUSE * 4).await;
+            }
+        }
+    }
+
+    /// Pins the files that stay open, and then lets the servers drop the other deleted files. Never ends.
+    async fn keep_pins(&self, session: &Session) {
+        loop {
+            if let Some(opened_before) = Instant::now().checked_sub(PIN_AFTER) {
+                let files = self.all_files().into_iter();
+                let pins =
+                    files.filter_map(|file| Some(session.change(file.pin(session, opened_before)?, now())));
+                for refusal in join_all(pins).await.into_iter().filter_map(Result::err) {
+                    log::debug!("a file is not pinned: {refusal}");
+                }
+                session.acknowledge(opened_before.checked_sub(OPEN_WITHIN).unwrap_or(opened_before));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}

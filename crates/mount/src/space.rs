@@ -1,0 +1,87 @@
+//! `statfs`: the nearest quota, within the space of the DataServers.
+
+use minfs_client::proto::path::MAX_NAME_BYTES;
+use minfs_client::{Moment, Node};
+
+use crate::errno::{Result, patiently};
+use crate::fs::Fs;
+use crate::inodes::ROOT;
+
+const UNIT: u64 = 4096;
+
+/// The unit of `GetClusterInfo`.
+const MB: u64 = 1 << 20;
+
+/// What is shown without a quota of files. Programs take 0 for a full disk.
+const FILES: u64 = 1 << 32;
+
+/// Only a session learns the replication factor.
+const DEFAULT_REPLICAS: u32 = 3;
+
+/// In all, and free.
+pub(crate) struct Space {
+    bytes: (u64, u64),
+    files: (u64, u64),
+}
+
+impl Space {
+    pub(crate) fn answer(self, reply: fuser::ReplyStatfs) {
+        let (all, free) = (self.bytes.0 / UNIT, self.bytes.1 / UNIT);
+        let (unit, name) = (UNIT as u32, MAX_NAME_BYTES as u32);
+        reply.statfs(all, free, free, self.files.0, self.files.1, unit, name, unit);
+    }
+}
+
+impl Fs {
+    pub(crate) async fn space(&self, number: u64) -> Result<Space> {
+        let client = self.client(Moment::PRESENT);
+        let servers = patiently(|| client.cluster_info()).await?.data_server;
+        let replicas = self
+            .sessions
+            .current()
+            .and_then(|session| Some(session.plan()?.replication));
+        let replicas = u64::from(replicas.unwrap_or(DEFAULT_REPLICAS)).clamp(1, servers.len().max(1) as u64);
+        let bytes = |megabytes: i32| u64::try_from(megabytes).unwrap_or(0) * MB / replicas;
+        let all: u64 = servers.iter().map(|server| bytes(server.capacity)).sum();
+        let free = all.saturating_sub(servers.iter().map(|server| bytes(server.use_capacity)).sum());
+
+        let above = self.directories_up_from(number).await;
+        let with = |limit: u64, used: u64| (limit, limit.saturating_sub(used));
+        let bytes = above
+            .iter()
+            .filter_map(|it| Some(with(it.quota?.bytes?, it.size + it.version_bytes)));
+        let files = above
+            .iter()
+            .filter_map(|it| Some(with(it.quota?.files?, it.files + it.version_files)));
+        let used_files = above.last().map_or(0, |top| top.files);
+        // A quota further up may have less room left.
+        let nearest = |(all, free): (u64, u64), (_, further): (u64, u64)| (all, free.min(further));
+        Ok(Space {
+            bytes: bytes.chain([(all, free)]).reduce(nearest).unwrap_or_default(),
+            files: files.reduce(nearest).unwrap_or((FILES + used_files, FILES)),
+        })
+    }
+
+    /// The inode and the directories above it, as far as the user may see them.
+    async fn directories_up_from(&self, number: u64) -> Vec<Node> {
+        let parents = self.places_up_from(number).into_iter().map(|place| place.parent);
+        let mut nodes = Vec::new();
+        for number in [number]
+            .into_iter()
+            .chain(parents)
+            .filter(|number| *number != ROOT)
+        {
+            if let Ok(address) = self.present(number) {
+                nodes.extend(self.stat(&address).await);
+            }
+        }
+        let client = self.client(Moment::PRESENT);
+        for path in std::path::Path::new(&self.path)
+            .ancestors()
+            .filter_map(|path| path.to_str())
+        {
+            nodes.extend(patiently(|| client.stat(path)).await);
+        }
+        nodes
+    }
+}
