@@ -83,6 +83,8 @@ def _registered() -> set[str]:
 def _missing(registered: set[str], scrapes: dict[str, Scrapes]) -> list[str]:
     families = [item for server in scrapes.values() for item in server.families.items()]
     shown = {form for name, _ in families for form in (name, re.sub("_(bytes|seconds)$", "", name))}
+    # The mount registers its names below a second prefix.
+    shown |= {name.replace("minfs_mount_", "minfs_") for name in shown}
     return [
         *(f"all of the {server}" for server, seen in scrapes.items() if not seen.families),
         *(name for name, family in families if family.labels is None),
@@ -166,6 +168,8 @@ def generate(programs: Path) -> str:
         cluster.check_alive()
         # The gateway refuses this request, and counts it.
         _get(HTTPSConnection("localhost", 19000, timeout=5, context=tls), "/")
+        # So does the mount.
+        (cluster.dir / "mount/missing").exists()
         for server, ports in _MONITORING_PORTS.items():
             for port in ports:
                 scrapes[server].add(_get(HTTPConnection("localhost", port, timeout=5), "/metrics"))

@@ -1,6 +1,7 @@
 //! `--daemon`: the program starts itself again, and ends when that process has mounted.
 //!
-//! The daemon prints one JSON document to a pipe: that it is ready, or its error. It has no other file of its starter.
+//! The daemon prints one JSON document to a pipe: that it is ready, or its error. It keeps neither stdin, stdout nor
+//! stderr of its starter, so a script that reads those sees their end.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

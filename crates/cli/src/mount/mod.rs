@@ -46,7 +46,7 @@ pub(crate) struct Mount {
     allow_other: bool,
     #[command(flatten)]
     at: At,
-    /// The most memory for cached blocks, like 512M [default: 128M]
+    /// The most memory for read-ahead, like 512M [default: 128M]
     #[arg(long, value_name = "SIZE", value_parser = crate::size_change::bytes)]
     cache_size: Option<u64>,
     /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
