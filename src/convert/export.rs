@@ -46,6 +46,7 @@ pub fn write(mut state: State, last: LogId, now_ms: i64, storage: &mut Storage) 
                     addr: server.addr,
                     own_from: ALL_OWN,
                     zone: String::new(),
+                    assembles: false,
                     mode: ServerMode::Normal,
                 })?;
             }

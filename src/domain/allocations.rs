@@ -9,12 +9,12 @@
 //! Invariants: a run is [`WriteState::Open`] from its allocation until it is finalized. An open run names its entry, so
 //! the blocks of an abandoned write are freed without a search of the tree.
 
-use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
+use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
 use minfs_proto::refusals;
 
 use super::command::{AllocationPlan, Applied, AttributeChange, Outcome, Refusal, Target};
-use super::epoch::is_earlier;
+use super::epoch::{is_earlier, stored_limit};
 use super::namespace::new_entry;
 use super::past::Cause;
 use super::placement::blocks_in;
@@ -127,18 +127,7 @@ fn begin<T: Tables>(
     (size, staged): (u64, bool),
     plan: &AllocationPlan,
 ) -> Result<Result<(BlockRun, OpenWrite), Refusal>, T::Error> {
-    let count = blocks_in(size, plan.block_size);
-    let first = tables.counters()?.next_block;
-    if count >= ID_LIMIT - first {
-        return Ok(Err(refusals::no_block_numbers().into()));
-    }
-    let run = BlockRun {
-        first: BlockId(first),
-        count,
-        block_size: plan.block_size,
-        replication: plan.replication,
-        servers: plan.servers.clone(),
-    };
+    let run = allowed!(next_run(tables, size, plan)?);
     let Place {
         directory,
         name,
@@ -149,9 +138,7 @@ fn begin<T: Tables>(
     } else {
         allowed!(file_to_write(tables, cause, directory, &name, entry, run.first)?)
     };
-    let mut counters = tables.counters()?;
-    counters.next_block = first + count;
-    tables.put_counters(counters)?;
+    take_numbers(tables, &run)?;
     let write = OpenWrite {
         inode,
         since_ms: cause.now_ms,
@@ -159,9 +146,36 @@ fn begin<T: Tables>(
         parent: directory,
         name,
         staged,
+        for_write: false,
         reservation: None,
     };
     Ok(Ok((run, write)))
+}
+
+/// The next stored blocks for `size` bytes. [`take_numbers`] follows when nothing can be refused any more.
+pub(super) fn next_run<T: ReadTables>(
+    tables: &T,
+    size: u64,
+    plan: &AllocationPlan,
+) -> Result<Result<BlockRun, Refusal>, T::Error> {
+    let (count, counters) = (blocks_in(size, plan.block_size), tables.counters()?);
+    if count >= stored_limit(&counters).saturating_sub(counters.next_block) {
+        return Ok(Err(refusals::no_block_numbers().into()));
+    }
+    Ok(Ok(BlockRun {
+        first: BlockId(counters.next_block),
+        count,
+        block_size: plan.block_size,
+        replication: plan.replication,
+        servers: plan.servers.clone(),
+    }))
+}
+
+/// Records that the numbers of a [`next_run`] are used.
+pub(super) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<(), T::Error> {
+    let mut counters = tables.counters()?;
+    counters.next_block = run.first.0 + run.count;
+    tables.put_counters(counters)
 }
 
 /// What a write frees when it is finalized.
@@ -282,6 +296,8 @@ pub fn needs_review<T: ReadTables>(
     is_reported: bool,
 ) -> Result<bool, T::Error> {
     match &write.reservation {
+        // Its file may have left the directory, and lives on when it is deleted.
+        _ if write.for_write => Ok(false),
         Some(_) => Ok(!is_in_tree(tables, write.parent)?),
         None if write.staged || !is_reported || tables.counters()?.format < WITH_LIMITS => Ok(false),
         None => Ok(!quotas_above(tables, write.parent)?.is_empty()),

@@ -20,8 +20,8 @@ use super::tables::{ReadTables, Tables};
 use super::tree::{LastLink, allowed, place_of};
 use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
-    allocations, compose, epoch, expiry, forget, format, inline, keys, links, locks, namespace, replicas,
-    requests, restore, servers, sessions, users, writes,
+    allocations, compose, epoch, expiry, forget, format, in_place, inline, keys, links, locks, namespace,
+    replicas, requests, restore, servers, sessions, users, writes,
 };
 
 /// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
@@ -396,7 +396,8 @@ fn perform_client_op<T: Tables>(
             id,
             expired,
         } => keys::delete_version(tables, cause, (bucket, key), id, *expired),
-        ClientOp::Stage { .. } | ClientOp::Write(_) => Ok(Err(refusals::format_not_raised().into())),
+        ClientOp::Stage { file, size, plan } => in_place::stage(tables, cause, file, *size, plan.as_ref()),
+        ClientOp::Write(write) => in_place::write(tables, cause, write, command.max_file_size),
         ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
     }
 }
@@ -447,6 +448,9 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         } => servers::admit(tables, *server, *own_from, *next_block),
         UpkeepOp::SetDataServerStatus { server, status } => servers::set_status(tables, *server, *status),
         UpkeepOp::SetDataServerZone { server, zone } => servers::set_zone(tables, *server, zone),
+        UpkeepOp::SetDataServerAssembles { server, assembles } => {
+            servers::set_assembles(tables, *server, *assembles)
+        }
         UpkeepOp::SetDataServerMode { server, mode } => servers::set_mode(tables, *server, *mode),
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),

@@ -43,7 +43,7 @@ pub struct Command {
     pub digest: u64,
     /// Who asks.
     pub caller: Caller,
-    /// The largest file that it may compose, in bytes. The leader fills it in. `None`: no limit.
+    /// The largest file that it may compose or write, in bytes. The leader fills it in. `None`: no limit.
     pub max_file_size: Option<u64>,
     /// What to do.
     pub op: Op,
@@ -164,8 +164,8 @@ impl Op {
         }
     }
 
-    /// Whether it composes or writes a file, whose size only the state knows.
-    pub fn composes(&self) -> bool {
+    /// Whether it makes a file whose size only the state knows.
+    pub fn decides_size(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::Compose { .. } | ClientOp::Write(_)))
     }

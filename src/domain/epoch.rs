@@ -6,12 +6,12 @@
 //! an epoch begins at a random number ([`skip`]). When a DataServer reports blocks above that number, the leader skips them,
 //! too ([`skip_past`]). Garbage collection deletes no block from before the epoch that no file has, unless an operator allows it.
 
-use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_proto::ids::{BlockId, ID_LIMIT, PATCHED_FROM};
 
 use super::command::{Applied, Outcome, Refusal};
-use super::sessions;
-use super::state::Counters;
+use super::state::{Counters, WITH_MOUNTS};
 use super::tables::Tables;
+use super::{patches, sessions};
 
 /// The fewest numbers that an epoch skips: the blocks of 4 EiB. The epoch before it cannot have used more.
 const SKIPPED: u64 = 1 << 40;
@@ -25,9 +25,17 @@ const LOST_SHARE: u64 = 1 << 5;
 
 /// How many numbers a new epoch skips. `random` must be uniform. `None`: too few numbers are left.
 pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
-    let left = ID_LIMIT.saturating_sub(counters.next_inode.max(counters.next_block));
+    let left = PATCHED_FROM.saturating_sub(counters.next_inode.max(counters.next_block));
     let spread = (left / SPREAD_SHARE).max(SKIPPED);
     (left >= 4 * SKIPPED).then(|| SKIPPED + random % spread)
+}
+
+/// The limit for the numbers of stored blocks (exclusive).
+pub(super) fn stored_limit(counters: &Counters) -> u64 {
+    match counters.format >= WITH_MOUNTS {
+        true => PATCHED_FROM,
+        false => ID_LIMIT,
+    }
 }
 
 /// The end of the block numbers that this cluster can have allocated, also in epochs that its state knows nothing of.
@@ -57,7 +65,8 @@ pub fn is_earlier(counters: &Counters, block: BlockId) -> bool {
 /// Begins an epoch: skips `skip` numbers of inodes and of blocks.
 pub(super) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
-    let next = |number: u64| number.checked_add(skip).filter(|next| *next < ID_LIMIT);
+    let limit = stored_limit(&counters);
+    let next = |number: u64| number.checked_add(skip).filter(|next| *next < limit);
     let (Some(inode), Some(block)) = (next(counters.next_inode), next(counters.next_block)) else {
         return Ok(Err(Refusal::about_servers(
             "there are no numbers left for another epoch",
@@ -66,6 +75,10 @@ pub(super) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::
     counters.next_inode = inode;
     counters.next_block = block;
     counters.epoch_from = block;
+    // Without any, the first one gets its number from `epoch_from`.
+    if counters.patched_blocks > 0 {
+        counters.patched_blocks += skip / patches::SHARE;
+    }
     tables.put_counters(counters)?;
     sessions::end_all(tables)?;
     Ok(Ok(Outcome::Changed))
@@ -99,7 +112,10 @@ mod tests {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         }
         assert!(epochs > 100_000, "{epochs}");
-        assert!(next <= ID_LIMIT - 2 * SKIPPED, "the last epoch has numbers, too");
+        assert!(
+            next <= PATCHED_FROM - 2 * SKIPPED,
+            "the last epoch has numbers, too"
+        );
     }
 
     #[test]

@@ -5,14 +5,15 @@
 //! attributes.
 //!
 //! Invariants:
-//! - Only blocks that a file has have a content here. When a file loses such a block, the content goes at once.
+//! - Only blocks that a file or an extent has have a content here. When they lose such a block, the content goes at once.
 //! - Content is removed earlier only if DataServers have the block.
 
-use minfs_proto::ids::{BlockId, ID_LIMIT, InodeId};
+use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::refusals;
 
 use super::allocations::place_to_write;
 use super::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
+use super::epoch::stored_limit;
 use super::past::Cause;
 use super::quotas::Claim;
 use super::state::{BlockRun, Checksums, Piece, UNDELIVERED, UsedRun, WriteState};
@@ -59,7 +60,8 @@ pub(super) fn put<T: Tables>(
         new.condition,
     );
     allowed!(check_growth(tables, &place, size, successor, Claim::New)?);
-    if tables.counters()?.next_block >= ID_LIMIT {
+    let counters = tables.counters()?;
+    if counters.next_block >= stored_limit(&counters) {
         return Ok(Err(refusals::no_block_numbers().into()));
     }
     let old = place.entry.as_ref();
@@ -81,8 +83,12 @@ pub(super) fn put<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 
-/// Makes a block of the content.
-fn store<T: Tables>(tables: &mut T, plan: &AllocationPlan, content: &[u8]) -> Result<Piece, T::Error> {
+/// Makes a block of the content, with one reference.
+pub(super) fn store<T: Tables>(
+    tables: &mut T,
+    plan: &AllocationPlan,
+    content: &[u8],
+) -> Result<Piece, T::Error> {
     let mut counters = tables.counters()?;
     let first = BlockId(counters.next_block);
     counters.next_block += 1;

@@ -9,7 +9,8 @@
 //! - [`spread`]: failure domains. [`placement`]: which DataServers get the blocks of a file.
 //! - [`tree`]: walks paths. `depth`: how deep they go. `totals`: what directories count. `quotas`: their limits. `buckets`: where
 //!   versioning applies.
-//! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`pieces`]: who has which blocks.
+//! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`patches`]: blocks that consist of extents.
+//!   [`pieces`]: who has which blocks.
 //! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. [`names`]: hard links and
 //!   forwards. `adoption`: finds the versions of
 //!   objects in the past of older formats. [`expiry`]: removes the past in the end.
@@ -20,6 +21,7 @@
 //! - [`allocations`]: begins writes. `writes`: ends them.
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
+//! - `layout`: the blocks of a file while its bytes change. `patching`: their records. `in_place`: the commands for that.
 //! - [`keys`]: the commands that name an object by its key. [`objects`]: lists directories as an object store does.
 //! - [`kept_files`]: the files that only snapshots have, and the noncurrent versions of objects.
 //! - [`epoch`]: the jump of all numbers after a recovery.
@@ -49,10 +51,12 @@ mod format;
 pub mod fsck;
 pub mod gc;
 pub mod held_space;
+mod in_place;
 pub mod inline;
 pub mod inodes;
 pub mod kept_files;
 pub mod keys;
+mod layout;
 mod links;
 mod locks;
 pub mod names;
@@ -61,6 +65,8 @@ pub mod objects;
 pub mod open_writes;
 pub mod past;
 pub mod past_shares;
+pub mod patches;
+mod patching;
 pub mod pieces;
 pub mod placement;
 mod quotas;

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 
+use super::patches::{self, References};
 use super::replicas::discard_run;
 use super::state::{Entry, GarbageReason, Piece, UsedRun, WriteState};
 use super::tables::{ReadTables, Tables};
@@ -27,7 +28,7 @@ pub fn runs_of_file<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Vec<Used
 }
 
 /// The runs of a piece.
-fn runs_in<T: ReadTables>(tables: &T, blocks: Range<u64>) -> Result<Vec<UsedRun>, T::Error> {
+pub(super) fn runs_in<T: ReadTables>(tables: &T, blocks: Range<u64>) -> Result<Vec<UsedRun>, T::Error> {
     let (mut runs, mut next) = (Vec::new(), blocks.start);
     while next < blocks.end {
         let Some(used) = tables.run(BlockId(next))? else {
@@ -118,16 +119,8 @@ pub(super) fn move_references<T: Tables>(
     release_pieces(tables, now, &lost)
 }
 
-/// Goes on with an unreleased list. Returns whether there was one.
-pub(super) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
-    let Some(pieces) = tables.last_unreleased()? else {
-        return Ok(false);
-    };
-    tables.pop_unreleased()?;
-    release_pieces(tables, now, &pieces).map(|()| true)
-}
-
-fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Result<(), T::Error> {
+/// The same for some pieces of an entry.
+pub(super) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Result<(), T::Error> {
     let mut has_begun = false;
     for (blocks, times) in counted(pieces) {
         let mut next = blocks.start;
@@ -144,6 +137,7 @@ fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Resu
                     *references -= times;
                     tables.put_run(&used)?;
                 }
+                _ if used.run.is_patched() => patches::discard(tables, &used)?,
                 WriteState::Written { .. } | WriteState::Open(_) => {
                     discard_run(tables, now, used.run.first, GarbageReason::Expired)?;
                 }
@@ -151,6 +145,20 @@ fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Resu
         }
     }
     Ok(())
+}
+
+/// Goes on with an unreleased list. Returns whether there was one.
+pub(super) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
+    let Some(pieces) = tables.last_unreleased()? else {
+        return Ok(false);
+    };
+    if let Some(blocks) = patches::discarded(tables, &pieces)? {
+        let mut references = References::default();
+        patches::release_next(tables, blocks, &mut references)?;
+        return references.write(tables, now).map(|()| true);
+    }
+    tables.pop_unreleased()?;
+    release_pieces(tables, now, &pieces).map(|()| true)
 }
 
 /// What the pieces have from this block number on.

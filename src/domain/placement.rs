@@ -84,6 +84,11 @@ impl BlockRun {
         (self.first.0..self.first.0 + self.count).map(BlockId)
     }
 
+    /// Whether its blocks are [patched](super::patches), and so have no replicas.
+    pub fn is_patched(&self) -> bool {
+        self.servers.is_empty()
+    }
+
     /// Whether `block` is in the run.
     pub fn contains(&self, block: BlockId) -> bool {
         block >= self.first && block.0 - self.first.0 < self.count
@@ -103,8 +108,8 @@ impl BlockRun {
         let mut rest = self.clone();
         rest.first = BlockId(self.first.0 + kept);
         rest.count = self.count - kept;
-        rest.servers
-            .rotate_left((kept % self.servers.len() as u64) as usize);
+        let turns = kept.checked_rem(self.servers.len() as u64);
+        rest.servers.rotate_left(turns.unwrap_or(0) as usize);
         self.count = kept;
         rest
     }

@@ -37,7 +37,7 @@ fn check_new_replica<T: Tables>(
     block: BlockId,
     to: ServerId,
 ) -> Result<Result<Replicas, Refusal>, T::Error> {
-    let Some(used) = tables.run_of(block)? else {
+    let Some(used) = tables.run_of(block)?.filter(|used| !used.run.is_patched()) else {
         return Ok(Err(Refusal::not_found(format!("no file has block {block}"))));
     };
     if tables.server(to)?.is_none() {

@@ -56,6 +56,7 @@ pub(super) fn register<T: Tables>(
                 own_from,
                 zone: String::new(),
                 mode: ServerMode::Normal,
+                assembles: false,
             }
         }
     };
@@ -81,6 +82,18 @@ pub(super) fn set_status<T: Tables>(
 pub(super) fn set_zone<T: Tables>(tables: &mut T, server: ServerId, zone: &str) -> Result<Applied, T::Error> {
     change(tables, server, |record| {
         zone.clone_into(&mut record.zone);
+        Ok(())
+    })
+}
+
+/// Records whether a DataServer assembles patched blocks.
+pub(super) fn set_assembles<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    assembles: bool,
+) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        record.assembles = assembles;
         Ok(())
     })
 }

@@ -15,7 +15,7 @@ mod tests;
 mod user;
 mod version;
 
-pub use blocks::{BlockRun, Garbage, GarbageReason, OpenWrite, UNDELIVERED, UsedRun, WriteState};
+pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UNDELIVERED, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_MOUNTS, Writer,
@@ -214,13 +214,20 @@ impl Entry {
     }
 
     /// Whether a DataServer should write the file anew: old clients cannot read it, or it has so many pieces that each change
-    /// costs much.
+    /// costs much. The second does not count for a file with patched blocks: a mount may go on to write it.
     pub fn needs_rewrite(&self) -> bool {
         const MANY_PIECES: usize = 512;
         match &self.kind {
-            EntryKind::File { pieces, uneven, .. } => *uneven || pieces.len() > MANY_PIECES,
+            EntryKind::File { pieces, uneven, .. } => {
+                *uneven || pieces.len() > MANY_PIECES && !self.is_patched()
+            }
             EntryKind::Directory | EntryKind::Symlink { .. } => false,
         }
+    }
+
+    /// Whether it has a patched block.
+    pub fn is_patched(&self) -> bool {
+        self.pieces().iter().any(|piece| piece.first.is_patched())
     }
 
     /// Gives a file other blocks.
@@ -447,6 +454,8 @@ pub struct DataServer {
     pub zone: String,
     /// What an operator has decided about it.
     pub mode: ServerMode,
+    /// It gives patched blocks to clients that do not read extents.
+    pub assembles: bool,
 }
 
 /// [`DataServer::own_from`] of a DataServer that registered without blocks of another cluster.
@@ -527,6 +536,8 @@ pub struct Counters {
     pub latest_horizon: Stamp,
     /// The sessions that have not ended. Without any, nobody can have a file open.
     pub sessions: u64,
+    /// How many numbers of patched blocks are used or skipped.
+    pub patched_blocks: u64,
 }
 
 impl Default for Counters {
@@ -549,6 +560,7 @@ impl Default for Counters {
             uncounted_from: None,
             latest_horizon: Stamp::default(),
             sessions: 0,
+            patched_blocks: 0,
         }
     }
 }

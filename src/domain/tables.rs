@@ -1,12 +1,14 @@
 //! Access to the replicated state: the rules read and change it only through these traits. `storage` implements them
 //! over LMDB.
 
+use std::ops::Range;
+
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::{Applied, Refusal, RequestId};
 use super::state::{
-    Counters, DataServer, Directory, Entry, Garbage, Hold, Names, PastEntry, Piece, Session, SessionId,
-    Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
+    SessionId, Snapshot, Stamp, UsedRun, User,
 };
 
 /// A request with an id, and its answer.
@@ -92,6 +94,8 @@ pub trait ReadTables {
     fn run(&self, first: BlockId) -> Result<Option<UsedRun>, Self::Error>;
     /// The run that contains `block`.
     fn run_of(&self, block: BlockId) -> Result<Option<UsedRun>, Self::Error>;
+    /// The first of these patched blocks that has extents, and those.
+    fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, Self::Error>;
     /// The content of a small block, if the MetaServers have it.
     fn content(&self, block: BlockId) -> Result<Option<Vec<u8>>, Self::Error>;
     /// The DataServers that have the replicas of `block`, if a replica was moved after the allocation.
@@ -106,7 +110,7 @@ pub trait ReadTables {
     fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
         Ok(())
     }
-    /// Up to `limit` runs whose first block is `from` or later, in the order of their blocks.
+    /// Up to `limit` runs of stored blocks whose first block is `from` or later, in the order of their blocks.
     fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
     /// The blocks with moved replicas among `count` blocks from `first` on, in order.
     fn moved_in(&self, first: BlockId, count: u64) -> Result<Vec<(BlockId, Vec<ServerId>)>, Self::Error>;
@@ -118,7 +122,8 @@ pub trait ReadTables {
     fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, Self::Error>;
     /// A directory whose deletion has expired and whose children still have records; and when it was deleted.
     fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
-    /// The newest list of pieces that no entry has any more, and whose runs still count it.
+    /// The newest list of pieces that no entry has any more, and whose runs still count it. Or patched blocks
+    /// without a run, whose extents still hold their references.
     fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, Self::Error>;
     /// The first file to write anew behind this directory and name, in the order of both.
     fn next_rewrite(&self, after: &(InodeId, String)) -> Result<Option<(InodeId, String)>, Self::Error>;
@@ -188,6 +193,8 @@ pub trait Tables: ReadTables {
     fn put_run(&mut self, run: &UsedRun) -> Result<(), Self::Error>;
     /// Removes a run, written or not.
     fn remove_run(&mut self, first: BlockId) -> Result<(), Self::Error>;
+    /// Writes the extents of a patched block. None: removes its record.
+    fn put_extents(&mut self, block: BlockId, extents: &[Extent]) -> Result<(), Self::Error>;
     /// Writes the content of a small block.
     fn put_content(&mut self, block: BlockId, content: &[u8]) -> Result<(), Self::Error>;
     /// Removes the content of a block, if there is one.

@@ -4,13 +4,14 @@
 //! records alone. So every node stops at the same access. The prices are part of the format: never change one.
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::RequestId;
 use super::state::{
-    Counters, DataServer, Directory, Entry, EntryKind, Garbage, Hold, Names, PastEntry, Piece, Session,
-    SessionId, Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Names, PastEntry, Piece,
+    Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use super::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
@@ -198,6 +199,8 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         mark_before(served_ms: u64) -> Option<Stamp> = |_| READ;
         run(first: BlockId) -> Option<UsedRun> = |_| READ;
         run_of(block: BlockId) -> Option<UsedRun> = |_| READ;
+        next_extents(blocks: Range<u64>) -> Option<(BlockId, Vec<Extent>)> =
+            |found| READ + found.as_ref().map_or(0, |(_, extents)| extents.len() as u64 / 8);
         content(block: BlockId) -> Option<Vec<u8>> = |_| READ;
         moved(block: BlockId) -> Option<Vec<ServerId>> = |_| READ;
         server(server: ServerId) -> Option<DataServer> = |_| READ;
@@ -265,6 +268,7 @@ impl<T: Tables> Tables for Metered<'_, T> {
         put_mark(served_ms: u64, stamp: Stamp, horizon: Stamp) = WRITE;
         put_run(run: &UsedRun) = WRITE;
         remove_run(first: BlockId) = WRITE;
+        put_extents(block: BlockId, extents: &[Extent]) = WRITE + extents.len() as u64 / 4;
         put_content(block: BlockId, content: &[u8]) = WRITE;
         remove_content(block: BlockId) = READ;
         put_moved(block: BlockId, servers: &[ServerId]) = WRITE;

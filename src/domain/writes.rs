@@ -15,6 +15,7 @@ use super::inodes::{Revision, check_other_names, spread};
 use super::names::unlinked;
 use super::namespace::set_attributes_of;
 use super::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
+use super::patches::stored_runs;
 use super::pieces::runs_of_file;
 use super::placement::blocks_in;
 use super::quotas::{Claim, check_claim, release};
@@ -237,7 +238,13 @@ pub(super) fn set_replicas<T: Tables>(
     if entry.is_directory() {
         return Ok(is_directory(target));
     }
-    for mut used in runs_of_file(tables, &entry)? {
+    let mut runs = runs_of_file(tables, &entry)?;
+    for patched in runs.clone().into_iter().filter(|used| used.run.is_patched()) {
+        for stored in stored_runs(tables, patched) {
+            runs.push(stored?.1);
+        }
+    }
+    for mut used in runs {
         used.run.replication = replicas;
         tables.put_run(&used)?;
         for (block, mut servers) in tables.moved_in(used.run.first, used.run.count)? {
@@ -293,7 +300,7 @@ pub(super) fn staged_run<T: ReadTables>(
 ) -> Result<Result<UsedRun, Refusal>, T::Error> {
     let used = tables.run(first)?;
     let found = used.as_ref().and_then(|used| match &used.write {
-        WriteState::Open(open) if open.inode == inode && open.staged => Some((used, open)),
+        WriteState::Open(open) if open.inode == inode && open.staged && !open.for_write => Some((used, open)),
         WriteState::Open(_) | WriteState::Written { .. } => None,
     });
     let Some((used, open)) = found else {
@@ -331,6 +338,8 @@ pub(super) fn check_room(target: &Target, size: u64, run: &BlockRun) -> Result<(
 fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(), Refusal> {
     let has = file.map_or(0, |file| file.size);
     match size == has {
+        // The client has written in place, and DataServers take no patched block.
+        true if file.is_some_and(Entry::is_patched) => Err(refusals::patched_in_place(target).into()),
         true => Ok(()),
         false => Err(refusals::no_open_write(has, size, target).into()),
     }

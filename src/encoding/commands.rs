@@ -100,6 +100,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UpkeepOp::AddServedTime { .. }
             | UpkeepOp::BeginEpoch { .. },
         ) => OLDEST_FORMAT,
+        Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => *format,
         Op::User(_) => SINCE_FORMAT,
@@ -254,6 +255,12 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             server: server.0,
             status: status_to_proto(*status).into(),
         }),
+        UpkeepOp::SetDataServerAssembles { server, assembles } => {
+            P::SetDataServerAssembles(pb::SetDataServerAssembles {
+                server: server.0,
+                assembles: *assembles,
+            })
+        }
         UpkeepOp::SetDataServerZone { server, zone } => P::SetDataServerZone(pb::SetDataServerZone {
             server: server.0,
             zone: zone.clone(),
@@ -367,6 +374,10 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::SetDataServerStatus(c) => Op::Upkeep(UpkeepOp::SetDataServerStatus {
             server: ServerId(c.server),
             status: status_from_proto(c.status)?,
+        }),
+        P::SetDataServerAssembles(c) => Op::Upkeep(UpkeepOp::SetDataServerAssembles {
+            server: ServerId(c.server),
+            assembles: c.assembles,
         }),
         P::SetDataServerZone(c) => Op::Upkeep(UpkeepOp::SetDataServerZone {
             server: ServerId(c.server),

@@ -86,6 +86,10 @@ wordings! {
         NeedsRewrite: uneven_blocks(path) =
             "its blocks have different sizes until a DataServer has written it anew: {path}";
         WriteMismatch: not_whole_blocks(path) = "only whole blocks can be shared: {path}";
+        WriteMismatch: patched_in_place(path) =
+            "a mount has changed it, so it cannot be overwritten in place: delete it first: {path}";
+        NeedsRewrite: nobody_assembles(path) =
+            "a mount has changed it, and no healthy DataServer assembles such blocks for this client: {path}";
         Fragmented: fragmented(offset, path) = "the block at byte {offset} has too many extents: {path}";
 
         SessionEnded: session_ended(session) = "session {session} has ended";
@@ -102,6 +106,7 @@ wordings! {
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full; {text}";
         NoSpace: disks_full(text) = "the disks of the DataServers are full: {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
+        InlineRefused: no_inline_write() = "the MetaServers take no content now: stage it";
         InlineRefused: too_much_inline() =
             "the MetaServers have too much content that DataServers lack: write to DataServers";
         FormatNotRaised: format_not_raised() =

@@ -13,10 +13,12 @@ use crate::domain::state::{
 use crate::domain::tables::RequestRecord;
 use crate::encoding;
 
+mod extents;
 mod mounts;
 mod names;
 mod users;
 
+pub use extents::{decode_extents, encode_extents};
 pub use mounts::{decode_hold, decode_names, decode_session, encode_hold, encode_names, encode_session};
 pub use names::{
     FileSummary, Listed, decode_directory, decode_entry, decode_listed, decode_past, encode_directory,
@@ -73,6 +75,9 @@ struct OpenRecord {
     growth_bytes: u64,
     #[prost(uint64, tag = "9")]
     growth_files: u64,
+    /// Since format 13.
+    #[prost(bool, tag = "10")]
+    for_write: bool,
 }
 
 /// Since format 12.
@@ -117,6 +122,9 @@ struct DataServerRecord {
     /// The end of a maintenance.
     #[prost(int64, tag = "7")]
     until_ms: i64,
+    /// Since format 13.
+    #[prost(bool, tag = "8")]
+    assembles: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -158,6 +166,8 @@ struct CountersRecord {
     /// Since format 13.
     #[prost(uint64, tag = "17")]
     sessions: u64,
+    #[prost(uint64, tag = "24")]
+    patched_blocks: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -247,6 +257,7 @@ pub fn encode_run(used: &UsedRun) -> Vec<u8> {
                 reserved_in: reserved_in.map(|directory| directory.0).collect(),
                 growth_bytes: growth.bytes,
                 growth_files: growth.files,
+                for_write: open.for_write,
             });
         }
     }
@@ -267,7 +278,10 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
         servers: record.servers,
     };
     Ok(UsedRun {
-        run: self::run("block run", Some(run))?,
+        run: match run.servers.is_empty() {
+            true => extents::patched_run(&run)?,
+            false => self::run("block run", Some(run))?,
+        },
         write: match record.open {
             None => WriteState::Written {
                 at_ms: record.written_ms,
@@ -280,6 +294,7 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
                 parent: InodeId(open.parent),
                 name: open.name,
                 staged: open.staged,
+                for_write: open.for_write,
                 size: open.size,
                 reservation: (!open.reserved_in.is_empty()).then(|| Reservation {
                     directories: open.reserved_in.into_iter().map(InodeId).collect(),
@@ -365,6 +380,7 @@ pub fn encode_data_server(server: &DataServer) -> Vec<u8> {
         zone: server.zone.clone(),
         mode: mode.into(),
         until_ms,
+        assembles: server.assembles,
     })
 }
 
@@ -383,6 +399,7 @@ pub fn decode_data_server(server: ServerId, bytes: &[u8]) -> Result<DataServer, 
         status,
         own_from: encoding::own_from_from_proto(record.own_from),
         zone: record.zone,
+        assembles: record.assembles,
         mode,
     })
 }
@@ -405,6 +422,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         uncounted_from,
         latest_horizon,
         sessions,
+        patched_blocks,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -424,6 +442,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         uncounted_from: uncounted_from.map_or(0, |inode| inode.0),
         latest_horizon: latest_horizon.0,
         sessions,
+        patched_blocks,
     })
 }
 
@@ -446,6 +465,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         uncounted_from,
         latest_horizon,
         sessions,
+        patched_blocks,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -467,6 +487,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         uncounted_from: (uncounted_from != 0).then_some(InodeId(uncounted_from)),
         latest_horizon: Stamp(latest_horizon),
         sessions,
+        patched_blocks,
     })
 }
 

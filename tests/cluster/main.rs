@@ -46,6 +46,7 @@ mod old_clients_day;
 mod old_clients_failover;
 mod old_data_server;
 mod partial_partition;
+mod patched_blocks;
 mod puts_across_a_failover;
 mod quotas;
 mod ranges;

@@ -210,6 +210,18 @@ impl AllocationPlanner {
             .ok_or_else(|| self.too_few(targets.servers.len(), targets.full))
     }
 
+    /// The plan of a Write with `inline` bytes of content. It has no DataServers if there is none, or if the MetaServers cannot take
+    /// it. Then apply refuses this Write, and not the other changes of its request.
+    pub fn plan_write(&mut self, inline: u64, term: u64, now: Instant) -> AllocationPlan {
+        let plan = (inline > 0).then(|| self.plan(inline, term, now).ok()).flatten();
+        let plan = plan.filter(|plan| self.check_inline(plan).is_ok());
+        plan.unwrap_or(AllocationPlan {
+            block_size: self.settings.block_size,
+            replication: self.settings.replicas.wanted,
+            servers: Vec::new(),
+        })
+    }
+
     /// The refusal when only `have` DataServers take blocks, and `full` others lack space. It is decided before the log, so it
     /// can name snapshots.
     fn too_few(&mut self, have: usize, full: usize) -> Refusal {

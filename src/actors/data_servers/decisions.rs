@@ -1,5 +1,5 @@
-//! Records what the leader learns of a DataServer beside its health: the zone that it names, and what an operator decides
-//! about it.
+//! Records what the leader learns of a DataServer beside its health: the zone that it names, whether it assembles
+//! patched blocks, and what an operator decides about it.
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseActFuture};
@@ -9,6 +9,7 @@ use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 use crate::domain::command::UpkeepOp;
+use crate::domain::state::WITH_MOUNTS;
 use crate::domain::tables::ReadTables;
 
 impl DataServersActor {
@@ -33,6 +34,28 @@ impl DataServersActor {
                 }
                 // The next heartbeat tries again.
                 Err(error) => log::debug!("the zone of DataServer number {server} is not recorded: {error}"),
+            }
+        }));
+    }
+
+    /// Records whether a DataServer assembles patched blocks, if its record says otherwise and the format has a place for it.
+    pub(super) fn record_assembles(&mut self, server: ServerId, assembles: bool, ctx: &mut Context<Self>) {
+        let is_due = self.state.read(|view| {
+            let differs = view
+                .server(server)?
+                .is_some_and(|known| known.assembles != assembles);
+            Ok(differs && view.counters()?.format >= WITH_MOUNTS)
+        });
+        if !is_due.unwrap_or(false) || !self.assembler_changes.insert(server) {
+            return;
+        }
+        let op = UpkeepOp::SetDataServerAssembles { server, assembles };
+        let proposal = self.proposer.propose(op).into_actor(self);
+        ctx.spawn(proposal.map(move |answer, actor, _| {
+            actor.assembler_changes.remove(&server);
+            // The next heartbeat tries again.
+            if let Err(error) = committed(answer) {
+                log::debug!("whether DataServer number {server} assembles is not recorded: {error}");
             }
         }));
     }

@@ -75,10 +75,11 @@ impl DataServersActor {
     ) -> ResponseActFuture<Self, HeartbeatAnswer> {
         let answer = self.register(received.id, received.addr, own_from, ctx);
         let registered = registration::wait(answer, received.deadline).into_actor(self);
-        let zone = received.zone;
+        let (zone, assembles) = (received.zone, received.assembles);
         Box::pin(registered.map(move |registered, actor, ctx| {
             let server = registered?;
             actor.record_zone(server, zone, ctx);
+            actor.record_assembles(server, assembles, ctx);
             actor.answer(server, unkept)
         }))
     }
@@ -113,6 +114,7 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         let record = self.record_of(&received.id, &received.addr);
         if let Ok(Record::Current(server)) = record {
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
+            self.record_assembles(server, received.assembles, ctx);
             let mut answer = self.answer(server, Some(heartbeat));
             // Old DataServers do not know their cluster, nor this order.
             if let Ok(orders) = &mut answer

@@ -54,6 +54,8 @@ pub struct HeartbeatReceived {
     pub addr_is_derived: bool,
     /// The zone that it names; empty: none.
     pub zone: String,
+    /// Whether it says that it assembles patched blocks.
+    pub assembles: bool,
     /// Whether it says that its blocks belong to this cluster.
     pub of_this_cluster: bool,
     /// The number of the connection that the heartbeat came over. 0: none.

@@ -109,6 +109,8 @@ pub struct DataServersActor {
     status_changes: BTreeSet<ServerId>,
     /// The DataServers with a change of their zone under way.
     zone_changes: BTreeSet<ServerId>,
+    /// The same for whether they assemble patched blocks.
+    assembler_changes: BTreeSet<ServerId>,
     numbers: ServerNumbers,
     /// The Raft node plans allocations with it.
     contacts: watch::Sender<Contacts>,
@@ -132,6 +134,7 @@ impl DataServersActor {
             registrations: BTreeMap::new(),
             status_changes: BTreeSet::new(),
             zone_changes: BTreeSet::new(),
+            assembler_changes: BTreeSet::new(),
             numbers: ServerNumbers::default(),
             contacts,
         }

@@ -209,6 +209,9 @@ fn blocks_of_size(
         // The client will ask DataServers.
         match used.is_undelivered() {
             true => Err(ScanError::Undelivered),
+            false if used.run.is_patched() && block.locations.is_empty() => {
+                Err(refusals::nobody_assembles(path).into())
+            }
             false => Ok(answer.push(BLOCK_LOCATIONS, &block)?),
         }
     })?;

@@ -80,6 +80,7 @@ pub(super) async fn receive(
         free_space: request.free_space,
         total_capacity: request.total_capacity,
         zone: request.zone,
+        assembles: request.assembles,
         deadline: call.deadline.for_actors(),
         addr_is_derived: addr != request.data_server_addr,
         of_this_cluster,

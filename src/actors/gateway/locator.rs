@@ -16,7 +16,7 @@ use crate::connections::Encoded;
 use crate::domain::command::Subject;
 use crate::domain::replica_map::ReplicaMap;
 use crate::domain::replicas::replicas_of;
-use crate::domain::state::{BlockRun, DataServer, Entry, ServerStatus, UsedRun};
+use crate::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -26,6 +26,13 @@ const BLOCK_WORK: u64 = 6;
 
 /// The fewest bytes that a block takes in an answer.
 const BLOCK_BYTES: u64 = 20;
+
+/// The DataServers that a client is told for a patched block.
+const ASSEMBLERS: usize = 3;
+
+/// The ticket for a patched block is also signed for this id, which no DataServer has. So only a MetaServer can make one that shows
+/// the extents.
+pub(super) const NO_DATA_SERVER: &str = "";
 
 /// The runs with a file's content, in order. They are read one at a time: a file can name the same runs again and again.
 pub(super) fn runs_of(
@@ -63,6 +70,8 @@ pub(super) fn expect_blocks(
 pub(crate) struct Locator<'v, 'e> {
     view: &'v StateView<'e>,
     servers: HashMap<ServerId, Option<DataServer>>,
+    /// The DataServers that assemble patched blocks, once they are read.
+    assemblers: Option<Vec<ServerId>>,
     replica_map: Option<&'v ReplicaMap>,
     tickets: Option<Tickets<'v>>,
     /// For the port for old clients: the ids of the old DataServers, which have no such port.
@@ -84,6 +93,7 @@ impl<'v, 'e> Locator<'v, 'e> {
         Locator {
             view,
             servers: HashMap::new(),
+            assemblers: None,
             replica_map: None,
             tickets: None,
             old_port: None,
@@ -153,10 +163,13 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(replication)
     }
 
-    /// One block of a run, with its replicas.
+    /// One block of a run, with its replicas. A patched block has DataServers that assemble it, or none.
     pub fn block(&mut self, run: &BlockRun, block: BlockId) -> Result<BlockLocations, StorageError> {
         self.view.spend(BLOCK_WORK)?;
-        let replicas = self.replicas(run, block)?;
+        let replicas = match run.is_patched() {
+            true => self.assemblers(block)?,
+            false => self.replicas(run, block)?,
+        };
         let old = self
             .tickets
             .as_ref()
@@ -197,6 +210,10 @@ impl<'v, 'e> Locator<'v, 'e> {
             }
         }
         let keys = replicas.iter().filter_map(|replica| tickets.keys.get(replica));
+        let own = run
+            .is_patched()
+            .then(|| tickets.office.key(NO_DATA_SERVER, tickets.period));
+        let keys = keys.chain(own.iter().flatten());
         let made = match tickets.write {
             Some((size, writer)) => {
                 let bytes = u32::try_from(allocated_bytes(run, size, block)).unwrap_or(u32::MAX);
@@ -225,6 +242,26 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
         found.sort_by_key(|(rank, _)| Reverse(*rank));
         Ok(found.into_iter().map(|(_, replica)| replica).collect())
+    }
+
+    /// Healthy DataServers that assemble a patched block. They take turns, so that they share the work.
+    pub(super) fn assemblers(&mut self, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
+        if self.assemblers.is_none() {
+            let mut able = self.view.servers()?;
+            able.retain(|server| server.assembles && server.status == ServerStatus::Healthy);
+            // One in maintenance may be away without counting as down.
+            let is_present = |server: &DataServer| {
+                let reported = self.replica_map.and_then(|map| map.server(server.server));
+                server.mode == ServerMode::Normal && reported.is_none_or(|reported| reported.alive)
+            };
+            if able.iter().any(is_present) {
+                able.retain(is_present);
+            }
+            self.assemblers = Some(able.iter().map(|server| server.server).collect());
+        }
+        let all = self.assemblers.as_deref().unwrap_or_default();
+        let (before, behind) = all.split_at(block.0.checked_rem(all.len() as u64).unwrap_or(0) as usize);
+        Ok(behind.iter().chain(before).take(ASSEMBLERS).copied().collect())
     }
 
     /// The addresses of these DataServers, in their order.

@@ -3,6 +3,8 @@
 //! The records say where replicas should be. The reports, which only the leader has, say where they are. A report counts
 //! while its DataServer is alive; a damaged replica never counts. An intact replica counts on every DataServer.
 //!
+//! A patched block is described with the DataServers that assemble it. The status of its file follows the extents.
+//!
 //! Blocks of a write that is not finalized are left out: they are not the file's content yet.
 //!
 //! Old clients accept 4 MiB. So the response describes as many files as fit, and its totals count all files.
@@ -25,6 +27,7 @@ use super::scanner::{ScanError, entry_at};
 use super::status::Failure;
 use crate::connections::Encoded;
 use crate::domain::access::Demand;
+use crate::domain::patches::stored_runs;
 use crate::domain::replica_map::{Health, ReplicaMap};
 use crate::domain::state::{Entry, Right, WriteState};
 use crate::domain::tables::ReadTables;
@@ -135,16 +138,19 @@ impl Inspector<'_, '_> {
         let (mut worst, mut least, mut expected_replicas) = (Health::Healthy, None, 0);
         for used in runs_of(self.view, entry) {
             let used = used?;
-            let moved = self.view.moved_in(used.run.first, used.run.count)?;
-            let mut views = self.replica_map.views(&used.run, &moved);
-            while let Some((block, _)) = views.next_alike() {
-                self.view.spend(1)?;
-                if let WriteState::Written { at_ms, .. } = used.write {
-                    worst = worst.max(self.replica_map.health(&block, at_ms));
-                }
-                least = Some(least.unwrap_or(u32::MAX).min(block.good.len() as u32));
-            }
             expected_replicas = expected_replicas.max(used.run.replication);
+            for stored in stored_runs(self.view, used) {
+                let (_, used) = stored?;
+                let moved = self.view.moved_in(used.run.first, used.run.count)?;
+                let mut views = self.replica_map.views(&used.run, &moved);
+                while let Some((block, _)) = views.next_alike() {
+                    self.view.spend(1)?;
+                    if let WriteState::Written { at_ms, .. } = used.write {
+                        worst = worst.max(self.replica_map.health(&block, at_ms));
+                    }
+                    least = Some(least.unwrap_or(u32::MAX).min(block.good.len() as u32));
+                }
+            }
         }
         let status = match worst {
             Health::Healthy | Health::Unreported => HEALTHY,
@@ -156,7 +162,7 @@ impl Inspector<'_, '_> {
             inode: entry.inode.0,
             size: i64::try_from(entry.size).unwrap_or(i64::MAX),
             expected_replicas,
-            actual_replicas: least.unwrap_or(0),
+            actual_replicas: least.unwrap_or(expected_replicas), // holes lack nothing
             blocks: Vec::new(),
             status: status.to_owned(),
         })
@@ -176,11 +182,16 @@ impl Inspector<'_, '_> {
             let mut views = self.replica_map.views(&run, &moved);
             while let Some(view) = views.next() {
                 self.view.spend(1)?;
+                let assemblers = run.is_patched().then(|| self.locator.assemblers(view.block));
+                let assemblers = assemblers.transpose()?;
+                let (good, expected) = assemblers
+                    .as_deref()
+                    .map_or((view.good, view.expected), |all| (all, all));
                 let block = BlockReplicationInfo {
                     block_id: view.block.0,
-                    replica_count: view.good.len() as u32,
-                    locations: self.locator.addresses(view.good)?,
-                    expected_locations: self.locator.addresses(view.expected)?,
+                    replica_count: good.len() as u32,
+                    locations: self.locator.addresses(good)?,
+                    expected_locations: self.locator.addresses(expected)?,
                 };
                 described.push(BLOCKS, &block)?;
                 if described.bytes() > room {

@@ -27,7 +27,7 @@ impl RaftNodeActor {
             for proposal in &mut batch {
                 // The leader decides the placement. One from the time when this node led is out of date.
                 for op in proposal.command.op.client_ops_mut() {
-                    if let ClientOp::Allocate { plan, .. } = op {
+                    if let ClientOp::Allocate { plan, .. } | ClientOp::Stage { plan, .. } = op {
                         *plan = None;
                     }
                 }

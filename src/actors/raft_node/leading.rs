@@ -73,12 +73,14 @@ impl RaftNodeActor {
             let mut batch = self.queue.next_batch(now, |command| {
                 drop_newer_fields(command, format);
                 command.max_file_size =
-                    (format >= WITH_LIMITS && command.op.composes()).then_some(max_file_size);
+                    (format >= WITH_LIMITS && command.op.decides_size()).then_some(max_file_size);
                 check_format(command, format)?;
                 let mut shared = SharedPlan::default();
                 for op in command.op.client_ops_mut() {
                     match op {
-                        ClientOp::Allocate { size, plan, .. } if plan.is_none() => {
+                        ClientOp::Allocate { size, plan, .. } | ClientOp::Stage { size, plan, .. }
+                            if plan.is_none() =>
+                        {
                             *plan = Some(shared.plan(*size, || planner.plan(*size, term, now))?);
                         }
                         ClientOp::Put { content, plan, .. } if plan.is_none() && !content.is_empty() => {
@@ -86,6 +88,9 @@ impl RaftNodeActor {
                             let new = shared.plan(size, || planner.plan(size, term, now))?;
                             planner.check_inline(&new)?;
                             *plan = Some(new);
+                        }
+                        ClientOp::Write(write) => {
+                            write.plan = Some(planner.plan_write(write.inline_bytes() as u64, term, now));
                         }
                         _ => {}
                     }

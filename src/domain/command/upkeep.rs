@@ -90,6 +90,13 @@ pub enum UpkeepOp {
         /// See [`DataServer::zone`](crate::domain::state::DataServer::zone).
         zone: String,
     },
+    /// Records whether a DataServer says that it assembles patched blocks.
+    SetDataServerAssembles {
+        /// The DataServer.
+        server: ServerId,
+        /// What it says.
+        assembles: bool,
+    },
     /// Records what an operator has decided about a DataServer.
     SetDataServerMode {
         /// The DataServer.
@@ -167,6 +174,7 @@ impl UpkeepOp {
             | UpkeepOp::AddReplica { .. }
             | UpkeepOp::SetDataServerStatus { .. }
             | UpkeepOp::SetDataServerMode { .. }
+            | UpkeepOp::SetDataServerAssembles { .. }
             | UpkeepOp::AdmitDataServer { .. }
             | UpkeepOp::Reclaim { .. }
             | UpkeepOp::AddServedTime { .. }

@@ -20,7 +20,7 @@ pub struct BlockRun {
     pub block_size: u64,
     /// Replicas per block. With fewer `servers`, a block has one replica on each of them.
     pub replication: u32,
-    /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
+    /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`. None: the blocks are patched.
     pub servers: Vec<ServerId>,
 }
 
@@ -44,7 +44,7 @@ pub enum WriteState {
         at_ms: i64,
         /// The content's size in bytes. The last block may be shorter than the others.
         size: u64,
-        /// How often entries, present and past, have this content; at least 1.
+        /// How often entries, present and past, and extents have this content; at least 1.
         references: u64,
     },
 }
@@ -118,6 +118,8 @@ pub struct OpenWrite {
     pub name: String,
     /// The file's inode is not in the tree until the write is finalized.
     pub staged: bool,
+    /// It is for a `Write` of the file that has `inode`, and ends in no other way. The file may have another name by now.
+    pub for_write: bool,
     /// What it has reserved of quotas. `None`: it counts for none.
     pub reservation: Option<Reservation>,
 }
@@ -144,4 +146,52 @@ pub enum GarbageReason {
     Abandoned,
     /// A DataServer held the block for `scheduler.orphan_grace`, and no record named it.
     Orphaned,
+}
+
+/// Bytes of a patched block that a stored block has, see [`patches`](crate::domain::patches).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// Where they begin in the patched block.
+    pub offset: u64,
+    /// More than 0.
+    pub length: u64,
+    /// The stored block.
+    pub stored: BlockId,
+    /// Where they begin in the stored block.
+    pub stored_offset: u64,
+}
+
+impl Extent {
+    /// All `length` bytes of a stored block, at their own offsets.
+    pub fn whole(stored: BlockId, length: u64) -> Extent {
+        Extent {
+            offset: 0,
+            length,
+            stored,
+            stored_offset: 0,
+        }
+    }
+
+    /// What it has of these bytes of the patched block.
+    pub fn within(&self, range: Range<u64>) -> Option<Extent> {
+        let (offset, end) = (
+            self.offset.max(range.start),
+            (self.offset + self.length).min(range.end),
+        );
+        (offset < end).then(|| Extent {
+            offset,
+            length: end - offset,
+            stored: self.stored,
+            stored_offset: self.stored_offset + (offset - self.offset),
+        })
+    }
+
+    /// Whether `next` has the bytes behind it, in both blocks.
+    pub fn is_continued_by(&self, next: &Extent) -> bool {
+        (
+            self.stored,
+            self.offset + self.length,
+            self.stored_offset + self.length,
+        ) == (next.stored, next.offset, next.stored_offset)
+    }
 }

@@ -8,7 +8,7 @@
 //! | `past` | directory, name, a zero byte, stamp | what the name stood for until then |
 //! | `expiry` | stamp, directory, name | nothing: the order in which past entries expire |
 //! | `directories` | inode | the place, totals and rules of a directory |
-//! | `runs` | first block | consecutive blocks with content |
+//! | `runs` | first block | consecutive blocks with content; patched ones come last |
 //! | `writes` | first block | the same, while the write is open; so a record of `runs` keeps its size |
 //! | `moved` | block | the DataServers that hold it, if they differ from the run's placement |
 //! | `servers` | DataServer number | a DataServer |
@@ -19,6 +19,7 @@
 //! | `rewrites` | directory, name | nothing: a DataServer should write this file anew |
 //! | `contents` | block | the content of a small block; states of older formats lack this table |
 //! | `mounts` | a kind, two numbers | sessions, pins, locks, and the names of files (see `mounts`); states of older formats lack this table |
+//! | `extents` | patched block | its extents; states of older formats lack this table |
 //! | `requests` | request id | the outcome that the request had |
 //! | `request_order` | sequence number | time, request id |
 //! | `meta` | name | counters, applied index, membership, how far the past has expired; `user/NAME`: a user; `~unreleased/NUMBER`: pieces whose references are still to be removed |
@@ -66,7 +67,7 @@ const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
 /// the order.
-const COVERED: [&str; 18] = [
+const COVERED: [&str; 19] = [
     "entries",
     "past",
     "expiry",
@@ -85,6 +86,7 @@ const COVERED: [&str; 18] = [
     "rewrites",
     "contents",
     "mounts",
+    "extents",
 ];
 
 /// The table of state hashes.
@@ -115,6 +117,7 @@ pub struct Layout {
     /// `None`: this is the snapshot of an older format.
     contents: Option<Table>,
     mounts: Option<Table>,
+    extents: Option<Table>,
     hashes: HashTable,
 }
 
@@ -197,6 +200,7 @@ impl Layout {
             rewrites: next()?,
             contents: next_if_any(),
             mounts: next_if_any(),
+            extents: next_if_any(),
             hashes: HashTable::new(hashes.ok_or_else(missing)?),
         })
     }
@@ -222,6 +226,7 @@ impl Layout {
             meta,
             contents,
             mounts,
+            extents,
             hashes: _,
         } = *self;
         let always = [
@@ -242,13 +247,19 @@ impl Layout {
             meta,
             rewrites,
         ];
-        always.into_iter().chain(contents).chain(mounts)
+        always.into_iter().chain(contents).chain(mounts).chain(extents)
     }
 
     /// The table of mounts, to write to it.
     fn mounts(&self) -> Result<Table, StorageError> {
         let missing = || StorageError::Corrupt("the table of mounts is missing".to_owned());
         self.mounts.ok_or_else(missing)
+    }
+
+    /// The table of extents. Only a state with patched blocks asks for it.
+    fn extents(&self) -> Result<Table, StorageError> {
+        let missing = || StorageError::Corrupt("the table of extents is missing".to_owned());
+        self.extents.ok_or_else(missing)
     }
 
     /// The table of contents.

@@ -1,10 +1,10 @@
 //! Reading records, in read and in write transactions.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use heed::RoTxn;
-use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
 
 use super::codec::be_u64;
 use super::mounts::Kind;
@@ -14,8 +14,8 @@ use super::{
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, Hold, Names, PastEntry, Piece, Session, SessionId,
-    Snapshot, Stamp, UsedRun, User,
+    Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
+    SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord};
 use crate::storage::StorageError;
@@ -193,6 +193,15 @@ macro_rules! read_tables {
                 Ok(None)
             }
 
+            fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, StorageError> {
+                let (start, end) = (blocks.start.to_be_bytes(), blocks.end.to_be_bytes());
+                let found = self.layout.extents()?.get_greater_than_or_equal_to(self.txn(), &start)?;
+                let found = found.filter(|(key, _)| *key < &end[..]);
+                self.count_record(found.map(|(_, value)| value))?;
+                let decode = |(key, value)| Ok((BlockId(be_u64("extents", key)?), codec::decode_extents(value)?));
+                found.map(decode).transpose()
+            }
+
             fn content(&self, block: BlockId) -> Result<Option<Vec<u8>>, StorageError> {
                 let found = self.layout.contents()?.get(self.txn(), &block.0.to_be_bytes())?;
                 self.count_record(found)?;
@@ -227,8 +236,8 @@ macro_rules! read_tables {
             }
 
             fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
-                let start = from.0.to_be_bytes();
-                let range = (Bound::Included(&start[..]), Bound::Unbounded);
+                let (start, end) = (from.0.to_be_bytes(), PATCHED_FROM.to_be_bytes());
+                let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut found = Vec::new();
                 for table in [self.layout.runs, self.layout.writes] {
                     for item in table.range(self.txn(), &range)?.take(limit) {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Garbage, HIDDEN, Hold, Names, PastEntry, Piece, Session,
+    Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry, Piece, Session,
     SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
@@ -319,6 +319,14 @@ impl Tables for StateTxn<'_> {
         let key = first.0.to_be_bytes();
         self.txn.delete(self.layout.runs, &key)?;
         self.txn.delete(self.layout.writes, &key)
+    }
+
+    fn put_extents(&mut self, block: BlockId, extents: &[Extent]) -> Result<(), StorageError> {
+        let (table, key) = (self.layout.extents()?, block.0.to_be_bytes());
+        match extents {
+            [] => self.txn.delete(table, &key),
+            _ => self.txn.put(table, &key, &codec::encode_extents(extents)),
+        }
     }
 
     fn put_content(&mut self, block: BlockId, content: &[u8]) -> Result<(), StorageError> {

@@ -312,6 +312,7 @@ fn the_encoding_of_limits_does_not_change() {
         parent: InodeId(0),
         name: String::new(),
         staged: false,
+        for_write: false,
         reservation: Some(Reservation {
             directories: vec![InodeId(2), InodeId(3)],
             growth: totals(4, 1),
@@ -352,6 +353,7 @@ fn the_encoding_of_runs_and_garbage_does_not_change() {
 
     let mut open = UsedRun {
         write: WriteState::Open(OpenWrite {
+            for_write: false,
             reservation: None,
             inode: InodeId(7),
             since_ms: 150,
@@ -404,6 +406,7 @@ fn the_encoding_of_other_records_does_not_change() {
         status: ServerStatus::Unhealthy,
         own_from: ALL_OWN,
         zone: String::new(),
+        assembles: false,
         mode: ServerMode::Normal,
     };
     // 1 id, 2 addr, 3 status

@@ -7,6 +7,7 @@
 //!   reach.
 //! - [`limits`], [`quotas`]: what one user can take.
 //! - [`versions`]: the versions of objects, beside a model of their own.
+//! - [`patches`]: `Stage` and `Write`, beside a model of bytes.
 //! - [`scans`], [`walk`], [`objects`]: range reads over the tables, the walk over all files, and lists of objects.
 //! - [`directories`]: crashes, restarts and snapshots. [`damage`]: changed and missing bytes.
 //! - [`hashes`]: the state hash. [`golden`], [`golden_commands`]: the exact bytes of our formats.
@@ -41,6 +42,7 @@ mod links;
 mod model;
 mod objects;
 mod past;
+mod patches;
 mod pieces;
 mod quotas;
 mod rules;

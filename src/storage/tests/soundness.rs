@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::domain::state::{
-    BlockRun, DataServer, Directory, EntryKind, OpenWrite, PastEntry, Quota, Reserved, Snapshot, Totals,
-    WITH_LIMITS, WriteState,
+    BlockRun, DataServer, Directory, EntryKind, Extent, OpenWrite, PastEntry, Quota, Reserved, Snapshot,
+    Totals, WITH_LIMITS, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord};
 use crate::storage::codec;
@@ -24,6 +24,9 @@ pub struct Decoded {
     pub directories: BTreeMap<u64, Directory>,
     /// Written and open ones.
     pub runs: BTreeMap<u64, UsedRun>,
+    pub extents: BTreeMap<u64, Vec<Extent>>,
+    /// What the unreleased lists name.
+    unreleased: Vec<crate::domain::state::Piece>,
     pub moved: BTreeMap<u64, Vec<u32>>,
     /// How many bytes of content each of these blocks has.
     pub contents: BTreeMap<u64, u64>,
@@ -87,6 +90,13 @@ pub fn decoded(dump: &Dump) -> Decoded {
             .map(|(key, value)| (be(key), codec::decode_directory(value).unwrap()))
             .collect(),
         runs: written.into_iter().chain(open).collect(),
+        extents: table("extents")
+            .map(|(key, value)| (be(key), codec::decode_extents(value).unwrap()))
+            .collect(),
+        unreleased: table("meta")
+            .filter(|(key, _)| key.starts_with(b"~unreleased/"))
+            .flat_map(|(_, value)| codec::decode_pieces(value).unwrap())
+            .collect(),
         moved: table("moved")
             .map(|(key, value)| (be(key), numbers(codec::decode_servers(value).unwrap())))
             .collect(),
@@ -134,9 +144,16 @@ impl Decoded {
         Some(&used.run).filter(|run| run.contains(BlockId(block)))
     }
 
+    fn stored_runs(&self) -> impl Iterator<Item = &BlockRun> {
+        self.runs
+            .values()
+            .map(|used| &used.run)
+            .filter(|run| !run.is_patched())
+    }
+
     /// The DataServers of every block that a record names.
     pub fn replicas(&self) -> BTreeMap<u64, Vec<u32>> {
-        let runs = self.runs.values().map(|used| &used.run);
+        let runs = self.stored_runs();
         let runs = runs.chain(self.garbage.values().map(|garbage| &garbage.run));
         let blocks = runs.flat_map(|run| {
             (0..run.count).map(move |i| {
@@ -171,6 +188,7 @@ impl Decoded {
         self.assert_the_past_is_in_order();
         self.assert_one_place_at_a_moment();
         self.assert_references();
+        self.assert_extents();
         self.assert_open_writes();
         self.assert_blocks();
         self.assert_contents();
@@ -369,11 +387,43 @@ impl Decoded {
             }
             assert_eq!(size, entry.size, "{entry:?}");
         }
+        for extent in self.extents.values().flatten() {
+            *references.entry(extent.stored.0).or_default() += 1;
+        }
         let written = self.runs.iter().filter_map(|(first, used)| match used.write {
             WriteState::Written { references, .. } => Some((*first, references)),
             WriteState::Open(_) => None,
         });
         assert_eq!(written.collect::<BTreeMap<_, _>>(), references);
+    }
+
+    /// Extents lie within both of their blocks, and are released in the end.
+    fn assert_extents(&self) {
+        for (&block, extents) in &self.extents {
+            let size = match self.run_of(block) {
+                Some(run) => self.runs[&run.first.0].bytes_of(BlockId(block)),
+                None if self
+                    .unreleased
+                    .iter()
+                    .any(|piece| piece.blocks().contains(&block)) =>
+                {
+                    u64::MAX
+                }
+                None => panic!("the extents of block {block} are never released"),
+            };
+            let mut end = 0;
+            for extent in extents {
+                let stored = &self.runs[&extent.stored.0];
+                assert!(stored.run.count == 1 && !stored.run.is_patched(), "{stored:?}");
+                let fits = extent.stored_offset + extent.length <= stored.bytes_of(extent.stored);
+                assert!(fits && extent.length > 0 && extent.offset >= end, "{extents:?}");
+                end = extent.offset + extent.length;
+            }
+            assert!(
+                BlockId(block).is_patched() && (1..=size).contains(&end),
+                "{extents:?}"
+            );
+        }
     }
 
     fn assert_open_writes(&self) {
@@ -410,7 +460,7 @@ impl Decoded {
     }
 
     fn assert_blocks(&self) {
-        let mut runs: Vec<_> = self.runs.values().map(|used| &used.run).collect();
+        let mut runs: Vec<_> = self.stored_runs().collect();
         runs.extend(self.garbage.values().map(|garbage| &garbage.run));
         runs.sort_by_key(|run| run.first);
         let mut free = 1;

@@ -51,6 +51,7 @@ fn a_staged_allocation_writes_only_its_run_and_the_counters() {
         let used = run_at(&storage, first).unwrap();
         assert_eq!(used.run.count, 3);
         let open = OpenWrite {
+            for_write: false,
             reservation: None,
             inode: InodeId(inode),
             since_ms: 5_000,
@@ -536,6 +537,7 @@ fn a_plain_write_is_open_until_it_is_finalized() {
     let state = |storage: &Storage, first| run_at(storage, first).unwrap().write;
     let open = |since_ms, size| {
         WriteState::Open(OpenWrite {
+            for_write: false,
             reservation: None,
             inode: InodeId(2),
             since_ms,

@@ -16,6 +16,7 @@ use crate::actors::data_servers::DataServersActor;
 use crate::actors::data_servers::messages::DataServerCommand;
 use crate::actors::data_servers::reports::Stock;
 use crate::domain::access::Demand;
+use crate::domain::patches::stored_runs;
 use crate::domain::state::{Entry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, path_of, place_of};
@@ -41,7 +42,7 @@ const RECHECK: Duration = Duration::from_millis(250);
 const MAX_BLOCKS: u64 = 1 << 18;
 const MAX_RUNS: usize = 20_480;
 
-/// A file that names blocks more than once needs more space afterwards: at most [`MAX_GROWTH`] times as much, unless it has at
+/// A file that names blocks more than once, or has holes, needs more space afterwards: at most [`MAX_GROWTH`] times as much, unless it has at
 /// most [`SMALL`] bytes.
 const MAX_GROWTH: u64 = 4;
 const SMALL: u64 = 64 << 20;
@@ -208,13 +209,18 @@ fn is_worth_rewriting(
             let Some(used) = state.run(BlockId(next))?.filter(|_| runs <= MAX_RUNS) else {
                 return Ok(false);
             };
-            let blocks = next..next + used.run.count;
-            next = blocks.end;
-            if stock.replicas_of(&blocks) < used.run.count {
-                return Ok(false);
+            next += used.run.count;
+            let is_patched = used.run.is_patched();
+            for stored in stored_runs(state, used) {
+                let (_, used) = stored?;
+                (runs, *work) = (runs + usize::from(is_patched), *work + usize::from(is_patched));
+                let blocks = used.run.first.0..used.run.first.0 + used.run.count;
+                if runs > MAX_RUNS || stock.replicas_of(&blocks) < used.run.count {
+                    return Ok(false);
+                }
+                bytes = bytes.saturating_add(used.bytes_in(blocks));
+                replicas = replicas.max(used.run.servers.len().min(used.run.replication as usize) as u64);
             }
-            bytes = bytes.saturating_add(used.bytes_in(blocks));
-            replicas = replicas.max(used.run.servers.len().min(used.run.replication as usize) as u64);
         }
     }
     let grows_little = file.size <= SMALL.max(bytes.saturating_mul(MAX_GROWTH));

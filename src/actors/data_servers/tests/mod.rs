@@ -167,6 +167,7 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         blank: false,
         connection: u64::from(n),
         zone: String::new(),
+        assembles: false,
     }
 }
 

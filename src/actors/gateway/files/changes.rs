@@ -58,13 +58,13 @@ pub(super) async fn results_of(
     backend: &Backend,
     call: &Call,
     outcomes: Vec<Applied>,
-    sizes: Vec<u64>,
+    sizes: Vec<Size>,
 ) -> Result<v1::ChangeResponse, Failure> {
     let mut results = Vec::with_capacity(outcomes.len());
     // The repeat of a session's request may come without its steps.
     for (outcome, size) in outcomes
         .into_iter()
-        .zip(sizes.into_iter().chain(std::iter::repeat(0)))
+        .zip(sizes.into_iter().chain(std::iter::repeat(Size::default())))
     {
         let result = match outcome {
             Ok(outcome) => result_of(backend, call, outcome, size).await?,
@@ -79,7 +79,9 @@ pub(super) async fn results_of(
 fn check_blocks(ops: &[ClientOp], block_size: u64) -> Result<(), Refusal> {
     const MOST: u64 = MAX_ALLOCATED_BLOCKS + MAX_OPERATIONS as u64;
     let blocks = ops.iter().map(|op| match op {
-        ClientOp::Allocate { size, .. } => size.div_ceil(block_size).min(MAX_ALLOCATED_BLOCKS),
+        ClientOp::Allocate { size, .. } | ClientOp::Stage { size, .. } => {
+            size.div_ceil(block_size).min(MAX_ALLOCATED_BLOCKS)
+        }
         _ => 0,
     });
     match blocks.sum() {
@@ -175,6 +177,17 @@ fn check_op(op: &ClientOp, max_file_size: u64) -> Result<(), Failure> {
                 false => refused(format!("the content differs from its CRC-32C: {target}")),
             }
         }
+        ClientOp::Stage {
+            file, plan: Some(_), ..
+        } => refused(format!("`plan` is not for clients: {}", file.target)),
+        ClientOp::Stage { file, size: 0, .. } => refused(format!(
+            "a write needs a size of more than 0 bytes: {}",
+            file.target
+        )),
+        ClientOp::Stage { file, size, .. } => Ok(check_size(*size, max_file_size, &file.target)?),
+        ClientOp::Write(write) if write.plan.is_some() => {
+            refused(format!("`plan` is not for clients: {}", write.file.target))
+        }
         ClientOp::Compose { target, parts, .. } => {
             let written = parts.iter().map(|part| match part {
                 Part::Write { size, .. } => *size,
@@ -191,10 +204,12 @@ fn check_op(op: &ClientOp, max_file_size: u64) -> Result<(), Failure> {
 }
 
 async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Failure> {
-    let allocates = op
-        .client_ops()
-        .iter()
-        .any(|op| matches!(op, ClientOp::Allocate { .. } | ClientOp::Put { .. }));
+    let allocates = op.client_ops().iter().any(|op| {
+        matches!(
+            op,
+            ClientOp::Allocate { .. } | ClientOp::Put { .. } | ClientOp::Stage { .. }
+        )
+    });
     let (id, digest) = (
         call.request_id()?.filter(|_| allocates),
         digest_by(&call.asker.subject, &op),
@@ -213,15 +228,24 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
 }
 
 /// The bytes that an operation allocates.
-pub(super) fn allocated_size(op: &ClientOp) -> u64 {
-    match op {
-        ClientOp::Allocate { size, .. } | ClientOp::Stage { size, .. } => *size,
-        _ => 0,
-    }
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    bytes: u64,
+    /// The client writes exactly so many.
+    is_exact: bool,
+}
+
+pub(super) fn allocated_size(op: &ClientOp) -> Size {
+    let (bytes, is_exact) = match op {
+        ClientOp::Allocate { size, .. } => (*size, false),
+        ClientOp::Stage { size, .. } => (*size, true),
+        _ => (0, false),
+    };
+    Size { bytes, is_exact }
 }
 
 /// `size`: see [`allocated_size`].
-async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: u64) -> Result<P, Failure> {
+async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size) -> Result<P, Failure> {
     Ok(match outcome {
         Outcome::Created { inode } => P::Created(v1::Created { inode: inode.0 }),
         Outcome::Deleted | Outcome::Changed | Outcome::SnapshotDeleted => P::Done(v1::Done {}),
@@ -244,12 +268,12 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: u64) 
         }),
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {
-            let located = locate_allocated(backend, call, blocks.clone(), size).await?;
+            let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;
             let located = located.into_iter().map(|located| {
                 // Clients fill the room of a block, so it must not be more than the ticket allows.
-                let room = match located.ticket.is_empty() {
+                let room = match located.ticket.is_empty() && !size.is_exact {
                     true => blocks.block_size,
-                    false => allocated_bytes(&blocks, size, BlockId(located.block_id)),
+                    false => allocated_bytes(&blocks, size.bytes, BlockId(located.block_id)),
                 };
                 block(located, room)
             });

@@ -4,17 +4,17 @@
 
 use std::time::Instant;
 
-use minfs_proto::blocks::{MAX_INLINE_BYTES, PAGE_BLOCKS};
+use minfs_proto::blocks::PAGE_BLOCKS;
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::{refusals, v1};
-use minfs_security::tickets::Operation;
 
-use super::reads::{block, by_name_or_inode, node};
+use super::readable::{Abilities, Readable};
+use super::reads::{by_name_or_inode, node};
 use super::refused;
 use crate::actors::gateway::about::path_of;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::{Locator, expect_blocks, runs_of};
+use crate::actors::gateway::locator::{expect_blocks, runs_of};
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::connections::Encoded;
@@ -26,7 +26,6 @@ use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, entry_at};
 use crate::domain::versions::place_at;
 use crate::encoding::{moment_from_proto, target_from_proto};
-use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
 /// The most files of one request.
@@ -35,9 +34,6 @@ const MAX_FILES: usize = 1000;
 /// No more files are located when an answer has so many blocks, or so many bytes.
 const MAX_LOCATED: u64 = 10_000;
 const MAX_BYTES: usize = 1 << 20;
-
-/// The most bytes of contents for one file.
-const MAX_CONTENTS: usize = 1 << 20;
 
 /// The numbers of the fields that are encoded here.
 const BLOCKS: u32 = 2;
@@ -111,7 +107,7 @@ async fn locate_now(
     } else {
         u64::MAX
     };
-    let room = if request.contents { MAX_CONTENTS } else { 0 };
+    let (contents, extents) = (request.contents, request.extents);
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
         let (name, entry) = by_name_or_inode(
@@ -134,8 +130,8 @@ async fn locate_now(
             needs_rewrite: entry.needs_rewrite(),
             ..v1::LocateResponse::default()
         };
-        let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
-        let (mut room, mut count, mut bytes) = (room, 0, 0_u64);
+        let mut blocks = Readable::new(view, &office, Abilities { contents, extents });
+        let (mut most, mut count, mut bytes) = (most, 0, 0_u64);
         for used in runs_of(view, &entry) {
             let used = used?;
             let skipped = match &range {
@@ -153,8 +149,11 @@ async fn locate_now(
                 if count == most || is_complete(bytes) {
                     break;
                 }
-                answer.push(BLOCKS, &readable(view, &mut locator, &used, id, &mut room)?)?;
+                answer.push(BLOCKS, &blocks.block(&used, id, &target)?)?;
                 (count, bytes) = (count + 1, bytes.saturating_add(used.bytes_of(id)));
+                if most < u64::MAX && blocks.is_full() {
+                    most = count;
+                }
             }
             located.replication = located.replication.max(used.run.replication);
             located.block_size = used.run.block_size;
@@ -183,10 +182,6 @@ fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u6
     skipped
 }
 
-fn at_most(count: u64) -> usize {
-    usize::try_from(count).unwrap_or(usize::MAX)
-}
-
 /// Some blocks of a file that was located before.
 pub(super) async fn locate_page(
     backend: &Backend,
@@ -198,8 +193,9 @@ pub(super) async fn locate_page(
     let (reader, office) = (call.reader(), backend.settings.tickets.clone());
     let scan = backend.scanner.scan(call, move |view| {
         let entry = located_before(view, reader.look(view)?.demand(), &target, &request)?;
-        let mut locator = Locator::new(view).with_tickets(&office, &[Operation::Read]);
-        let (mut page, mut room) = (v1::LocatePageResponse::default(), MAX_CONTENTS);
+        let (contents, extents) = (true, request.extents);
+        let mut blocks = Readable::new(view, &office, Abilities { contents, extents });
+        let mut page = v1::LocatePageResponse::default();
         for used in runs_of(view, &entry) {
             let used = used?;
             let (first, count) = (used.run.first.0, used.run.count);
@@ -208,11 +204,10 @@ pub(super) async fn locate_page(
                 false => 0,
             };
             for id in first + skipped..first + count {
-                if page.blocks.len() == PAGE_BLOCKS {
+                if page.blocks.len() == PAGE_BLOCKS || blocks.is_full() {
                     return Ok(page);
                 }
-                page.blocks
-                    .push(readable(view, &mut locator, &used, BlockId(id), &mut room)?);
+                page.blocks.push(blocks.block(&used, BlockId(id), &target)?);
             }
         }
         Ok(page)
@@ -264,36 +259,4 @@ fn located_before(
         }
     }
     Err(why.into())
-}
-
-/// A block for a reader. It has its content if the MetaServers have it and it fits into `room`, in bytes.
-fn readable(
-    view: &StateView<'_>,
-    locator: &mut Locator<'_, '_>,
-    used: &UsedRun,
-    id: BlockId,
-    room: &mut usize,
-) -> Result<v1::Block, ScanError> {
-    let mut block = block(locator.block(&used.run, id)?, used.bytes_of(id));
-    match content_of(view, used, room)? {
-        Some(content) => block.content = content.into(),
-        None if used.is_undelivered() => return Err(ScanError::Undelivered),
-        None => {}
-    }
-    Ok(block)
-}
-
-/// The content of a small run, if the MetaServers have it and it fits into `room`, in bytes.
-fn content_of(
-    view: &StateView<'_>,
-    used: &UsedRun,
-    room: &mut usize,
-) -> Result<Option<Vec<u8>>, StorageError> {
-    let size = at_most(used.bytes_of(used.run.first));
-    if used.run.count > 1 || size > MAX_INLINE_BYTES.min(*room) {
-        return Ok(None);
-    }
-    let content = view.content(used.run.first)?;
-    *room = room.saturating_sub(content.as_ref().map_or(0, Vec::len));
-    Ok(content)
 }

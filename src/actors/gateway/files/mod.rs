@@ -1,5 +1,5 @@
 //! The service `minfs.v1.FileSystem`, for clients of today. `changes` carries out operations, `reads` answers questions
-//! about the present and the past, `locations` finds the blocks of files, `objects` lists directories as an object
+//! about the present and the past, `locations` finds the blocks of files, `readable` describes one, `objects` lists directories as an object
 //! store does, `watch` follows changes, `sessions` serves mounts.
 
 use std::sync::Arc;
@@ -21,6 +21,7 @@ mod locations;
 mod objects;
 mod operations;
 mod pages;
+mod readable;
 mod reads;
 mod sessions;
 mod watch;
@@ -85,8 +86,10 @@ impl FileSystem for FileService {
             .respond(&call, sessions::renew(&self.0, &call, message).await)
     }
 
-    async fn locate_patched(&self, _: Request<Block>) -> Result<Response<Block>, Status> {
-        Err(Status::unimplemented("no block is patched"))
+    async fn locate_patched(&self, request: Request<Block>) -> Result<Response<Block>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, readable::locate_patched(&self.0, &call, message).await)
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<Node>, Status> {

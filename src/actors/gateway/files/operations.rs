@@ -1,7 +1,7 @@
 //! Names the kind of a `Change` for the metrics, and estimates its memory.
 
 use minfs_proto::v1::operation::Operation as O;
-use minfs_proto::v1::{ChangeRequest, Operation};
+use minfs_proto::v1::{Allocate, ChangeRequest, Operation, Stage};
 
 /// The kinds of operations, and several in one request.
 pub(in crate::actors::gateway) const OPERATIONS: [&str; 26] = [
@@ -93,8 +93,12 @@ pub(super) fn memory_for<'r>(operations: impl Iterator<Item = &'r Operation>, bl
                 elements += compose.parts.len();
                 &compose.attributes
             }
-            O::Allocate(allocate) => {
-                blocks = blocks.saturating_add(allocate.size / block_size);
+            O::Allocate(Allocate { size, .. }) | O::Stage(Stage { size, .. }) => {
+                blocks = blocks.saturating_add(size / block_size);
+                &None
+            }
+            O::Write(write) => {
+                elements += 2 * write.ranges.len() + write.expected.len();
                 &None
             }
             _ => &None,

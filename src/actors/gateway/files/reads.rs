@@ -17,7 +17,7 @@ use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::beginning::check_existed;
 use crate::actors::gateway::files::pages::{PAGE_BYTES, pages};
-use crate::actors::gateway::locator::Locator;
+use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER};
 use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
@@ -27,6 +27,7 @@ use crate::domain::held_space::snapshots_holding_space;
 use crate::domain::inodes::resolve;
 use crate::domain::names::link_count;
 use crate::domain::past::{Page, children_at, last_that_stood};
+use crate::domain::patches::names_block;
 use crate::domain::replicas::replicas_of;
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
@@ -112,7 +113,8 @@ fn renewed(
     for replica in replicas_of(view, &used.run, id)? {
         holders.extend(view.server(replica)?.map(|server| server.id));
     }
-    let ids = holders.iter().map(String::as_str);
+    let own = used.run.is_patched().then_some(NO_DATA_SERVER);
+    let ids = holders.iter().map(String::as_str).chain(own);
     let Some(operations) = office.recognize(&block.ticket, block.id, ids) else {
         return Ok(None);
     };
@@ -156,20 +158,15 @@ fn renewed(
 
 /// Whether what is or was called so has this block.
 fn has_had(view: &StateView<'_>, place: &Place, block: BlockId) -> Result<bool, ScanError> {
-    let has = |entry: &Entry| {
-        entry
-            .pieces()
-            .iter()
-            .any(|piece| piece.blocks().contains(&block.0))
-    };
-    if place.entry.as_ref().is_some_and(has) {
+    let has = |entry: &Entry| names_block(view, entry, block);
+    if place.entry.as_ref().map_or(Ok(false), has)? {
         return Ok(true);
     }
     let mut after = Stamp::default();
     loop {
         match view.next_past(place.directory, &place.name, after)? {
             Some((name, past)) if name == place.name => {
-                if has(&past.entry) {
+                if has(&past.entry)? {
                     return Ok(true);
                 }
                 after = past.until;

@@ -36,7 +36,7 @@ pub(super) async fn block_sizes(
 fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
     let next_block = view.counters()?.next_block;
     let size_of = |&block: &u64| {
-        let (state, bytes) = match view.run_of(BlockId(block))? {
+        let (state, bytes) = match view.run_of(BlockId(block))?.filter(|used| !used.run.is_patched()) {
             Some(
                 used @ UsedRun {
                     write: WriteState::Written { .. },

@@ -25,6 +25,7 @@ use crate::actors::gateway::status::Failure;
 use crate::domain::access::{Demand, real_path};
 use crate::domain::command::Refusal;
 use crate::domain::kept_files::{self, Position, Walk};
+use crate::domain::patches::stored_runs;
 use crate::domain::replica_map::{Absence, BlockView, Health, ReplicaMap};
 use crate::domain::state::{Entry, EntryKind, UNDELIVERED, UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
@@ -239,8 +240,16 @@ impl Page {
             bad_blocks: 0,
             described: Vec::new(),
         };
+        let mut index = 0;
         for used in runs_of(view, file) {
-            self.examine(view, &used?, &mut seen)?;
+            let used = used?;
+            let (first, count) = (used.run.first, used.run.count);
+            seen.replication = seen.replication.max(used.run.replication);
+            for stored in stored_runs(view, used) {
+                let (block, stored) = stored?;
+                self.examine(view, &stored, index + block.0 - first.0, &mut seen)?;
+            }
+            index += count;
         }
         self.counts.blocks = self.counts.blocks.saturating_add(seen.blocks);
         self.counts.bytes = self.counts.bytes.saturating_add(file.size);
@@ -270,11 +279,16 @@ impl Page {
         Ok(())
     }
 
-    /// Checks the blocks of the next run of a file.
-    fn examine(&self, view: &StateView<'_>, used: &UsedRun, seen: &mut Examined) -> Result<(), StorageError> {
-        let (run, before) = (&used.run, seen.blocks);
+    /// Checks the stored blocks of a run. It has bytes of a file from the block with the number `before` on, counted from 0.
+    fn examine(
+        &self,
+        view: &StateView<'_>,
+        used: &UsedRun,
+        before: u64,
+        seen: &mut Examined,
+    ) -> Result<(), StorageError> {
+        let run = &used.run;
         seen.blocks += run.count;
-        seen.replication = seen.replication.max(run.replication);
         let WriteState::Written { at_ms, .. } = used.write else {
             return Ok(()); // content is always written
         };

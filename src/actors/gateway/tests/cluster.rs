@@ -164,6 +164,7 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         blank: false,
         connection: beats[0].connection,
         zone: String::new(),
+        assembles: false,
     };
     assert_ne!(beat.connection, 0);
     assert_eq!(beats, [beat]);

@@ -36,6 +36,7 @@ fn written(run: BlockRun, at_ms: i64) -> UsedRun {
 
 fn open(run: BlockRun) -> UsedRun {
     let write = OpenWrite {
+        for_write: false,
         reservation: None,
         inode: InodeId(7),
         since_ms: LONG_AGO,

@@ -85,6 +85,9 @@ impl Model {
                 self.server(*server)?.status = *status;
                 Ok(Outcome::StatusSet)
             }
+            UpkeepOp::SetDataServerAssembles { server, .. } => {
+                self.server(*server).map(|_| Outcome::StatusSet)
+            }
             UpkeepOp::SetDataServerZone { server, zone } => {
                 self.server(*server)?.zone.clone_from(zone);
                 Ok(Outcome::StatusSet)
