@@ -5,6 +5,7 @@
 //!   the tables.
 //! - [`past`], [`links`], [`rules`], [`writes`], [`upkeep`], [`users`]: the rules by example, and cases that random histories do not
 //!   reach.
+//! - [`inodes`]: sessions, locks, hard links and forwards, beside a model of their own.
 //! - [`limits`], [`quotas`]: what one user can take.
 //! - [`versions`]: the versions of objects, beside a model of their own.
 //! - [`patches`]: `Stage` and `Write`, beside a model of bytes.
@@ -37,6 +38,7 @@ mod golden;
 mod golden_commands;
 mod hashes;
 mod histories;
+mod inodes;
 mod limits;
 mod links;
 mod model;
@@ -49,6 +51,7 @@ mod rules;
 mod scans;
 mod size;
 mod soundness;
+mod soundness_of_mounts;
 mod upkeep;
 mod users;
 mod versions;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::soundness_of_mounts::Mounts;
 use super::*;
 use crate::domain::state::{
-    BlockRun, DataServer, Directory, EntryKind, Extent, OpenWrite, PastEntry, Quota, Reserved, Snapshot,
-    Totals, WITH_LIMITS, WriteState,
+    BlockRun, DataServer, Directory, EntryKind, Extent, HIDDEN, OpenWrite, PastEntry, Quota, Reserved,
+    Snapshot, Totals, WITH_LIMITS, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord};
 use crate::storage::codec;
@@ -35,6 +36,7 @@ pub struct Decoded {
     /// Expired directories, and when each was deleted.
     pub expired: BTreeMap<u64, Stamp>,
     pub snapshots: Vec<Snapshot>,
+    mounts: Mounts,
     requests: BTreeMap<Vec<u8>, RequestRecord>,
     order: Vec<(u64, i64, Vec<u8>)>,
     pub counters: Counters,
@@ -121,6 +123,7 @@ pub fn decoded(dump: &Dump) -> Decoded {
                 at: Stamp(be(&key[..8])),
             })
             .collect(),
+        mounts: Mounts::of(&dump["mounts"]),
         requests: table("requests")
             .map(|(key, value)| (key.clone(), codec::decode_request(value).unwrap()))
             .collect(),
@@ -184,6 +187,7 @@ impl Decoded {
         self.assert_each_directory_has_its_place();
         self.assert_the_past_has_its_directories(gone_forever);
         self.assert_totals();
+        self.mounts.assert_sound(self);
         self.assert_limits();
         self.assert_the_past_is_in_order();
         self.assert_one_place_at_a_moment();
@@ -199,10 +203,16 @@ impl Decoded {
         let mut inodes = BTreeSet::new();
         for ((parent, name), entry) in &self.entries {
             let inode = entry.inode.0;
-            assert!(inodes.insert(inode), "inode {inode} has two names");
+            assert!(
+                inodes.insert(inode) || !entry.is_directory(),
+                "directory {inode} has two names"
+            );
             assert_eq!(name.is_empty(), inode == 1, "only the root has no name");
             let has_parent = self.directories.contains_key(parent) || self.expired.contains_key(parent);
-            assert!(has_parent || inode == 1, "{name} is in no directory");
+            assert!(
+                has_parent || inode == 1 || *parent == HIDDEN.0,
+                "{name} is in no directory"
+            );
             let record = self.directories.get(&inode);
             assert_eq!(record.is_some(), entry.is_directory(), "{name}");
             if let Some(record) = record {
@@ -289,6 +299,7 @@ impl Decoded {
                 "directory {inode}: {record:?}"
             );
             let mut reserved = Reserved::default();
+            reserved.growth.bytes = self.mounts.reserved(*inode);
             for used in self.runs.values() {
                 if let WriteState::Open(OpenWrite {
                     reservation: Some(reservation),

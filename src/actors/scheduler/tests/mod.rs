@@ -26,6 +26,7 @@ mod fsck;
 mod gc;
 mod quotas;
 mod reclaim;
+mod sessions;
 mod slices;
 
 /// The timers are slow: tests send their messages. The past expires at once.

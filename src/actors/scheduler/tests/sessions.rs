@@ -1,0 +1,44 @@
+//! When the leader ends a session.
+
+use super::*;
+use crate::actors::scheduler::messages::{LockWanted, SessionRenewed};
+use crate::domain::command::MountOp;
+use crate::domain::state::{SessionId, WITH_MOUNTS};
+
+#[actix::test]
+async fn a_session_whose_lock_is_wanted_ends_after_ten_silent_seconds_of_one_leader() {
+    let poll_interval = Duration::from_secs(6);
+    let harness = Harness::leading(
+        SchedulerSettings {
+            poll_interval,
+            ..settings()
+        },
+        0,
+    )
+    .await;
+    let (state, actor, format) = (&harness.state, &harness.actor, WITH_MOUNTS);
+    state.apply(UpkeepOp::RaiseFormat { format }.into()).unwrap();
+    let Ok(Outcome::Created { inode }) = state.apply(ClientOp::Mount(MountOp::OpenSession).into()) else {
+        panic!("no session");
+    };
+    let (session, acknowledged) = (SessionId(inode.0), Stamp::default());
+    let ends_after_a_poll = async || {
+        actor.send(ReclaimDue).await.unwrap();
+        actor.send(LockWanted { holder: session }).await.unwrap()
+    };
+    for _ in 0..3 {
+        actor
+            .send(SessionRenewed {
+                session,
+                acknowledged,
+            })
+            .await
+            .unwrap();
+        assert!(!ends_after_a_poll().await, "it is renewed");
+    }
+    harness.becomes(2, Role::Leader).await;
+    assert!(!ends_after_a_poll().await, "a new leader has just heard of it");
+    assert!(!ends_after_a_poll().await);
+    assert!(ends_after_a_poll().await);
+    assert_eq!(state.reader().read(|view| view.sessions()).unwrap(), []);
+}
