@@ -94,7 +94,7 @@ impl Node {
             mtime,
             attributes: Attributes {
                 mode,
-                ..Attributes::new_for(&crate::domain::state::EntryKind::Directory)
+                ..Attributes::new_for(&EntryKind::Directory)
             },
             kind,
         }
