@@ -47,6 +47,7 @@ mod old_clients_failover;
 mod old_data_server;
 mod partial_partition;
 mod patched_blocks;
+mod patched_files;
 mod puts_across_a_failover;
 mod quotas;
 mod ranges;

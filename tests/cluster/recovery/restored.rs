@@ -14,6 +14,7 @@ use minfs_client::files::{Content, Files, TransferOptions};
 use minfs_client::proto::admin::Role;
 
 use super::{file, metaserver, put_files, text};
+use crate::patched_files::file::PatchedFile;
 use crate::support::blocks::{DataServers, checked, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
@@ -119,6 +120,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     for prefix in before {
         put_files(&data, &servers, prefix, 2);
     }
+    let mut patched = PatchedFile::of_all_kinds(&cluster.any_client().await, "/patched").await;
     let busy = BusyWriter::start(cluster.any_client().await);
     busy.go_on().await;
 
@@ -138,6 +140,10 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     println!("{}", done(&servers, &create));
     busy.go_on().await;
     let versions = busy.stop();
+    // An amendment frees the blocks that no snapshot needs.
+    let in_the_backup = patched.bytes.clone();
+    patched.truncate(0).await;
+    drop(patched);
 
     let newer = change_everything(&cluster, &data).await;
     let (name, dir) = (cluster.node(0).name.clone(), cluster.data_dir(0).to_owned());
@@ -156,6 +162,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     let client = cluster.any_client().await;
     data.alive(&client, 3).await;
     let whole = || {
+        assert!(got(&servers, "/patched") == in_the_backup);
         for prefix in before {
             for n in 0..2 {
                 assert!(
@@ -175,7 +182,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
         let counts = checked(&client).await?;
         (counts.healthy == counts.files).then_some(counts)
     });
-    assert_eq!(counts.await.files, 7);
+    assert_eq!(counts.await.files, 8);
 
     numbers_go_on(&data, &servers, &client, &newer).await;
 

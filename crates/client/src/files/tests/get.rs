@@ -81,7 +81,7 @@ async fn damaged_content_does_not_replace_the_local_file() {
 }
 
 #[tokio::test]
-async fn a_file_that_changes_during_the_download_is_downloaded_again_once() {
+async fn a_file_that_changes_during_the_download_is_downloaded_again() {
     let test = TestCluster::with_short_timeouts().await;
     let (old, new) = (bytes(64 * KIB * 3), bytes(64 * KIB * 4));
     test.put(&new, "/g").await.unwrap();
@@ -178,4 +178,38 @@ async fn each_way_to_read_a_whole_file_compares_its_checksum() {
         .await
         .unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+}
+
+#[tokio::test]
+async fn extents_are_read_from_old_data_servers_with_one_permit() {
+    use minfs_proto::ids::PATCHED_FROM;
+    use minfs_proto::v1::{Block, Extent};
+
+    let test = TestCluster::new(MIB).await;
+    let content = bytes(2 * MIB);
+    test.put(&content, "/f").await.unwrap();
+    test.data.iter().for_each(DataServer::becomes_old);
+    let stored = test.files.client.locate("/f").await.unwrap().blocks;
+    let (mut extents, mut expected) = (Vec::new(), vec![0; MIB]);
+    for (offset, length, from) in [(10, 400_000, MIB + 5), (400_010, 7, 0), (500_000, 300_000, 100)] {
+        expected[offset..offset + length].copy_from_slice(&content[from..from + length]);
+        extents.push(Extent {
+            offset: offset as u64,
+            length: length as u64,
+            stored: Some(stored[from / MIB].clone()),
+            stored_offset: (from % MIB) as u64,
+        });
+    }
+    let patched = Block {
+        id: PATCHED_FROM,
+        size: MIB as u64,
+        extents,
+        ..Block::default()
+    };
+    let options = TransferOptions {
+        jobs: 1,
+        ..test.files.options.clone()
+    };
+    let files = Files::new(test.files.client.clone(), options);
+    assert!(files.read_block(&patched, 3..u64::MAX).await.unwrap() == expected[3..]);
 }
