@@ -14,7 +14,6 @@ use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
-use crate::store::objects::stored_at;
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
 /// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
@@ -256,6 +255,14 @@ fn unpacked(bytes: &[u8]) -> Vec<(u32, u64)> {
         .split_inclusive(|byte| *byte < 0x80)
         .map(|bytes| (1, size(bytes)))
         .collect()
+}
+
+/// The stamp at which the key got this content.
+pub(crate) fn stored_at(node: &Node) -> u64 {
+    match node.stored {
+        0 => node.version,
+        stored => stored,
+    }
 }
 
 /// The MD5 of nothing, which is the ETag of empty objects.

@@ -9,14 +9,14 @@ use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
 use minfs_client::{AttributeChange, Error, Operation, Reason};
 
-use crate::store::attributes::{Attributes, Copied, OfContent};
+use crate::store::attributes::{Attributes, Copied, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
 use crate::store::copy::stamp_of;
 use crate::store::directories;
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find, stored_at};
+use crate::store::objects::{self, Find};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};

@@ -4,13 +4,13 @@ use futures::StreamExt;
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
 use minfs_client::{Error, Moment, Operation, Outcome, Reason};
 
-use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
+use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
 use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{Object, stored_at};
+use crate::store::objects::Object;
 use crate::store::session::Session;
 use crate::store::write::{MAX_PUT, Stored, condition_for_file, put_empty_folder};
 

@@ -6,11 +6,11 @@
 use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
 use minfs_client::{Error, Kind, Reason};
 
-use crate::store::attributes::Attributes;
+use crate::store::attributes::{Attributes, stored_at};
 use crate::store::conditions::{Expected, fulfilled};
 use crate::store::directories::{self, create_directory, move_inside, require, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find, stored_at};
+use crate::store::objects::{self, Find};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 

@@ -9,7 +9,7 @@ use minfs_client::files::{Files, Opened, TransferError};
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
 use minfs_client::{ByteRange, Error, Kind, Moment, Node, Reason};
 
-use crate::store::attributes::{Attributes, etag_of};
+use crate::store::attributes::{Attributes, etag_of, stored_at};
 use crate::store::checksums::StoredChecksum;
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
@@ -61,14 +61,6 @@ impl Object {
             (false, None) => NULL.to_owned(),
         };
         (versioning != Versioning::Never).then(id)
-    }
-}
-
-/// The stamp at which the key got this content.
-pub(crate) fn stored_at(node: &Node) -> u64 {
-    match node.stored {
-        0 => node.version,
-        stored => stored,
     }
 }
 

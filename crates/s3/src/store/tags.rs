@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use minfs_client::Reason;
 
-use crate::store::attributes::Attributes;
+use crate::store::attributes::{Attributes, stored_at};
 use crate::store::directories::{require, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find, stored_at};
+use crate::store::objects::{self, Find};
 use crate::store::session::{Session, TRIES};
 use crate::store::versions;
 

@@ -15,12 +15,11 @@ use minfs_client::proto::v1::{Delete, DeleteForever, Target};
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::{Deserialize, Serialize};
 
-use crate::store::attributes::{Attributes, Copied, MAX_PARTS, etag_of, is_token};
+use crate::store::attributes::{Attributes, Copied, MAX_PARTS, etag_of, is_token, stored_at};
 use crate::store::checksums::StoredChecksum;
 use crate::store::clock::new_id;
 use crate::store::directories::{self, create_directory, delete, implicit};
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::stored_at;
 use crate::store::session::Session;
 use crate::store::write::{self, Content, Stored};
 
