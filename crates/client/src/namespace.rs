@@ -198,7 +198,11 @@ impl Client {
         self.locate_one(Wanted::to_read(file, None), Extent::All).await
     }
 
-    fn locate_one(&self, mut wanted: Wanted, extent: Extent) -> BoxFuture<'_, Result<LocateResponse>> {
+    pub(crate) fn locate_one(
+        &self,
+        mut wanted: Wanted,
+        extent: Extent,
+    ) -> BoxFuture<'_, Result<LocateResponse>> {
         Box::pin(async move {
             wanted.target = checked(wanted.target)?;
             if self.options().legacy_server {

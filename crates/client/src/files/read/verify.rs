@@ -10,13 +10,13 @@ use futures::future::join_all;
 use minfs_proto::v1::{Block, Target};
 
 use super::get::{hash_for, verified};
-use super::located::{Located, changed};
+use super::located::{Located, Placed, changed};
 use crate::Moment;
 use crate::files::blocks::{BlockRead, StoredRead, stored_blocks};
 use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
-use crate::namespace::by_name;
+use crate::namespace::{Extent, Wanted, by_name};
 
 /// A file whose content can be read, and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,24 +59,31 @@ impl Verifier {
         name: &str,
         read: impl AsyncFn(u64, u64),
     ) -> Result<Verified, TransferError> {
-        let (client, target) = (self.files.client.at(at), by_name(target));
-        let file = Located::new(
-            name.to_owned(),
-            client.locate_to_read(target.clone()).await?,
-            None,
-        )?;
+        let (client, file) = (self.files.client.at(at), by_name(target));
+        let locate = || client.locate_one(Wanted::to_read(file.clone(), None), Extent::FirstPage);
+        let origin = Some((client.clone(), file.clone()));
+        let file = Located::new(name.to_owned(), locate().await?, origin)?;
         match self.compare(&file, read).await {
-            Err(_) if client.locate_to_read(target).await?.node != Some(file.node) => Err(changed(name)),
+            Err(_) if locate().await?.node != Some(file.node) => Err(changed(name)),
             compared => compared,
         }
     }
 
     async fn compare(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
-        let (name, size, length) = (&file.name, file.node.size, file.first.end());
+        let (name, size) = (&file.name, file.node.size);
+        let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
         let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
-        let mut compared = HashSet::new();
-        // The write of an empty file has a block without content.
-        for block in file.first.blocks.iter().filter(|block| block.size > 0) {
+        let (mut compared, mut length) = (HashSet::new(), 0);
+        while length < size {
+            let page = file.page_at(length).await?;
+            let Some(Placed { block, offset, .. }) = page.block_at(length) else {
+                break;
+            };
+            if offset != length {
+                // It was rewritten into other blocks.
+                return Err(changed(name));
+            }
+            length += block.size;
             if !self.files.has_extents(block) {
                 let (data, count) = self.compare_replicas(name, block, &mut found).await?;
                 hash.add_block(&data);
@@ -90,11 +97,12 @@ impl Verifier {
                     read(stored.size, count).await;
                 }
             }
-            if file.node.crc32c.is_some() || !file.node.md5.is_empty() {
+            if has_checksum {
                 let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
                 hash.add_block(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
             }
         }
+        let length = length.max(file.first.end());
         if length != size {
             return Err(file.damaged(&format!("{length} bytes instead of {size}")));
         }
