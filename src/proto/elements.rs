@@ -8,6 +8,7 @@ use std::any::TypeId;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 
+use crate::limits::MAX_EXTENTS;
 use crate::{blocks, dfs, v1};
 
 /// The most operations or files of one request.
@@ -34,9 +35,7 @@ pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), Status> {
     } else if is(TypeId::of::<v1::Block>()) {
         check_count(message, 2, "locations")?;
         check_count(message, 8, "locations")?;
-        if values(message, 9).next().is_some() {
-            return Err(Status::invalid_argument("a request has no extents"));
-        }
+        check_extents(message)?;
     } else if is(TypeId::of::<blocks::WriteRequest>()) {
         check_count(message, 1, "blocks")?;
         check_locations(message)?;
@@ -51,6 +50,22 @@ fn check_count(message: &[u8], tag: u32, what: &str) -> Result<(), Status> {
         ..=MAX_ELEMENTS => Ok(()),
         count => Err(Status::invalid_argument(format!(
             "a request must have 1 to {MAX_ELEMENTS} {what}, has {count}"
+        ))),
+    }
+}
+
+/// A block is also an answer, that of `LocatePatched`. So it may have extents, whose stored blocks have none.
+fn check_extents(block: &[u8]) -> Result<(), Status> {
+    let stored = || {
+        values(block, 9)
+            .flat_map(|extent| values(extent, 3))
+            .flat_map(fields)
+    };
+    let has_too_many = values(block, 9).nth(MAX_EXTENTS).is_some() || stored().nth(MAX_FIELDS).is_some();
+    match has_too_many || stored().any(|(tag, _)| tag == 9) {
+        false => Ok(()),
+        true => Err(Status::invalid_argument(format!(
+            "a block can have {MAX_EXTENTS} extents of stored blocks, with {MAX_FIELDS} fields together"
         ))),
     }
 }
@@ -156,6 +171,28 @@ mod tests {
             };
             assert_eq!(passes(block), expected);
         }
+    }
+
+    #[test]
+    fn a_block_has_extents_of_stored_blocks_only() {
+        let with = |stored: v1::Block, count| {
+            let extent = v1::Extent {
+                stored: Some(stored),
+                ..Default::default()
+            };
+            v1::Block {
+                extents: vec![extent; count],
+                ..Default::default()
+            }
+        };
+        let stored = |count| v1::Block {
+            locations: vec!["localhost:8001".to_owned(); count],
+            ..Default::default()
+        };
+        assert!(passes(with(stored(33), MAX_EXTENTS)));
+        assert!(!passes(with(stored(33), MAX_EXTENTS + 1)));
+        assert!(!passes(with(stored(1000), MAX_EXTENTS)));
+        assert!(!passes(with(with(stored(33), 1), 9)));
     }
 
     #[test]

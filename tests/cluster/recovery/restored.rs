@@ -143,7 +143,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     // An amendment frees the blocks that no snapshot needs.
     let in_the_backup = patched.bytes.clone();
     patched.truncate(0).await;
-    drop(patched);
+    patched.session.close().await;
 
     let newer = change_everything(&cluster, &data).await;
     let (name, dir) = (cluster.node(0).name.clone(), cluster.data_dir(0).to_owned());
