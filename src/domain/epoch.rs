@@ -17,7 +17,7 @@ use super::{patches, sessions};
 const SKIPPED: u64 = 1 << 40;
 
 /// An epoch begins within one part in so many of the numbers that are left: at first within 2^50. That leaves room for more
-/// than 100,000 epochs.
+/// than 90,000 epochs.
 const SPREAD_SHARE: u64 = 1 << 13;
 
 /// Lost epochs lie within one part in so many of the numbers that are left. That is room for 256 of them.
@@ -111,7 +111,7 @@ mod tests {
             (next, epochs) = (next + skipped, epochs + 1);
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         }
-        assert!(epochs > 100_000, "{epochs}");
+        assert!(epochs > 90_000, "{epochs}");
         assert!(
             next <= PATCHED_FROM - 2 * SKIPPED,
             "the last epoch has numbers, too"

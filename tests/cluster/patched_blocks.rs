@@ -137,8 +137,8 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     let refused = old.clone().finalize_write(in_place).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
 
-    // Three staged blocks, one more, and two inline contents.
-    assert!(data.healthy(&admin, EVENTUALLY).await.blocks >= 6);
+    // Three staged blocks and two inline contents. The fourth staged block is covered.
+    assert!(data.healthy(&admin, EVENTUALLY).await.blocks >= 5);
     let info = old
         .clone()
         .get_replication_info(GetReplicationInfoRequest { path: path() })
@@ -150,9 +150,8 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     );
     data.kill(0);
     until("the others have every stored block", 3 * EVENTUALLY, async || {
-        let replicas = data.replicas();
-        let is_repaired = |on: &Vec<usize>| on.contains(&1) && on.contains(&2);
-        (replicas.len() == 6 && replicas.values().all(is_repaired)).then_some(())
+        let [first, second] = [1, 2].map(|n| Vec::from_iter(data.blocks(n).into_keys()));
+        (first.len() == 5 && first == second).then_some(())
     })
     .await;
     assert!(until("it is readable", EVENTUALLY, read).await == file.bytes);

@@ -38,15 +38,20 @@ impl DataServersActor {
         }));
     }
 
-    /// Records whether a DataServer assembles patched blocks, if its record says otherwise and the format has a place for it.
+    /// Records whether a DataServer assembles patched blocks, if its record says otherwise.
     pub(super) fn record_assembles(&mut self, server: ServerId, assembles: bool, ctx: &mut Context<Self>) {
-        let is_due = self.state.read(|view| {
-            let differs = view
-                .server(server)?
-                .is_some_and(|known| known.assembles != assembles);
-            Ok(differs && view.counters()?.format >= WITH_MOUNTS)
-        });
-        if !is_due.unwrap_or(false) || !self.assembler_changes.insert(server) {
+        self.early_assemblers.remove(&server);
+        let known = self
+            .state
+            .read(|view| Ok((view.server(server)?, view.counters()?.format)));
+        let Ok((Some(known), format)) = known else {
+            return;
+        };
+        if assembles && format < WITH_MOUNTS {
+            self.early_assemblers.insert(server);
+            return;
+        }
+        if known.assembles == assembles || !self.assembler_changes.insert(server) {
             return;
         }
         let op = UpkeepOp::SetDataServerAssembles { server, assembles };

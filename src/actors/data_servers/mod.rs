@@ -111,6 +111,9 @@ pub struct DataServersActor {
     zone_changes: BTreeSet<ServerId>,
     /// The same for whether they assemble patched blocks.
     assembler_changes: BTreeSet<ServerId>,
+    /// Those that said so before the format had a place for it. Each health check tries again: their next heartbeat may come after
+    /// the first patched block.
+    early_assemblers: BTreeSet<ServerId>,
     numbers: ServerNumbers,
     /// The Raft node plans allocations with it.
     contacts: watch::Sender<Contacts>,
@@ -135,6 +138,7 @@ impl DataServersActor {
             status_changes: BTreeSet::new(),
             zone_changes: BTreeSet::new(),
             assembler_changes: BTreeSet::new(),
+            early_assemblers: BTreeSet::new(),
             numbers: ServerNumbers::default(),
             contacts,
         }
@@ -182,6 +186,7 @@ impl Handler<LeadershipChanged> for DataServersActor {
         }
         if !self.leadership.is_leader() {
             self.view = None;
+            self.early_assemblers.clear();
             self.contacts.send_modify(Contacts::end);
         } else if self.view.as_ref().is_none_or(|view| view.term() != term) {
             let full_block = self.settings.block_size.max(orders::MIN_COPY_BYTES);

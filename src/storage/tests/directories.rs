@@ -93,7 +93,10 @@ fn filled(dir: &Path) -> Storage {
         assert!(answer.is_ok(), "{answer:?}");
     }
     let tables = dump(&storage);
-    assert!(tables.values().all(|table| !table.is_empty()), "{tables:?}");
+    // These need a later format than the tests here begin with.
+    let is_filled =
+        |(name, table): (&&str, &Vec<_>)| !table.is_empty() || ["mounts", "extents"].contains(name);
+    assert!(tables.iter().all(is_filled), "{tables:?}");
     storage
 }
 

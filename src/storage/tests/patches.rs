@@ -9,6 +9,7 @@ use minfs_proto::limits::{MAX_EXTENTS, MAX_PIECES};
 use super::golden::BUMP;
 use super::golden_commands::{joined, nested};
 use super::limits::{raise, reclaim_all};
+use super::users::{assert_denied, with_users};
 use super::*;
 use crate::domain::command::{Handle, MountOp, Refusal, SessionGroup, Source, Write, WriteRange};
 use crate::domain::patches::extents_of;
@@ -28,7 +29,7 @@ struct Mount {
     now_ms: i64,
     block_size: u64,
     stored: BTreeMap<BlockId, Vec<u8>>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Mount {
@@ -48,7 +49,7 @@ impl Mount {
             now_ms: 2000,
             block_size,
             stored: BTreeMap::new(),
-            _dir: dir,
+            dir,
         };
         mount.apply(touch("/f")).unwrap();
         mount
@@ -353,6 +354,17 @@ fn runs_beyond_the_limit_are_folded() {
         mount.write(mount.change("/f", ranges)).unwrap();
         bytes.extend(part.iter().flat_map(|byte| [0, *byte]));
     }
+    // The first Write after an open has enough work for all runs, too.
+    for _ in 0..3 {
+        let amends = false;
+        mount
+            .write(Write {
+                amends,
+                ..mount.change("/f", [(0, Source::Zeros(1))])
+            })
+            .unwrap();
+    }
+    reclaim_all(&mut mount.storage, Stamp::PRESENT);
     assert!(bytes.len() > MAX_PIECES && mount.runs(&mount.file("/f")).len() <= MAX_PIECES);
     assert!(mount.read("/f") == bytes);
     mount.tables();
@@ -417,6 +429,30 @@ fn a_write_takes_only_whole_allocations_of_its_file() {
     mount.apply(rename("/f", "/d/f", Replace::No)).unwrap();
     mount.write_at("/d/f", 0, own).unwrap();
     assert_eq!(mount.read("/d/f"), b"abcde");
+}
+
+#[test]
+fn a_write_needs_the_right_to_write_its_file_and_to_read_what_it_shares() {
+    let mut mount = Mount::new(4);
+    mount.storage = with_users(&mount.dir.path().join("users"));
+    let (foreign, size, plan) = (mount.handle("/b/f"), 4, mount.plan());
+    let shared = Source::Shared {
+        file: foreign.clone(),
+        at: Stamp::PRESENT,
+        offset: 0,
+        length: 4,
+    };
+    let ops = vec![
+        ClientOp::Stage {
+            file: foreign,
+            size,
+            plan,
+        }
+        .into(),
+        plain(mount.cut("/b/f", 1)),
+        plain(mount.change("/a/f", [(0, inline(b"x")), (4, shared)])),
+    ];
+    assert_denied(&mut mount.storage, "anna", ops);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use crate::actors::data_servers::DataServersActor;
 use crate::actors::data_servers::messages::DataServerCommand;
 use crate::actors::data_servers::reports::Stock;
+use crate::actors::unix_ms;
 use crate::domain::access::Demand;
 use crate::domain::patches::stored_runs;
 use crate::domain::state::{Entry, Stamp};
@@ -37,6 +38,9 @@ const MIN_RATE: u64 = 8 << 20;
 /// A file that is not worth a rewrite is looked at again after this time: its blocks may be in the next report. The time doubles up
 /// to [`TIMEOUT`].
 const RECHECK: Duration = Duration::from_millis(250);
+
+/// A file that a mount has written is left alone for so many milliseconds. The next write would make the rewrite fail.
+const QUIET_MS: u64 = 5000;
 
 /// The most blocks and runs of a file. The DataServer has the places of all blocks in memory.
 const MAX_BLOCKS: u64 = 1 << 18;
@@ -191,6 +195,9 @@ fn is_worth_rewriting(
     file: &Entry,
     work: &mut usize,
 ) -> Result<bool, StorageError> {
+    if file.origin.writer.is_some() && unix_ms().abs_diff(file.since.ms()) < QUIET_MS {
+        return Ok(false);
+    }
     let mut pieces = file.pieces().to_vec();
     if pieces
         .iter()

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::actors::data_servers::messages::SetServerMode;
-use crate::domain::state::ServerMode;
+use crate::domain::state::{ServerMode, WITH_MOUNTS};
 
 impl Harness {
     async fn set_mode(&self, n: u32, mode: ServerMode) {
@@ -34,6 +34,40 @@ async fn leader_of_five() -> Harness {
         harness.receive(heartbeat(n, vec![])).await.unwrap();
     }
     harness
+}
+
+#[actix::test]
+async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
+    let harness = leader_of_five().await;
+    let assemblers = || {
+        let servers = harness.state.servers().into_iter();
+        Vec::from_iter(
+            servers
+                .filter(|known| known.assembles)
+                .map(|known| known.server.0),
+        )
+    };
+    let beat = |assembles| HeartbeatReceived {
+        assembles,
+        ..heartbeat(2, vec![])
+    };
+    harness.receive(beat(true)).await.unwrap();
+    let format = WITH_MOUNTS;
+    harness
+        .state
+        .apply(UpkeepOp::RaiseFormat { format }.into())
+        .unwrap();
+    assert_eq!(assemblers(), [0; 0]);
+    harness
+        .actor
+        .send(CheckHealth { at: Instant::now() })
+        .await
+        .unwrap();
+    wait_until("it is recorded", || assemblers() == [2]).await;
+    // It goes back to an older release.
+    while !assemblers().is_empty() {
+        harness.receive(beat(false)).await.unwrap();
+    }
 }
 
 #[actix::test]
