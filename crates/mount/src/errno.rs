@@ -15,8 +15,8 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 pub(crate) fn errno(error: impl Into<TransferError>) -> Errno {
     let error = error.into();
     let errno = error.reason().map_or(Errno::EIO, of_reason);
-    match errno {
-        Errno::EIO | Errno::ENOSPC => log::warn!("{error}"),
+    match (errno, error.reason()) {
+        (Errno::EIO, _) | (_, Some(Reason::NoSpace | Reason::LimitReached)) => log::warn!("{error}"),
         _ => log::debug!("{error}"),
     }
     errno
