@@ -122,7 +122,7 @@ pub use self::endpoints::Source;
 pub use self::error::Error;
 pub use self::moment::Moment;
 pub use self::namespace::Pages;
-pub use self::session::Session;
+pub use self::session::{ClusterSettings, Session};
 pub use self::users::NewKey;
 pub use self::watch::Watch;
 

@@ -13,9 +13,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use minfs_proto::refusals;
-use minfs_proto::v1::{
-    self, AllocationPlan, CloseSession, OpenSession, RenewSessionRequest, SessionRequest, Step, Time,
-};
+use minfs_proto::v1::{self, CloseSession, OpenSession, RenewSessionRequest, SessionRequest, Step, Time};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -44,11 +42,23 @@ pub struct Session {
     queue: mpsc::UnboundedSender<Waiting>,
 }
 
+/// The leader's settings for new content.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// In bytes.
+    pub block_size: u64,
+    /// The replicas of each block.
+    pub replication: u32,
+    /// In bytes.
+    pub max_file_size: u64,
+}
+
 #[derive(Debug)]
 struct State {
     client: Client,
     id: u64,
-    plan: Option<AllocationPlan>,
+    settings: ClusterSettings,
     has_ended: watch::Sender<bool>,
     stamps: Mutex<Stamps>,
 }
@@ -91,15 +101,22 @@ impl Session {
             session: id,
             ..RenewSessionRequest::default()
         };
-        let plan = rpc::renew_session(client, request).await?.plan;
-        Ok(Self::start(client, id, plan.filter(|plan| plan.block_size > 0)))
+        let answer = rpc::renew_session(client, request).await?;
+        let plan = answer.plan.filter(|plan| plan.block_size > 0);
+        let plan = plan.ok_or_else(|| missing_content("RenewSession"))?;
+        let settings = ClusterSettings {
+            block_size: plan.block_size,
+            replication: plan.replication,
+            max_file_size: answer.max_file_size,
+        };
+        Ok(Self::start(client, id, settings))
     }
 
-    fn start(client: &Client, id: u64, plan: Option<AllocationPlan>) -> Session {
+    fn start(client: &Client, id: u64, settings: ClusterSettings) -> Session {
         let state = Arc::new(State {
             client: client.clone(),
             id,
-            plan,
+            settings,
             has_ended: watch::Sender::new(false),
             stamps: Mutex::default(),
         });
@@ -118,9 +135,9 @@ impl Session {
         self.state.id
     }
 
-    /// The block size and the replication factor of new files, when it was opened.
-    pub fn plan(&self) -> Option<&AllocationPlan> {
-        self.state.plan.as_ref()
+    /// What held for new content when it was opened.
+    pub fn settings(&self) -> ClusterSettings {
+        self.state.settings
     }
 
     /// Whether it is known to have ended.

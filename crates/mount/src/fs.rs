@@ -25,16 +25,17 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Files and directories share these numbers, because `getattr` may name either.
+static NEXT_HANDLE: AtomicU64 = AtomicU64::new(1);
+
 /// What programs have open, by the kernel's file handle.
 pub(crate) struct Handles<T> {
-    last: AtomicU64,
     open: Mutex<HashMap<u64, Arc<T>>>,
 }
 
 impl<T> Default for Handles<T> {
     fn default() -> Self {
         Self {
-            last: AtomicU64::new(0),
             open: Mutex::default(),
         }
     }
@@ -42,7 +43,7 @@ impl<T> Default for Handles<T> {
 
 impl<T> Handles<T> {
     pub(crate) fn add(&self, open: T) -> u64 {
-        let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let handle = NEXT_HANDLE.fetch_add(1, Ordering::Relaxed);
         locked(&self.open).insert(handle, Arc::new(open));
         handle
     }

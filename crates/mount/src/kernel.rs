@@ -346,7 +346,8 @@ impl Filesystem for Requests {
         if !syncs && !drops_privileges {
             let _runtime = self.runtime.enter();
             if let Some(admitted) = open.admit(&self.fs, req.pid(), length).now_or_never() {
-                let written = admitted.map(|admitted| open.file.buffer(&self.fs, admitted, offset, data));
+                let written =
+                    admitted.and_then(|admitted| open.file.buffer(&self.fs, admitted, offset, data));
                 self.fs.metrics.count("write", began, written.err());
                 return match written {
                     Ok(()) => reply.written(length as u32),
@@ -360,7 +361,7 @@ impl Filesystem for Requests {
                 open.file.drop_privileges(&fs, pid).await?;
             }
             open.file
-                .buffer(&fs, open.admit(&fs, pid, length).await?, offset, &data);
+                .buffer(&fs, open.admit(&fs, pid, length).await?, offset, &data)?;
             if syncs { open.sync(&fs).await } else { Ok(()) }
         };
         self.serve(("write", req), reply, work, move |reply, ()| {

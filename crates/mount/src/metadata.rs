@@ -50,6 +50,10 @@ impl Fs {
 
     /// The kernel names a `handle` before it reads from its pages. `stat` names none.
     pub(crate) async fn getattr(&self, number: u64, handle: Option<u64>) -> Result<FileAttr> {
+        // Its pages must not be read after a lock is lost.
+        if let Some(open) = handle.and_then(|handle| self.open_files.get(handle).ok()) {
+            open.check()?;
+        }
         let attr = match (self.open_file(number), self.what(number)) {
             (Some(file), _) => {
                 match handle {

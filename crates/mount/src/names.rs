@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
+use minfs_client::proto::path::MAX_PATH_BYTES;
 use minfs_client::proto::v1::{Create, CreateSpecial, Delete, Link, Rename, Special};
 use minfs_client::{AttributeChange, Kind, Node, Operation, Outcome, Replace, Target};
 use rustix::fs::OFlags;
@@ -74,6 +75,9 @@ impl Fs {
     /// Creates `node`.
     pub(crate) async fn make(&self, pid: u32, place: Place, mut node: Node) -> Result<FileAttr> {
         let parent = self.present(place.parent)?;
+        if node.link_to.len() > MAX_PATH_BYTES {
+            return Err(Errno::ENAMETOOLONG);
+        }
         // The kernel has just asked for them, to check the permissions.
         let known = self.inodes().get(place.parent).map(|inode| inode.attr);
         let above = match known {

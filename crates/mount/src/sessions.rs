@@ -28,11 +28,6 @@ const OPEN_WITHIN: Duration = Duration::from_secs(1);
 /// A new cluster raises its format within this time.
 const RAISED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The size of the cluster's blocks, in bytes.
-pub(crate) fn block_size(session: &Session) -> u64 {
-    session.plan().map_or(4 << 20, |plan| plan.block_size)
-}
-
 #[derive(Clone, Default)]
 enum Link {
     #[default]

@@ -39,7 +39,7 @@ impl Fs {
         let replicas = self
             .sessions
             .current()
-            .and_then(|session| Some(session.plan()?.replication));
+            .map(|session| session.settings().replication);
         let replicas = u64::from(replicas.unwrap_or(DEFAULT_REPLICAS)).clamp(1, servers.len().max(1) as u64);
         let bytes = |megabytes: i32| u64::try_from(megabytes).unwrap_or(0) * MB / replicas;
         let all: u64 = servers.iter().map(|server| bytes(server.capacity)).sum();

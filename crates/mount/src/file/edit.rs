@@ -13,7 +13,6 @@ use super::{File, OpenFile};
 use crate::attributes::now;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::sessions::block_size;
 
 /// The most bytes of one `copy_file_range`. Its answer has 32 bits.
 const MAX_COPY: u64 = 2 << 30;
@@ -96,7 +95,7 @@ impl OpenFile {
         source.file.refresh(fs, Duration::ZERO).await?;
         let size = source.file.node().size;
         let end = range.end.min(size).min(range.start + MAX_COPY);
-        let block_size = block_size(&fs.sessions.of(pid).await?);
+        let block_size = fs.sessions.of(pid).await?.settings().block_size;
         let (mut at, mut may_share) = (range.start, range.start % block_size == offset % block_size);
         let mut shares_last_block = end == size && offset + end.saturating_sub(at) >= self.file.attr().size;
         while at < end {
@@ -151,7 +150,7 @@ impl OpenFile {
     ) -> Result<u64> {
         let data = source.read(fs, range, super::MAX_AGE).await?.concat();
         let admitted = self.admit(fs, pid, data.len()).await?;
-        self.file.buffer(fs, admitted, Some(to), &data);
+        self.file.buffer(fs, admitted, Some(to), &data)?;
         Ok(data.len() as u64)
     }
 }

@@ -36,7 +36,7 @@ use crate::fs::{Fs, locked};
 use crate::inodes::{Address, What};
 
 /// Reads of an open file ask for its version when the last answer is older.
-pub(crate) const MAX_AGE: Duration = Duration::from_millis(500);
+pub(crate) const MAX_AGE: Duration = Duration::from_millis(300);
 
 /// Whether the flags of `open` have one of `wanted`.
 pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {

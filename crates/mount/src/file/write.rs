@@ -25,7 +25,6 @@ use crate::attributes::{SETGID, SETUID, local_time, now, set_written};
 use crate::errno::{Result, errno, gone};
 use crate::fs::Fs;
 use crate::metadata::{CAPABILITY, Changes};
-use crate::sessions::block_size;
 
 /// The most bytes of all files that are written and not committed.
 pub(crate) const MAX_BUFFERED: usize = 96 << 20;
@@ -40,8 +39,9 @@ const LARGE_FILE: u64 = 4 << 30;
 const MAX_RANGES: usize = 256;
 const MAX_RANGES_OF_BLOCK: usize = 60;
 
-/// A batch is sealed at this age.
-const MAX_DELAY: Duration = Duration::from_millis(400);
+/// A batch is sealed at the first age if it ends with a block, and else at the second. So a slow stream, too, makes whole blocks.
+const DELAY: Duration = Duration::from_millis(200);
+const MAX_DELAY: Duration = Duration::from_millis(600);
 
 /// The end of a sealed batch.
 pub(super) type Done = Shared<BoxFuture<'static, Result<()>>>;
@@ -159,9 +159,9 @@ impl File {
         mut admitted: Admitted,
         offset: Option<u64>,
         mut data: &[u8],
-    ) {
-        fs.metrics.written.inc_by(data.len() as u64);
-        let (block_size, appends) = (block_size(&admitted.session), offset.is_none());
+    ) -> Result<()> {
+        let settings = admitted.session.settings();
+        let (block_size, appends) = (settings.block_size, offset.is_none());
         let mut state = self.state();
         state.note_pages();
         let fits = |batch: &Batch| {
@@ -179,6 +179,11 @@ impl File {
         let mut at = offset
             .or(behind)
             .unwrap_or_else(|| state.pending.size_after(state.node.size));
+        // A refusal of the commit would take other writes with it.
+        if at + data.len() as u64 > settings.max_file_size.max(state.node.size) {
+            return Err(Errno::EFBIG);
+        }
+        fs.metrics.written.inc_by(data.len() as u64);
         while !data.is_empty() {
             let block = at - at % block_size;
             let (piece, rest) = data.split_at((data.len() as u64).min(block + block_size - at) as usize);
@@ -199,6 +204,7 @@ impl File {
                 self.seal_in(fs, &mut state);
             }
         }
+        Ok(())
     }
 
     /// Begins to commit all that is buffered. Returns the end of that.
@@ -240,7 +246,7 @@ impl File {
                 .map(|(at, data)| (at, data.into()))
                 .collect(),
             appends: batch.appends_at.is_some(),
-            block_size: block_size(&batch.admitted.session),
+            block_size: batch.admitted.session.settings().block_size,
             time: batch.time,
         };
         let Admitted { session, room } = batch.admitted;
@@ -364,6 +370,9 @@ impl Batch {
     fn is_full(&self, end: u64, block: Range<u64>) -> bool {
         let wanted = if end < LARGE_FILE { BATCH } else { 3 * BATCH };
         self.weight >= wanted + if end == block.end { 0 } else { BATCH / 2 }
+            || end == block.end
+                && self.weight as u64 >= block.end - block.start
+                && self.began.elapsed() >= DELAY
             || self.dirty.0.len() >= MAX_RANGES
             || self.dirty.0.range(block).count() >= MAX_RANGES_OF_BLOCK
     }

@@ -96,6 +96,7 @@ pub(super) async fn renew(
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,
+        max_file_size: backend.settings.max_file_size,
         plan: Some(v1::AllocationPlan {
             block_size: backend.settings.block_size,
             replication: backend.settings.replication,
