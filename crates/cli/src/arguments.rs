@@ -411,6 +411,8 @@ pub(super) enum Command {
     Server(ServerArguments),
     /// Mount the cluster, or a directory of it, as a file system
     ///
+    /// PATH is a directory in the cluster; the default is /. DIR is the mount point: a local directory.
+    ///
     /// It runs until the directory is unmounted (umount DIR, or fusermount3 -u DIR), or until SIGTERM or SIGINT. Then it
     /// stores its buffered writes, and ends. --timeout is for the start: afterwards, calls wait for the servers.
     Mount(Box<Mount>),

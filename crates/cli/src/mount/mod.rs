@@ -28,13 +28,13 @@ use super::{Environment, Exit, Failure, TIMEOUT, print_failure};
 
 /// The options of `minfs mount`.
 #[derive(Debug, clap::Args)]
-#[command(allow_missing_positional = true)]
+#[command(override_usage = "minfs mount [OPTIONS] [PATH] <DIR>")]
 pub(crate) struct Mount {
-    /// The directory in the cluster [default: /]
-    path: Option<OsString>,
-    /// The mount point: a local directory
-    #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    /// PATH, or DIR if it is alone. clap's optional first argument fails when options or `--` are among the two.
+    #[arg(value_name = "DIR", hide = true)]
+    first: OsString,
+    #[arg(hide = true)]
+    second: Option<OsString>,
     /// Run in the background, and return when the mount is ready
     #[arg(short, long)]
     daemon: bool,
@@ -81,7 +81,7 @@ pub(crate) fn main(mut mount: Mount, mut connection: Connection, words: &[OsStri
 
 fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
     let logging = Logging {
-        level: "warn,minfs=info".to_owned(),
+        level: "warn,minfs=info,fuser=error".to_owned(),
         file: mount.log_file.clone(),
         stderr: false,
     };
@@ -102,7 +102,8 @@ fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Resu
 
 async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen().map_err(local("signals"))?;
-    let directory = std::path::absolute(&mount.directory).map_err(local(&mount.directory))?;
+    let directory = mount.second.as_ref().unwrap_or(&mount.first);
+    let directory = std::path::absolute(directory).map_err(local(directory))?;
     let mut mounted = tokio::select! {
         mounted = mount.start(connection, &directory) => mounted?,
         exit = signals.next() => return Ok(exit),
@@ -143,7 +144,10 @@ fn announce(out: &mut Output, path: &str, directory: &str) {
 
 impl Mount {
     fn path(&self) -> String {
-        let typed = self.path.as_deref().map_or_else(|| "/".to_owned(), escape_typed);
+        let typed = self
+            .second
+            .as_ref()
+            .map_or_else(|| "/".to_owned(), |_| escape_typed(&self.first));
         typed.strip_prefix(REMOTE).unwrap_or(&typed).to_owned()
     }
 
