@@ -201,8 +201,20 @@ def run_check(function, mounts):
     return True
 
 
+def end_with(parent):
+    """A test that is killed leaves no mount and no process."""
+    while os.getppid() == parent:
+        time.sleep(0.5)
+    for words in map(str.split, Path("/proc/self/mounts").read_text().splitlines()):
+        if words[1].startswith(f"{WORK}/"):
+            subprocess.run(["fusermount3", "-uzq", words[1].replace("\\040", " ")])
+    os.killpg(0, signal.SIGKILL)
+
+
 def main(*arguments):
     """Runs the checks, or those whose names have a word of MINFS_MOUNT_ONLY. `arguments` are for the two mounts."""
+    if os.getpgrp() == os.getpid():
+        threading.Thread(target=end_with, args=[os.getppid()], daemon=True).start()
     words = os.environ.get("MINFS_MOUNT_ONLY", "").split()
     chosen = [one for one in checks if not words or any(word in one.__name__ for word in words)]
     with Mount(*arguments) as first, Mount(*arguments) as second:

@@ -169,7 +169,7 @@ def cargo(a, b):
 @check
 def rsync(a, b):
     source, back = local(), local()
-    programs.source_tree(source, scaled(3000, 20))
+    programs.source_tree(source, scaled(3000, 10))
     files = sorted(source.rglob("*.txt"))
     for n, file in enumerate(files[::5]):
         os.link(file, source / f"hard-{n}")

@@ -18,7 +18,7 @@ use rand::RngExt;
 use rustix::fs::{CWD, Mode, RenameFlags, mknodat, renameat_with};
 use rustix::io::Errno;
 
-use super::{Client, SLICE, TOP};
+use super::{Client, SLICE, TOP, name};
 use crate::history::{Answer, Attributes, Op, Outcome, Record, Refused, Replace};
 use crate::support::cluster::Cluster;
 use crate::support::minfs::minfs;
@@ -31,6 +31,9 @@ pub const ON_MOUNTS: std::ops::Range<u32> = 20..24;
 
 /// The number of the client without a mount.
 pub const BESIDE_MOUNTS: u32 = 25;
+
+/// The directory that is mounted. Each part of a path costs requests.
+const MOUNTED: &str = "/mounted";
 
 /// The name of the register.
 const SIZED: &str = "sized";
@@ -53,12 +56,12 @@ impl Mounts {
         let client = cluster.any_client().await;
         until_newest_format(&client).await;
         let below = (0..mounts.slices).flat_map(|slice| ["names", "sizes"].map(|kind| base(kind, slice)));
-        for path in ["/mounted".to_owned()].into_iter().chain(below) {
+        for path in [MOUNTED.to_owned()].into_iter().chain(below) {
             client.create(&path, FileType::Directory).await.unwrap();
         }
         for n in 0..2 {
             fs::create_dir(mounts.point(n)).unwrap();
-            let mut command = minfs(&cluster.servers(), &["mount"]);
+            let mut command = minfs(&cluster.servers(), &["mount", MOUNTED]);
             let log = File::create(mounts.point(n).with_extension("log")).unwrap();
             let mut process = command.arg(mounts.point(n)).stderr(log).spawn().unwrap();
             let ready = BufReader::new(process.stdout.take().unwrap()).lines().next();
@@ -98,7 +101,7 @@ impl Drop for Mounts {
 }
 
 fn base(kind: &str, slice: u64) -> String {
-    format!("/mounted/{kind}{slice:04}")
+    format!("{MOUNTED}/{kind}{slice:04}")
 }
 
 impl Client {
@@ -109,7 +112,7 @@ impl Client {
                 false => ("sizes", self.op_on_size()),
             };
             let unit = mounts.unit(kind, self.history.now());
-            let directory = mounts.point(self.process).join(&unit[1..]);
+            let directory = mounts.point(self.process).join(name(&unit));
             let pending = self.history.invoke(self.process, 0, &unit, &unit, op.clone());
             let called = tokio::task::spawn_blocking(move || judge(&op, call(&directory, &op)));
             let (outcome, note) = called.await.unwrap();
