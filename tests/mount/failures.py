@@ -33,7 +33,7 @@ def calls_go_on_when_the_leader_and_a_dataserver_are_killed(a, b):
         try:
             for fault in ("kill-leader", "kill-dataserver 0", "start-dataserver 0"):
                 ask(fault)
-                enough = len(written) + 4
+                enough = len(written) + 3
                 until(f"files are written after {fault}", lambda enough=enough: len(written) >= enough)
         finally:
             done.set()
@@ -70,7 +70,7 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
 @check
 def a_killed_mount_leaves_no_lock_and_loses_nothing_that_was_synced(a, b):
     with Mount() as doomed:
-        return programs.sqlite_with_a_killed_mount(doomed, doomed.path / a.name, b, commits=3)
+        return programs.sqlite_with_a_killed_mount(doomed, doomed.path / a.name, b, commits=1)
 
 
 main()

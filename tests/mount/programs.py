@@ -4,7 +4,7 @@ import os
 import random
 import sqlite3
 
-from harness import ended, local, python, run
+from harness import ended, python, run
 
 LONG = 3600
 
@@ -77,22 +77,7 @@ def source_tree(root, files):
         path.write_text(dice.randbytes(min(int(dice.lognormvariate(7.6, 1.2)), 100_000)).hex())
 
 
-def git(a, b, files):
-    def in_(directory, *arguments):
-        environment = os.environ | {"GIT_CONFIG_GLOBAL": "/dev/null", "GIT_CONFIG_NOSYSTEM": "1"}
-        who = ["-c", "user.name=anna", "-c", "user.email=anna@example.invalid"]
-        return run("git", *who, *arguments, cwd=directory, env=environment, limit=LONG)
-
-    origin = local()
-    source_tree(origin, files)
-    for arguments in [("init",), ("add", "."), ("commit", "-qm", "all")]:
-        in_(origin, *arguments)
-    in_(a, "clone", "--template=", f"file://{origin}", "clone")
-    (b / "clone/new").write_text("new")
-    in_(b / "clone", "add", "new")
-    in_(b / "clone", "commit", "-qm", "more")
-    in_(a / "clone", "gc", "-q")
-    in_(b / "clone", "fsck", "--strict")
-    assert in_(a / "clone", "status", "--porcelain") == ""
-    assert len(in_(a / "clone", "ls-files").split()) == files + 1
-    return f"{files} files: clone, commit, gc, fsck"
+def git(directory, *arguments):
+    environment = os.environ | {"GIT_CONFIG_GLOBAL": "/dev/null", "GIT_CONFIG_NOSYSTEM": "1"}
+    who = ["-c", "user.name=anna", "-c", "user.email=anna@example.invalid"]
+    return run("git", *who, *arguments, cwd=directory, env=environment, limit=LONG)

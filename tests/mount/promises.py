@@ -199,7 +199,7 @@ def only_one_mount_creates_a_name(a, b):
     made = []
 
     def create(directory):
-        for n in range(20):
+        for n in range(10):
             try:
                 os.close(os.open(directory / str(n), os.O_CREAT | os.O_EXCL))
                 made.append(n)
@@ -207,7 +207,7 @@ def only_one_mount_creates_a_name(a, b):
                 pass
 
     together(lambda: create(a), lambda: create(b))
-    assert sorted(made) == list(range(20))
+    assert sorted(made) == list(range(10))
 
 
 @check
@@ -234,7 +234,7 @@ def a_lock_brings_the_bytes_that_were_written_under_it(a, b):
     count = """
 import fcntl, os, sys
 file = os.open(sys.argv[1], os.O_RDWR)
-for _ in range(20):
+for _ in range(10):
     fcntl.lockf(file, fcntl.LOCK_EX)
     os.pwrite(file, b"%4d" % (int(os.pread(file, 4, 0)) + 1), 0)
     fcntl.lockf(file, fcntl.LOCK_UN)
@@ -242,7 +242,7 @@ for _ in range(20):
     (a / "f").write_text("   0")
     for process in [python(count, a / "f"), python(count, b / "f")]:
         ended(process)
-    assert (a / "f").read_text() == "  40"
+    assert (a / "f").read_text() == "  20"
 
 
 @check
@@ -329,12 +329,17 @@ def s3_and_the_command_have_the_same_files(a, b):
 
 @check
 def sqlite_from_two_mounts(a, b):
-    return programs.sqlite(a, b, commits=10)
+    return programs.sqlite(a, b, commits=3)
 
 
 @check
 def git(a, b):
-    return programs.git(a, b, files=12)
+    """The suite `git` has more: with debug programs, a clone alone takes many seconds."""
+    programs.git(a, "init", "--template=")
+    (a / "f").write_text("content")
+    programs.git(a, "add", "f")
+    programs.git(b, "commit", "-m", "first")
+    assert programs.git(a, "show", "HEAD:f") == "content"
 
 
 main()

@@ -128,6 +128,8 @@ def fio(a, b):
 @check
 def stress_ng(a, b):
     sizes = [f"--{name}-bytes=32M" for name in ("fallocate", "hdd", "iomix", "sync-file")] + ["--copy-file-bytes=128M"]
+    # The time limit does not cover the cleaning up.
+    sizes += [f"--{name}={scaled(2048, 64)}" for name in ("chdir-dirs", "dentries", "dir-dirs", "dirdeep-inodes", "open-max")]
     failed, skipped = {}, []
     for name in STRESSORS:
         options = [f"--{name}=2", f"--timeout={scaled(10)}", "--verify", f"--temp-path={a}", f"--fstat-dir={a}", *sizes]
@@ -152,7 +154,20 @@ def sqlite(a, b):
 
 @check
 def git(a, b):
-    return programs.git(a, b, scaled(3000))
+    files = scaled(3000)
+    origin = local()
+    programs.source_tree(origin, files)
+    for arguments in [("init",), ("add", "."), ("commit", "-qm", "all")]:
+        programs.git(origin, *arguments)
+    programs.git(a, "clone", "--template=", f"file://{origin}", "clone")
+    (b / "clone/new").write_text("new")
+    programs.git(b / "clone", "add", "new")
+    programs.git(b / "clone", "commit", "-qm", "more")
+    programs.git(a / "clone", "gc", "-q")
+    programs.git(b / "clone", "fsck", "--strict")
+    assert programs.git(a / "clone", "status", "--porcelain") == ""
+    assert len(programs.git(a / "clone", "ls-files").split()) == files + 1
+    return f"{files} files: clone, commit, gc, fsck"
 
 
 @check
