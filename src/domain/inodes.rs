@@ -165,6 +165,8 @@ pub(super) fn revise<T: Tables>(
     revision: Revision,
 ) -> Result<Result<(), Refusal>, T::Error> {
     if let Revision::Content { .. } = revision {
+        // Without an atime of its own, it shows the mtime.
+        entry.attributes.atime.get_or_insert(found.entry.mtime());
         entry.set_mtime(cause.time);
     }
     if found.directory == HIDDEN {

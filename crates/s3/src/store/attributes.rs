@@ -269,8 +269,8 @@ pub(crate) fn stored_at(node: &Node) -> u64 {
 pub(crate) const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
 /// The ETag of an object. Files that other programs wrote may have no MD5. They get a text that changes with the content, and
-/// looks like that of a multipart upload, so that nobody takes it for an MD5. It does not depend on the mtime, which a writer can set
-/// back.
+/// looks like that of a multipart upload, so that nobody takes it for an MD5. A mount keeps the inode and can set the mtime
+/// back, so for its files, which have an atime, the text comes from when they were stored.
 pub(crate) fn etag_of(node: &Node, attributes: &Attributes) -> String {
     let stored = attributes
         .content
@@ -283,7 +283,12 @@ pub(crate) fn etag_of(node: &Node, attributes: &Attributes) -> String {
         None if md5.len() == 32 && md5.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             md5.to_ascii_lowercase()
         }
-        None => format!("{:016x}{:016x}-1", inode ^ size.rotate_left(32), stored_at(node)),
+        None => {
+            let time = node
+                .atime
+                .map_or(node.mtime_ms.cast_unsigned(), |_| stored_at(node));
+            format!("{:016x}{time:016x}-1", inode ^ size.rotate_left(32))
+        }
     }
 }
 
@@ -375,8 +380,13 @@ mod tests {
             inode: 3,
             size: 9,
             version: 1,
+            mtime_ms: 7,
             ..Node::default()
         };
+        let of_releases = "00000009000000030000000000000007-1";
+        assert_eq!(etag_of(&node, &Attributes::default()), of_releases);
+        let atime = Some(Default::default());
+        let node = Node { atime, ..node };
         let etag = etag_of(&node, &Attributes::default());
         assert!(etag.ends_with("-1"), "{etag}");
         let etag_at = |version, stored, mtime_ms| {
