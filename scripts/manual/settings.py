@@ -9,7 +9,7 @@ from .pages import Problem, introduction, page_of, product_sources, prose, read,
 
 _SETTING = re.compile(r"(?P<indent> *)(?P<key>\w+): *(?P<value>.*?)(?: +# (?P<comment>.*))?")
 # Only a build for the fault tests reads it.
-_INTERNAL_VARIABLES = {"MINFS_PLANTED_BUG"}
+_INTERNAL_VARIABLES = {"MINFS_PLANTED_BUG", "MINFS_MOUNT_DETACHED"}
 
 
 def _sentence(comment: str) -> str:

@@ -53,6 +53,7 @@ const FILES: &str = "\
     stat /d/link
     stat /missing
     stat relative
+    mount /missing tree
     log /d/f
     restore /d/moved
     restore --at then /d --to /then
