@@ -3,7 +3,7 @@
 #
 #   scripts/mount-suites.sh [--scale N] [--seed S] [SUITE...]
 #
-#   pjdfstest   the rules of POSIX
+#   pjdfstest   the rules of POSIX; only a few of its tests with a scale of 1,000 or more
 #   fsx         a million random reads and writes
 #   kills       the same, while leaders and DataServers are killed
 #   fio         five kinds of writes, verified through both mounts

@@ -35,6 +35,9 @@ posix_fadvise = 1
 copy_file_range = 1
 """
 
+# With debug programs, all of pjdfstest takes minutes.
+FEW_OF_PJDFSTEST = "changes_timestamps to_multiply_linked preserve_metadata share_metadata change_perm ctime_success".split()
+
 # Those of stress-ng's class `filesystem` that use the directory under test and what a mount has.
 STRESSORS = """access chdir chmod chown copy-file dentry dir dirdeep dirmany dnotify fallocate fcntl filename flock fpunch fsize
 fstat hdd inotify iomix lease link locka lockf lockofd mknod open rename symlink sync-file touch utime xattr""".split()
@@ -73,7 +76,8 @@ def while_servers_are_killed(work):
 def pjdfstest(a, b):
     need_root()
     settings = Path(__file__).with_name("pjdfstest.toml").absolute()
-    process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), env=os.environ | {"NO_COLOR": "1"})
+    chosen = [f"{name}::regular" for name in FEW_OF_PJDFSTEST if SCALE >= 1000]
+    process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), *chosen, env=os.environ | {"NO_COLOR": "1"})
     said, _ = process.communicate(timeout=LONG)
     assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
     return re.search("Summary: (.*)", said)[1]
@@ -281,7 +285,7 @@ def memory(a, b):
     for n in range(1, names // 10_000):
         minfs("cp", "-r", f"minfs:{top}/0", f"minfs:{top}/{n}", limit=LONG)
     with Mount("--cache-size", "16M", top) as mount:
-        walk = 'find "$0" -type f -printf "%s\\n" | wc -l'
+        walk = 'cd "$0" && ls | xargs -P 8 -I {} find {} -type f -printf "%s\\n" | wc -l'
         found = int(run("bash", "-o", "pipefail", "-c", walk, mount.path, limit=6 * LONG))
         peak = mount.memory("VmHWM")
     assert found == names // 10_000 * 10_000 and peak < (256 + 16) * MIB, (found, peak // MIB)
