@@ -122,7 +122,8 @@ impl Client {
         self.stat_node(checked(target)?, 0, true).await
     }
 
-    /// The same for the file, link or directory with the inode of `handle`, whatever its name is by now.
+    /// The same for the file, link or directory with the inode of `handle`, whatever its name is by now. Servers of
+    /// the release 0.3.0 answer with whatever has the name: compare the inode.
     ///
     /// # Errors
     /// Those of [`Self::stat`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).

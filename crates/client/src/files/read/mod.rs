@@ -107,6 +107,7 @@ impl Files {
     }
 
     /// The same for the file with the inode of `handle`, whatever its name is by now. Later pages follow the inode, too.
+    /// Servers of the release 0.3.0 open whatever has the name: compare the inode.
     ///
     /// # Errors
     /// Those of [`Self::open`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).
