@@ -52,8 +52,12 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
     interrupted, patient = python(call, a / "never"), python(call, a / "later")
     for process in (interrupted, patient):
         process.stdout.readline()
+    buffered = os.open(a / "synced", os.O_WRONLY)
     ask("kill-metaservers")
     try:
+        os.write(buffered, b"before")
+        # A child closes its copy of the descriptor, and does not wait for that.
+        ended(python("pass"))
         for process in (interrupted, patient):
             print(file=process.stdin, flush=True)
             until("the call waits", lambda process=process: waits_for_a_mount(process))
@@ -63,6 +67,7 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
     finally:
         ask("start-metaservers")
     ended(patient)
+    os.close(buffered)
     assert sorted(os.listdir(b)) == ["later", "synced"]
     assert (b / "synced").read_bytes() == b"before all were killed"
 

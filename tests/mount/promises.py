@@ -1,6 +1,7 @@
 """The promises of docs/guides/mount.md that need no fault. `a` and `b` are one directory in two mounts."""
 
 import ctypes
+import errno
 import fcntl
 import json
 import mmap
@@ -118,6 +119,28 @@ def holes_and_truncation(a, b):
         os.ftruncate(file, 3)
         os.ftruncate(file, 6)
     assert (a / "f").read_bytes() == b"beg\0\0\0"
+
+
+@check
+def lseek_finds_holes(a, b):
+    with opened(a / "f") as file:
+        os.pwrite(file, b"begin", 0)
+        os.pwrite(file, b"middle", 9 * MIB)
+        os.posix_fallocate(file, 0, 20 * MIB)
+        assert (os.lseek(file, 0, os.SEEK_HOLE), os.lseek(file, 5, os.SEEK_DATA)) == (5, 9 * MIB)
+        refused(errno.ENXIO, os.lseek, file, 10 * MIB, os.SEEK_DATA)
+        refused(errno.EFBIG, os.pwrite, file, b"beyond the largest file", 1 << 60)
+
+
+@check
+def a_lock_brings_the_pages_of_a_mapping(a, b):
+    (a / "f").write_bytes(bytes(1))
+    with opened(a / "f") as first, opened(b / "f") as second, mmap.mmap(first, 0) as one, mmap.mmap(second, 0) as other:
+        for count, (file, mapping) in enumerate([(first, one), (second, other), (first, one)]):
+            fcntl.flock(file, fcntl.LOCK_EX)
+            assert mapping[0] == count
+            mapping[0] += 1
+            fcntl.flock(file, fcntl.LOCK_UN)
 
 
 @check

@@ -372,8 +372,9 @@ impl Filesystem for Requests {
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         // The locks go also if the process does not wait for that.
         let (fs, (tell, closed)) = (self.fs.clone(), oneshot::channel());
+        let pid = req.pid();
         self.start(async move {
-            let _ = tell.send(async { fs.close(&*fs.open_files.get(fh.0)?, owner.0).await }.await);
+            let _ = tell.send(async { fs.close(&*fs.open_files.get(fh.0)?, pid, owner.0).await }.await);
         });
         let work = |_| closed.map(|closed| closed.unwrap_or(Err(Errno::EIO)));
         self.serve((FLUSH, req), reply, work, done);

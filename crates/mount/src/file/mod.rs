@@ -34,6 +34,7 @@ use crate::attributes::{attr_of, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, What};
+use crate::processes::process_of;
 
 /// Reads of an open file ask for its version when the last answer is older.
 pub(crate) const MAX_AGE: Duration = Duration::from_millis(300);
@@ -80,11 +81,19 @@ enum Pages {
     Stale,
 }
 
+/// Who has written by one `open`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writer {
+    None,
+    Thread(u32),
+    Several,
+}
+
 /// One `open` of a file.
 pub(crate) struct OpenFile {
     pub(crate) file: Arc<File>,
     read_ahead: Mutex<ReadAhead>,
-    has_written: AtomicBool,
+    writer: Mutex<Writer>,
     /// It has lost writes or locks with a session. All its calls fail.
     is_lost: AtomicBool,
     /// The failures of the file that `write` has reported, and those that `fsync` has.
@@ -104,10 +113,38 @@ impl OpenFile {
         Self {
             file,
             read_ahead: Mutex::default(),
-            has_written: AtomicBool::new(false),
+            writer: Mutex::new(Writer::None),
             is_lost: AtomicBool::new(false),
             told_write: failures.into(),
             told_fsync: failures.into(),
+        }
+    }
+
+    fn has_written(&self) -> bool {
+        *locked(&self.writer) != Writer::None
+    }
+
+    fn note_writer(&self, thread: u32) {
+        let mut writer = locked(&self.writer);
+        let is_only = [Writer::None, Writer::Thread(thread)].contains(&writer);
+        *writer = if is_only {
+            Writer::Thread(thread)
+        } else {
+            Writer::Several
+        };
+    }
+
+    /// Whether the process of `thread` may have written. A child that only closes its copy of a descriptor has not, and need not
+    /// wait for the servers.
+    fn may_have_written(&self, thread: u32) -> bool {
+        let writer = *locked(&self.writer);
+        match writer {
+            Writer::None => false,
+            Writer::Thread(writer) if writer == thread => true,
+            Writer::Thread(writer) => process_of(writer)
+                .zip(process_of(thread))
+                .is_none_or(|(a, b)| a == b),
+            Writer::Several => true,
         }
     }
 
@@ -343,21 +380,21 @@ impl Fs {
         Ok(self.open_files.add(OpenFile::new(file, flags, true)))
     }
 
-    /// One `close` of a descriptor by the lock owner `owner`.
-    pub(crate) async fn close(self: &Arc<Self>, open: &OpenFile, owner: u64) -> Result<()> {
+    /// One `close` of a descriptor by the thread `pid`, which is the lock owner `owner`.
+    pub(crate) async fn close(self: &Arc<Self>, open: &OpenFile, pid: u32, owner: u64) -> Result<()> {
         open.file.unlock_all(self, |key, _| key == (owner, false)).await;
-        if !open.has_written.load(Ordering::Relaxed) {
+        if !open.may_have_written(pid) {
             return open.check();
         }
         open.file.flush(self).await;
-        // A child process may close a copy of the descriptor, so the failure stays for the next `close`.
+        // There may be more descriptors, so the failure stays for the next `close`.
         open.failure(open.told_fsync.load(Ordering::Relaxed)).1
     }
 
     /// The last descriptor and the last mapping of an `open` are gone.
     pub(crate) async fn release(self: Arc<Self>, open: Arc<OpenFile>) {
         open.file.unlock_all(&self, |_, holder| holder.is_of(&open)).await;
-        if open.has_written.load(Ordering::Relaxed) {
+        if open.has_written() {
             open.file.flush(&self).await;
         }
         let number = open.file.number;

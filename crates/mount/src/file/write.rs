@@ -383,7 +383,7 @@ impl OpenFile {
     pub(super) fn failure(&self, told: u64) -> (u64, Result<()>) {
         let pending = &self.file.state().pending;
         let failure = pending.failure.filter(|_| pending.failures != told);
-        if failure == Some(Errno::EIO) && self.has_written.load(Ordering::Relaxed) {
+        if failure == Some(Errno::EIO) && self.has_written() {
             self.is_lost.store(true, Ordering::Relaxed);
         }
         (pending.failures, self.check().and(failure.map_or(Ok(()), Err)))
@@ -399,7 +399,7 @@ impl OpenFile {
         let (failures, result) = self.failure(self.told_write.load(Ordering::Relaxed));
         self.told_write.store(failures, Ordering::Relaxed);
         result?;
-        self.has_written.store(true, Ordering::Relaxed);
+        self.note_writer(pid);
         Ok(Admitted { session, room })
     }
 

@@ -126,7 +126,7 @@ impl Files {
     }
 
     async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
-        let mut when_full = 0;
+        let (mut tries, mut when_full) = (0_u32, 0);
         loop {
             let error = match self.stage_once(patch).await {
                 Err(error) => error,
@@ -136,7 +136,10 @@ impl Files {
             if !error.may_pass() || when_full >= TRIES_WHEN_FULL {
                 return Err(or_no_space(error));
             }
-            log::warn!("a write waits: {error}");
+            tries += 1;
+            if tries.is_power_of_two() {
+                log::warn!("a write waits: {error}");
+            }
             sleep(PAUSE).await;
         }
     }
