@@ -32,7 +32,7 @@ pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> R
     date_root(tables, command.time_ms)?;
     if let Op::Session(group) = &command.op {
         let perform = |tables: &mut T| perform_bounded(tables, command, spent);
-        return sessions::once(tables, &command.caller.subject, group, perform);
+        return sessions::once(tables, command, group, perform);
     }
     let Some(id) = &command.request_id else {
         return perform_bounded(tables, command, spent);

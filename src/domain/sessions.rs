@@ -8,7 +8,8 @@
 use minfs_proto::refusals;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::command::{Applied, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
+use super::access::Access;
+use super::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
 use super::locks::release_hold;
 use super::names::end_forward;
 use super::state::{Session, SessionId, Stamp};
@@ -48,7 +49,10 @@ pub fn check<T: ReadTables>(
     tables: &T,
     id: SessionId,
     subject: &Subject,
+    now_ms: i64,
 ) -> Result<Result<(), Refusal>, T::Error> {
+    // Who has lost its access must not keep its locks by renewals.
+    allowed!(Access::of(tables, subject, now_ms)?);
     Ok(match tables.session(id)? {
         Some(session)
             if !session.has_ended && (session.user.as_str(), session.credential) == owner(subject) =>
@@ -62,12 +66,12 @@ pub fn check<T: ReadTables>(
 /// Calls `perform` for a request of a session, unless it is a repeat, and keeps its answer.
 pub(super) fn once<T: Tables>(
     tables: &mut T,
-    subject: &Subject,
+    command: &Command,
     group: &SessionGroup,
     perform: impl FnOnce(&mut T) -> Result<Applied, T::Error>,
 ) -> Result<Applied, T::Error> {
     let SessionGroup { session, number, .. } = *group;
-    allowed!(check(tables, session, subject)?);
+    allowed!(check(tables, session, &command.caller.subject, command.time_ms)?);
     match tables.session_answer(session)? {
         Some(last) if last.sequence == number => return Ok(last.applied),
         Some(last) if last.sequence > number => {

@@ -9,6 +9,7 @@ use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::SessionRenewed;
+use crate::actors::unix_ms;
 use crate::domain::command::{Op, Outcome};
 use crate::domain::sessions;
 use crate::domain::state::{SessionId, Stamp};
@@ -67,7 +68,7 @@ pub(super) async fn renew(
         let state = &backend.scanner.state;
         state.read(|view| {
             Ok((
-                sessions::check(view, session, subject)?,
+                sessions::check(view, session, subject, unix_ms())?,
                 view.counters()?.last_stamp,
             ))
         })
