@@ -2,11 +2,12 @@
 
 import os
 import random
+import signal
 import socket
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,6 +32,16 @@ def free_ports() -> int:
         first = random.randrange(12_000, 28_000)
         if not any(listens(first + n + above) for n in range(20) for above in range(0, 4000, 1000)):
             return first
+
+
+def kill_with_children(process: "subprocess.Popen[bytes]") -> None:
+    """JuiceFS serves its mount in a child, which would go on while the next system is measured."""
+    lists = Path(f"/proc/{process.pid}/task").glob("*/children")
+    children = [int(pid) for listed in lists for pid in listed.read_text().split()]
+    process.kill()
+    for pid in children:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 @dataclass
@@ -58,7 +69,7 @@ class Site:
             words = [str(word) for word in command]
             process = subprocess.Popen(words, cwd=self.dir, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.running.callback(process.wait)
-        self.running.callback(process.kill)
+        self.running.callback(kill_with_children, process)
         end = time.monotonic() + PATIENCE
         while not ready():
             if process.poll() is not None or time.monotonic() > end:

@@ -162,7 +162,15 @@ impl Secured {
             Rpc::ChangeInSession => ask!(files.change_in_session(v1::SessionRequest {
                 session: 1,
                 number: 1,
-                steps: Vec::new(),
+                steps: vec![v1::Step {
+                    operation: Some(v1::Operation {
+                        operation: Some(v1::operation::Operation::Delete(v1::Delete {
+                            target,
+                            recursive: true
+                        })),
+                    }),
+                    time: Some(v1::Time::default()),
+                }],
             })),
             Rpc::RenewSession => ask!(files.renew_session(v1::RenewSessionRequest::default())),
             Rpc::LocatePatched => ask!(files.locate_patched(v1::Block::default())),
@@ -369,6 +377,11 @@ async fn no_call_gets_anything_with_a_wrong_identity() {
                 );
                 continue;
             }
+            // Each user may have a session, but this one has none.
+            let code = match (rpc, &shown) {
+                (Rpc::ChangeInSession, Shown::Identity("user carl")) => Code::FailedPrecondition,
+                _ => code,
+            };
             assert_eq!(found, code, "{rpc:?} {shown:?}");
             refused += 1;
         }
