@@ -26,7 +26,7 @@ const CLEARED_AT_ONCE: u32 = 512;
 /// [`Session::user`] and [`Session::credential`].
 fn owner(subject: &Subject) -> (&str, u64) {
     let Subject::User(Credential { user, key, limits }) = subject else {
-        return ("", u64::from(*subject == Subject::DataServer));
+        return ("", 0);
     };
     let mut digest = Xxh3::new();
     digest.update(key.as_deref().unwrap_or_default().as_bytes());
@@ -52,7 +52,9 @@ pub fn check<T: ReadTables>(
     now_ms: i64,
 ) -> Result<Result<(), Refusal>, T::Error> {
     // Who has lost its access must not keep its locks by renewals.
-    allowed!(Access::of(tables, subject, now_ms)?);
+    if allowed!(Access::of(tables, subject, now_ms)?).only_rewrites() {
+        return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
+    }
     Ok(match tables.session(id)? {
         Some(session)
             if !session.has_ended && (session.user.as_str(), session.credential) == owner(subject) =>

@@ -35,9 +35,6 @@ posix_fadvise = 1
 copy_file_range = 1
 """
 
-# With debug programs, all of pjdfstest takes minutes.
-FEW_OF_PJDFSTEST = "changes_timestamps to_multiply_linked preserve_metadata share_metadata change_perm ctime_success".split()
-
 # Those of stress-ng's class `filesystem` that use the directory under test and what a mount has.
 STRESSORS = """access chdir chmod chown copy-file dentry dir dirdeep dirmany dnotify fallocate fcntl filename flock fpunch fsize
 fstat hdd inotify iomix lease link locka lockf lockofd mknod open rename symlink sync-file touch utime xattr""".split()
@@ -76,8 +73,7 @@ def while_servers_are_killed(work):
 def pjdfstest(a, b):
     need_root()
     settings = Path(__file__).with_name("pjdfstest.toml").absolute()
-    chosen = [f"{name}::regular" for name in FEW_OF_PJDFSTEST if SCALE >= 1000]
-    process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), *chosen, env=os.environ | {"NO_COLOR": "1"})
+    process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), env=os.environ | {"NO_COLOR": "1"})
     said, _ = process.communicate(timeout=LONG)
     assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
     return re.search("Summary: (.*)", said)[1]

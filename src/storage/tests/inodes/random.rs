@@ -123,7 +123,7 @@ impl Model {
                         source: Source::Content("ab".into()),
                     }],
                     extend_to: 0,
-                    amends: number % 3 > 0,
+                    amends: !number.is_multiple_of(3),
                     compacts: false,
                     expected: Vec::new(),
                     plan: Some(AllocationPlan {
