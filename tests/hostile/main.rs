@@ -174,7 +174,7 @@ async fn portraits(cluster: &Cluster) -> Vec<Portrait> {
                     _ => {}
                 }
                 if path == "/ordinary" {
-                    entry.mtime_ms = 0; // files come and go there
+                    (entry.mtime_ms, entry.ctime) = (0, None); // files come and go there
                 }
                 entries.push(entry);
             }

@@ -48,7 +48,8 @@ def calls_go_on_when_the_leader_and_a_dataserver_are_killed(a, b):
 @check
 def without_servers_calls_wait_and_can_be_interrupted(a, b):
     write_durably(a / "synced", b"before all were killed")
-    call = "import os, sys; print(flush=True); input(); os.mkdir(sys.argv[1])"
+    # A job in the background of a script inherits that SIGINT is ignored.
+    call = "import os, signal, sys; signal.signal(2, signal.default_int_handler); print(flush=True); input(); os.mkdir(sys.argv[1])"
     interrupted, patient = python(call, a / "never"), python(call, a / "later")
     for process in (interrupted, patient):
         process.stdout.readline()
