@@ -45,7 +45,9 @@ impl Rewriter {
 /// Carries out the orders for files of up to `most` bytes, and gives the others to `too_large`.
 async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(Order)) {
     while let Some((client, path)) = orders.recv().await {
-        match client.stat(path.as_str()).await.map(|file| file.size) {
+        // A DataServer may locate such a file, but has no right to `Stat`.
+        let files = Files::new(client.clone(), TransferOptions::default());
+        match files.open_paged(path.as_str()).await.map(|file| file.node().size) {
             Ok(size) if size > most => too_large((client, path)),
             Ok(_) => rewrite(client, path).await,
             Err(error) => log::info!("did not write {path} anew: {error}"),
