@@ -18,6 +18,7 @@ use minfs_dataserver::testing::{declared, peer, write};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::machine::{self, Failure, Machine};
@@ -419,10 +420,10 @@ fn disk_of(dir: &Path) -> PathBuf {
     dir.with_extension("disk")
 }
 
-/// Does to a path what `umount -l` does, and needs no root.
+/// Does to a path what `umount -l` does, and needs no root. The path is never missing.
 fn unmount(dir: &Path) {
-    fs::rename(dir, disk_of(dir)).unwrap();
-    fs::create_dir_all(dir).unwrap();
+    fs::create_dir(disk_of(dir)).unwrap();
+    renameat_with(CWD, dir, CWD, disk_of(dir), RenameFlags::EXCHANGE).unwrap();
 }
 
 fn mount(dir: &Path) {

@@ -19,9 +19,10 @@ EXERCISERS = Path.home() / ".cache/minfs/exercisers/bin"
 SCALE = int(os.environ.get("MINFS_MOUNT_SCALE", "1"))
 SEED = os.environ.get("MINFS_MOUNT_SEED", "1")
 
+# Linux refuses a posix_fallocate of 0 bytes.
 FSX = """
 flen = {length}
-opsize = {{ max = {most} }}
+opsize = {{ min = 1, max = {most} }}
 [weights]
 close_open = 1
 invalidate = 1
@@ -195,8 +196,9 @@ def rsync(a, b):
             os.chown(file, n, n + 1)
     os.mkfifo(source / "fifo")
     (source / os.fsdecode(b"\xff")).write_bytes(os.urandom(9 * MIB))
-    run("rsync", "-aHX", f"{source}/", a, limit=LONG)
-    run("rsync", "-aHX", f"{b}/", back, limit=LONG)
+    # By default, rsync leaves the time of a link or a FIFO that is within the same second.
+    run("rsync", "-aHX", "--modify-window=-1", f"{source}/", a, limit=LONG)
+    run("rsync", "-aHX", "--modify-window=-1", f"{b}/", back, limit=LONG)
     for copy in (b, back):
         differences = run("rsync", "-aHXcni", "--delete", "--modify-window=-1", f"{source}/", copy, limit=LONG)
         assert differences == "", differences[:2000]
