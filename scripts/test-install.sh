@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Installs MinFS in each way of docs/guides/install.md, outside the checkout, and puts and reads a file.
+#
+#   scripts/test-install.sh [WAY...]
+#
+#   cargo     cargo install --git, with and without --locked; two builds
+#   image     the container image, and the compose files
+#   helm      the Helm chart, in a real API server and as plain processes
+#   package   the Debian package in a clean root, with its units; also a cluster from minfs init-cluster
+#
+# Without a name it tries all. They need root, and use an unprivileged account where a user would. All but cargo take the
+# programs in MINFS_BIN_DIR, or else those of `cargo build --release`.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+(($# > 0)) || set -- cargo image helm package
+for way in "$@"; do
+    [[ "$way" =~ ^(cargo|image|helm|package)$ ]] || { sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2; }
+done
+if [[ -z "${MINFS_BIN_DIR:-}" && "$*" != cargo ]]; then
+    scripts/setup.sh build
+    cargo build --release --locked
+    MINFS_BIN_DIR="${CARGO_TARGET_DIR:-target}/release"
+fi
+MINFS_BIN_DIR="$(realpath -m "${MINFS_BIN_DIR:-.}")"
+export MINFS_BIN_DIR PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
+
+for way in "$@"; do
+    printf '\n=== %s\n' "$way"
+    begun=$SECONDS
+    python3 "tests/install/$way.py"
+    printf '=== %s passed in %s s\n' "$way" "$((SECONDS - begun))"
+done
