@@ -1,0 +1,157 @@
+{{/* A template that takes a list gets the root first, and then the component: server, meta, data or s3. */}}
+
+{{/* YAML reads a bare `off` as false. */}}
+{{- define "minfs.tls" }}{{ .Values.tls | default "off" }}{{ end }}
+
+{{- define "minfs.keySecret" }}{{ .Values.s3.existingSecret | default (print .Release.Name "-key") }}{{ end }}
+
+{{/* The domain of the pods of a component. */}}
+{{- define "minfs.domain" }}
+{{- $ := first . }}{{ $.Release.Name }}-{{ last . }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+{{- end }}
+
+{{- define "minfs.metaservers" }}
+{{- range $i := until (int .Values.metaservers.replicas) }}
+{{- if $i }},{{ end }}{{ $.Release.Name }}-meta-{{ $i }}.{{ include "minfs.domain" (list $ "meta") }}:9090
+{{- end }}
+{{- end }}
+
+{{- define "minfs.config" }}
+{{- $peers := list }}
+{{- range $i := until (int .Values.metaservers.replicas) }}
+{{- $id := printf "%s-meta-%d" $.Release.Name $i }}
+{{- $host := print $id "." (include "minfs.domain" (list $ "meta")) }}
+{{- $peers = append $peers (dict "id" $id "raft_addr" (print $host ":10090") "grpc_addr" (print $host ":9090")) }}
+{{- end }}
+{{- $security := dict "tls" (include "minfs.tls" .) "dir" "/etc/minfs/security" }}
+{{- $own := dict "raft" (dict "peers" $peers) "etcd" (dict "endpoints" list) "security" $security }}
+{{- toYaml (merge $own (deepCopy .Values.metaservers.config)) }}
+{{- end }}
+
+{{- define "minfs.selector" -}}
+app.kubernetes.io/name: minfs
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "minfs.labels" -}}
+{{ include "minfs.selector" . }}
+app.kubernetes.io/version: {{ (first .).Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end }}
+
+{{/* What all pods have. */}}
+{{- define "minfs.pod" }}
+{{- $ := first . -}}
+automountServiceAccountToken: false
+# A service with the name minfs would set variables that begin with MINFS_.
+enableServiceLinks: false
+# A gateway waits 5 s, and then gives its requests 30 s. The other servers need less.
+terminationGracePeriodSeconds: 45
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # Else each start would change the mode of every block.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+{{- with $.Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with $.Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with $.Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- if ne (last .) "server" }}
+affinity:
+  podAntiAffinity:
+    {{- $apart := dict "topologyKey" $.Values.spread.topologyKey }}
+    {{- $_ := set $apart "labelSelector" (dict "matchLabels" (include "minfs.selector" . | fromYaml)) }}
+    {{- if and $.Values.spread.required (ne (last .) "s3") }}
+    requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
+    {{- else }}
+    preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: {{ toJson $apart }} }]
+    {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* What all containers have. */}}
+{{- define "minfs.container" }}
+{{- $ := first . -}}
+name: {{ last . }}
+image: {{ print $.Values.image.repository ":" ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+terminationMessagePolicy: FallbackToLogsOnError
+# Only readiness depends on other pods, so no pod is killed for waiting. A start may verify a large state: it gets an hour.
+startupProbe:
+  httpGet: { path: /live, port: monitoring }
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 1800
+livenessProbe:
+  httpGet: { path: /live, port: monitoring }
+  periodSeconds: 10
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: { path: /ready, port: monitoring }
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 3
+  {{- if has (last .) (list "meta" "data") }}
+  initialDelaySeconds: {{ $.Values.dnsCacheSeconds }}
+  {{- end }}
+{{- end }}
+
+{{/* The variables of a pod that serves S3. */}}
+{{- define "minfs.s3Env" -}}
+- name: MINFS_ACCESS_KEY
+  valueFrom: { secretKeyRef: { name: {{ include "minfs.keySecret" . | quote }}, key: accessKey } }
+- name: MINFS_SECRET_KEY
+  valueFrom: { secretKeyRef: { name: {{ include "minfs.keySecret" . | quote }}, key: secretKey } }
+{{- with .Values.s3.buckets }}
+- { name: MINFS_BUCKETS, value: {{ join "," . | quote }} }
+{{- end }}
+{{- end }}
+
+{{/* The variables of a pod of a cluster. `minfs` in `kubectl exec` reads them, too. */}}
+{{- define "minfs.clusterEnv" -}}
+- { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+- { name: MINFS_SERVER, value: {{ include "minfs.metaservers" . | quote }} }
+{{- if ne (include "minfs.tls" .) "off" }}
+- { name: MINFS_SECURITY_DIR, value: /etc/minfs/security }
+- { name: MINFS_TLS, value: {{ .Values.tls }} }
+{{- end }}
+{{- end }}
+
+{{- define "minfs.claim" -}}
+volumeClaimTemplates:
+  - metadata: { name: data }
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources: { requests: { storage: {{ last . }} } }
+      {{- with (first .).Values.storageClass }}
+      storageClassName: {{ quote . }}
+      {{- end }}
+{{- end }}
+
+{{- define "minfs.budget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ (first .).Release.Name }}-{{ last . }}
+  labels: {{- include "minfs.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "minfs.selector" . | nindent 6 }}
+{{- end }}

@@ -1,0 +1,37 @@
+{{- if eq .Values.mode "standalone" }}
+{{- $c := list . "server" -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels: {{- include "minfs.labels" $c | nindent 4 }}
+spec:
+  replicas: 1
+  serviceName: {{ .Release.Name | quote }}
+  # Else an upgrade could not replace a pod that does not start.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "minfs.selector" $c | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "minfs.labels" $c | nindent 8 }}
+    spec:
+      {{- include "minfs.pod" $c | nindent 6 }}
+      containers:
+        - {{- include "minfs.container" $c | nindent 10 }}
+          command: [minfs, server]
+          args:
+            - --data=/data
+            - --s3=:9000
+            {{- range .Values.s3.domains }}
+            - {{ print "--domain=" . | quote }}
+            {{- end }}
+          env: {{- include "minfs.s3Env" . | nindent 12 }}
+          ports:
+            - { name: s3, containerPort: 9000 }
+            - { name: monitoring, containerPort: 12000 }
+          resources: {{ toJson .Values.standalone.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /data }
+  {{- include "minfs.claim" (list . .Values.standalone.storage) | nindent 2 }}
+{{- end }}

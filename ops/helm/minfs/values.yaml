@@ -1,0 +1,65 @@
+# standalone: one pod with `minfs server`. cluster: MetaServers, DataServers and gateways. It is fixed at the installation.
+mode: standalone
+
+image:
+  repository: minfs
+  # Empty: the version of the chart.
+  tag: ""
+  pullSecrets: []
+
+s3:
+  # A secret with the keys accessKey and secretKey. Empty: the chart makes one, and keeps it over upgrades.
+  # With TLS, accessKey is the name of the user whose rights the key has, such as admin.
+  existingSecret: ""
+  # They are made at the start.
+  buckets: []
+  # For virtual-hosted-style requests: s3.example.com for photos.s3.example.com.
+  domains: []
+  serviceType: ClusterIP
+
+# Of all volumes. Empty: the default class. Kubernetes lets no upgrade change it, or a `storage` below.
+storageClass: ""
+nodeSelector: {}
+tolerations: []
+
+standalone:
+  storage: 10Gi
+  resources: { requests: { cpu: 100m, memory: 256Mi } }
+
+# The rest is for mode: cluster.
+
+metaservers:
+  # 3 or 5. It is fixed at the installation.
+  replicas: 3
+  storage: 10Gi
+  resources: { requests: { cpu: 100m, memory: 256Mi } }
+  # More settings for config.yaml, such as { history: { keep: 30d } }.
+  config: {}
+  # More variables, as in a pod: the AWS_* of backups, for example.
+  env: []
+
+dataservers:
+  # Before you lower it, run `minfs node drain` for the pods with the highest numbers.
+  replicas: 3
+  storage: 100Gi
+  resources: { requests: { cpu: 100m, memory: 256Mi } }
+  # More options, such as [--scrub-rate=32MiB].
+  args: []
+
+gateways:
+  replicas: 2
+  resources: { requests: { cpu: 100m, memory: 256Mi } }
+
+# "off", optional or required. The certificates are secrets: docs/guides/install.md makes them.
+tls: "off"
+
+spread:
+  # No two MetaServers, and no two DataServers, run where this label of the nodes is the same.
+  topologyKey: kubernetes.io/hostname
+  # false: they may, if there is no other place. The loss of one node can then lose files.
+  required: true
+
+clusterDomain: cluster.local
+# How long the DNS of Kubernetes may give the former address of a pod. A new pod is not ready before, so that a rolling
+# update does not stop the next one while this one cannot be reached.
+dnsCacheSeconds: 30
