@@ -15,6 +15,9 @@
 #   scripts/setup.sh juicefs        JuiceFS and Redis, for the benchmark of the mount
 #   scripts/setup.sh lint           shellcheck, ruff and mypy, for scripts/lint.sh
 #   scripts/setup.sh docs           Python, curl, unshare and fusermount3, for scripts/docs.py
+#   scripts/setup.sh buildah        buildah, for scripts/image.sh
+#   scripts/setup.sh image          that, Podman, runc and mmdebstrap, for the test of the container image
+#   scripts/setup.sh package        mmdebstrap and systemd-nspawn, for the test of the Debian package
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
 # to run. It never installs Rust. The exit code is 0 when nothing is missing.
@@ -94,6 +97,23 @@ for what in "$@"; do
         need curl curl
         need unshare util-linux
         need fusermount3 fuse3
+        ;;
+    buildah | image)
+        need buildah buildah
+        need newuidmap uidmap
+        need strip binutils
+        [[ "$what" == image ]] || continue
+        need podman podman
+        need runc runc
+        [[ -x /usr/lib/podman/aardvark-dns ]] || packages+=(netavark aardvark-dns)
+        need iptables iptables
+        need curl curl
+        ;&
+    package)
+        need mmdebstrap mmdebstrap
+        need ip iproute2
+        need strip binutils
+        [[ "$what" == image ]] || need systemd-nspawn systemd-container
         ;;
     *)
         echo "setup.sh: unknown argument '$what': the top of this script lists them" >&2

@@ -1,0 +1,84 @@
+# A cluster on one machine, to try MinFS and its failures: three MetaServers, four DataServers and an S3 gateway.
+#   MINFS_ACCESS_KEY=… MINFS_SECRET_KEY=… docker compose --file ops/compose/cluster.yaml up --wait
+# The servers use no TLS: every container in this network, and every account of this machine, can read and change all files.
+name: minfs-cluster
+
+x-server: &server
+  image: ${MINFS_IMAGE:-minfs:latest}
+  restart: unless-stopped
+  stop_grace_period: 30s
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: [no-new-privileges]
+
+x-health: &health { interval: 5s, timeout: 5s, start_period: 60s }
+
+x-metaserver: &metaserver
+  <<: *server
+  entrypoint: [metaserver, --config, /etc/minfs/config.yaml, --data-dir, /data, --bootstrap]
+  healthcheck: { <<: *health, test: [CMD, minfs, ready, "12090"] }
+
+x-dataserver: &dataserver
+  <<: *server
+  entrypoint: [dataserver, --metaserver, "m1:9090,m2:9090,m3:9090", --data-dir, /data]
+  healthcheck: { <<: *health, test: [CMD, minfs, ready, "11001"] }
+
+services:
+  m1:
+    <<: *metaserver
+    command: [--node-id, m1]
+    volumes: ["m1:/data", &settings "./metaserver.yaml:/etc/minfs/config.yaml:ro,z"]
+  m2:
+    <<: *metaserver
+    command: [--node-id, m2]
+    volumes: ["m2:/data", *settings]
+  m3:
+    <<: *metaserver
+    command: [--node-id, m3]
+    volumes: ["m3:/data", *settings]
+
+  ds1:
+    <<: *dataserver
+    command: [--advertise, "ds1:8001"]
+    volumes: ["ds1:/data"]
+  ds2:
+    <<: *dataserver
+    command: [--advertise, "ds2:8001"]
+    volumes: ["ds2:/data"]
+  ds3:
+    <<: *dataserver
+    command: [--advertise, "ds3:8001"]
+    volumes: ["ds3:/data"]
+  ds4:
+    <<: *dataserver
+    command: [--advertise, "ds4:8001"]
+    volumes: ["ds4:/data"]
+
+  s3:
+    <<: *server
+    command: [s3, --listen, "0.0.0.0:9000"]
+    environment:
+      MINFS_SERVER: m1:9090,m2:9090,m3:9090
+      MINFS_ACCESS_KEY: ${MINFS_ACCESS_KEY:?choose the name of the key for S3}
+      MINFS_SECRET_KEY: ${MINFS_SECRET_KEY:?choose the secret of the key for S3}
+      MINFS_BUCKETS: ${MINFS_BUCKETS:-}
+    # S3 has no TLS here. MINFS_PUBLISH=9000 opens it to other machines.
+    ports: ["${MINFS_PUBLISH:-127.0.0.1:9000}:9000"]
+    healthcheck: { <<: *health, test: [CMD, minfs, ready, "12000"] }
+    depends_on:
+      m1: &healthy { condition: service_healthy }
+      m2: *healthy
+      m3: *healthy
+      ds1: *healthy
+      ds2: *healthy
+      ds3: *healthy
+      ds4: *healthy
+
+volumes:
+  m1:
+  m2:
+  m3:
+  ds1:
+  ds2:
+  ds3:
+  ds4:
