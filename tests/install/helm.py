@@ -1,0 +1,298 @@
+"""The Helm chart, with the commands of the manual and of its notes.
+
+    helm.py [standalone] [cluster] [secured]
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import tomllib
+import urllib.error
+from contextlib import contextmanager
+from pathlib import Path
+
+from common import PROGRAMS, ROOT, need, run, until
+from helm_kubernetes import NODES, Kubernetes, background, is_ready
+
+CHART = "ops/helm/minfs"
+MANUAL = ROOT / "docs/guides/install.md"
+SERVERS = [f"minfs-{component}-{n}" for component in ("meta", "data") for n in range(3)]
+
+
+class User:
+    """Types commands in a directory of its own."""
+
+    def __init__(self, kubernetes, home):
+        self.kubernetes, self.home, self.files, self.forwards = kubernetes, home, {}, {}
+        shutil.copytree(ROOT / CHART, home / CHART)
+        self.env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}", "HOME": str(home), "KUBECONFIG": str(kubernetes.config)}
+        self.env["AWS_EC2_METADATA_DISABLED"] = "true"
+
+    def type(self, text):
+        """Returns what the commands print. Those that need a kubelet go to its stand-in."""
+        printed = ""
+        for command in re.findall(r"^for .* do\n(?: .*\n)+done$|^\S.*", text, re.M):
+            print("$", command)
+            if found := re.fullmatch(r"kubectl (?:-n default )?port-forward (\S+) (\d+)(?: &)?", command):
+                self.forwards.pop(found[2], lambda: None)()
+                self.forwards[found[2]] = self.kubernetes.forward(found[1], int(found[2]))
+            elif found := re.fullmatch(r"kubectl (?:-n default )?exec (\S+) -- (.*)", command):
+                printed += self.kubernetes.running()[found[1]].exec(*found[2].split())
+            elif command.startswith("export "):
+                self.env |= dict(pair.split("=", 1) for pair in self.shell(f"{command}; env -0").split("\0")[:-1])
+            else:
+                printed += self.shell(command)
+        return printed
+
+    def shell(self, command):
+        return run("bash", "-euo", "pipefail", "-c", command, cwd=self.home, env=self.env, limit=400)
+
+    def manual(self, words):
+        """Types the block of the manual that has these words."""
+        section = MANUAL.read_text().split("\n## Kubernetes\n")[1].split("\n## ")[0]
+        (block,) = [block for block in section.split("```")[1::2] if words in block]
+        return self.type(block)
+
+    def refused(self, command, why):
+        printed = self.shell(f"! {command} 2>&1")
+        assert why in printed, f"{command}: {printed}"
+
+    def follow_notes(self, servers):
+        notes = self.shell("helm get notes minfs")
+        commands = [command for command in re.findall(r"^  (.*)", notes, re.M) if not (self.files and " mb " in command)]
+        printed = self.type("\n".join(commands))
+        assert "hello" in printed.splitlines() and all(server in printed for server in servers), printed
+        self.files["hello.txt"] = b"hello\n"
+
+    def s3(self, name, content=None):
+        env = self.env
+        words = ["curl", "-sS", "--fail-with-body", "--max-time", "30", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+        words += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"]
+        words += ["--cacert", env["AWS_CA_BUNDLE"]] if "AWS_CA_BUNDLE" in env else []
+        words += ["-X", "PUT", "--data-binary", "@-"] if content else []
+        url = f"{env['AWS_ENDPOINT_URL']}/first/{name}"
+        done = subprocess.run([*words, url], input=content or b"", capture_output=True, cwd=self.home, env=env, check=False)
+        assert done.returncode == 0, f"{'PUT' if content else 'GET'} {url}: {done.stderr} {done.stdout[:500]}"
+        return done.stdout
+
+    def put(self):
+        # Too large to be kept by the MetaServers.
+        name, content = f"file{len(self.files)}", os.urandom(300_000)
+        self.s3(name, content)
+        self.files[name] = content
+        return name
+
+    def check_files(self, names=None):
+        for name in names or self.files:
+            assert self.s3(name) == self.files[name], f"{name} has changed"
+
+    def settle(self):
+        for workload in self.shell("kubectl get statefulsets,deployments -o name").split():
+            self.shell(f"kubectl rollout status {workload}")
+
+    @contextmanager
+    def rolling(self, *replaced):
+        """The pods of these components are replaced, one at a time. No request fails, although curl repeats none."""
+        before, done, first, slowest = self.kubernetes.running(), threading.Event(), len(self.files), [0]
+
+        def work():
+            while not done.wait(0.3):
+                begun = time.monotonic()
+                self.check_files([self.put(), f"file{first}"])
+                slowest[0] = max(slowest[0], time.monotonic() - begun)
+                ready = [pod["metadata"]["name"] for pod in self.kubernetes.get("pods")["items"] if is_ready(pod)]
+                for component in ("meta", "data"):
+                    assert sum(component in name for name in ready) >= 2, f"only these are ready: {ready}"
+
+        worker = background(work)
+        yield
+        self.settle()
+        done.set()
+        worker.join()
+        for name, pod in before.items():
+            assert pod.deleted.is_set() == (name.split("-")[1] in replaced), f"{name}: only {replaced} should be new"
+        self.check_files()
+        print(f"{len(self.files) - first} files were put meanwhile; a put and two gets took up to {slowest[0]:.1f} s")
+
+    def uninstall(self):
+        self.type("helm uninstall minfs --wait")
+        kinds = "pods,statefulsets,deployments,services,configmaps,secrets,poddisruptionbudgets"
+        until("all is gone", lambda: not self.shell(f"kubectl get {kinds} -l app.kubernetes.io/name=minfs -o name"))
+
+
+def values(user):
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    chart = (ROOT / CHART / "Chart.yaml").read_text()
+    assert f'\nversion: {version}\nappVersion: "{version}"\n' in chart, f"Chart.yaml must have the version {version}"
+    assert f'image: "minfs:{version}"' in user.shell(f"helm template minfs {CHART}")
+    others = (
+        "image.pullSecrets={pull},storageClass=fast,nodeSelector.disk=ssd,tolerations[0].operator=Exists,s3.domains={s3.example},"
+        "s3.serviceType=NodePort,spread.required=false,metaservers.replicas=5,dataservers.args={--scrub-rate=0},"
+        "metaservers.env[0].name=AWS_REGION,metaservers.env[0].value=here"
+    )
+    for mode in ("mode=standalone", "mode=cluster", "mode=cluster,tls=required"):
+        for settings in (mode, f"{mode},{others}"):
+            user.shell(f"helm lint --strict {CHART} --set '{settings}'")
+            check = "kubectl apply --dry-run=server --warnings-as-errors -f -"
+            user.shell(f"helm template minfs {CHART} --set '{settings}' | {check}")
+    for settings, why in {
+        "mode=clustre": "'standalone', 'cluster'",
+        "replicas=3": "'replicas' not allowed",
+        "metaservers.replicas=4": "/metaservers/replicas",
+        "dataservers.storage=10GB": "/dataservers/storage",
+        "s3.buckets={Photos}": "/s3/buckets/0",
+        "tls=required": "need mode=cluster",
+        "mode=cluster,metaservers.config.security.tls=required": "security.tls is set by the chart",
+    }.items():
+        user.refused(f"helm install minfs {CHART} --set '{settings}'", why)
+    user.refused(f"helm install min.fs {CHART}", "the name of the release")
+
+
+def standalone(user):
+    user.manual(f"{CHART} --wait")
+    user.follow_notes(["meta-9090"])
+    user.put()
+    user.refused(f"helm upgrade minfs {CHART} --set mode=cluster", "mode cannot change")
+    user.type(f"helm upgrade minfs {CHART} --set 's3.buckets={{photos,logs}}' --wait")
+    until("the service has the new pod", lambda: any(service == "minfs" for service, _, _ in user.kubernetes.endpoints()))
+    assert user.type("aws s3 ls").split()[2::3] == ["first", "logs", "photos"]
+    user.check_files()
+
+    user.uninstall()
+    user.type("kubectl create secret generic mine --from-literal accessKey=anna --from-literal secretKey=a-long-secret")
+    user.type(f"helm install minfs {CHART} --set s3.existingSecret=mine --wait")
+    user.follow_notes(["meta-9090"])
+    assert user.env["AWS_ACCESS_KEY_ID"] == "anna" and not user.kubernetes.get("secrets/minfs-key")
+    user.check_files()
+
+
+def evict(kubernetes, pod):
+    """Returns whether the disruption budget allows it."""
+    try:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        assert kubernetes.api("POST", f"/api/v1/namespaces/default/pods/{pod}/eviction", eviction)
+    except urllib.error.HTTPError as error:
+        assert error.code == 429, error
+        return False
+    return True
+
+
+def cluster(user):
+    kubernetes = user.kubernetes
+    # Nearly as long as the chart expects.
+    kubernetes.dns_lag = 25
+    user.manual("mode=cluster --wait")
+    user.follow_notes(SERVERS)
+    user.refused(f"helm upgrade minfs {CHART} --reset-values", "mode cannot change")
+    user.refused(f"helm upgrade minfs {CHART} --reuse-values --set metaservers.replicas=5", "has 3 members")
+    user.refused(f"helm upgrade minfs {CHART} --reuse-values --set tls=required", "tls=optional first")
+
+    with user.rolling("meta", "data", "s3"):
+        user.type(f"helm upgrade minfs {CHART} --reuse-values --set 'image.tag=next,s3.buckets={{photos}}' --wait")
+    assert user.type("aws s3 ls").split()[2::3] == ["first", "photos"]
+    with user.rolling("meta"):
+        user.manual("history.keep=30d")
+    check = "metaserver --config /etc/minfs/config/config.yaml --node-id minfs-meta-0 --check-config"
+    assert re.search(r"keep\W+30d", user.type(f"kubectl exec minfs-meta-0 -- {check}"))
+    user.type("kubectl exec minfs-meta-0 -- minfs fsck")
+
+    for component in ("meta", "data", "s3"):
+        first, second, *_ = [name for name in kubernetes.running() if component in name]
+        assert evict(kubernetes, first) and not evict(kubernetes, second), f"the budget of {component}"
+    user.check_files([user.put()])
+
+    user.type(f"helm upgrade minfs {CHART} --reuse-values --set dataservers.replicas={NODES + 1}")
+    until("the DataServer without a node of its own waits",
+          lambda: "didn't match pod anti-affinity" in json.dumps(kubernetes.get(f"pods/minfs-data-{NODES}")))
+
+    # All servers stop, and come back at other addresses. Then the cluster is secured.
+    user.uninstall()
+    kubernetes.dns_lag = 0
+    user.type(f"helm install minfs {CHART} --set mode=cluster,dnsCacheSeconds=3 --wait")
+    user.follow_notes(SERVERS)
+    user.check_files()
+    user.manual("minfs security init")
+    with user.rolling("meta", "data", "s3"):
+        user.type(f"helm upgrade minfs {CHART} --reuse-values --set tls=optional --wait")
+    user.follow_notes(SERVERS)
+    with user.rolling("meta", "data", "s3"):
+        user.type(f"helm upgrade minfs {CHART} --reuse-values --set tls=required --wait")
+    user.type("kubectl port-forward minfs-meta-0 9090")
+    user.refused("minfs --server localhost:9090 ls /first", "only encrypted connections")
+
+
+def secured(user):
+    kubernetes, security = user.kubernetes, user.home / "security"
+    kubernetes.dns_lag = 25
+    user.manual("minfs security init")
+    user.manual("tls=required")
+    user.follow_notes(SERVERS)
+    for name, pod in kubernetes.running().items():
+        keys = {path.read_bytes() for path in (pod.root / "etc/minfs").rglob("node.key")}
+        assert keys == {(security / (name if name in SERVERS else "minfs-s3") / "node.key").read_bytes()}, name
+    user.manual("user add anna")
+    user.type("minfs --server localhost:9090 --security-dir security/admin user grant anna read /first")
+    user.type("minfs security issue user anna")
+    as_anna = "minfs --server localhost:9090 --security-dir anna --timeout 5s ls /first"
+    # A copy gets no revocation list, so it is the server that refuses.
+    shutil.copytree(security / "anna", user.home / "anna")
+    assert "hello.txt" in user.type(as_anna)
+    user.refused("minfs --server localhost:9090 --timeout 5s ls /first", "only encrypted connections")
+
+    with user.rolling("meta", "data"):
+        user.type("minfs security revoke user anna\nminfs security issue dataserver minfs-data-0")
+        user.type(re.search(r"^for dir .*?^done$", MANUAL.read_text(), re.M | re.S)[0])
+        for pod in kubernetes.running().values():
+            pod.refresh_volumes()
+        user.manual("rollout restart")
+    renewed = kubernetes.running()["minfs-data-0"].root / "etc/minfs/security/node.pem"
+    assert renewed.read_bytes() == (security / "minfs-data-0/node.pem").read_bytes()
+    user.refused(as_anna, "CertificateRevoked")
+
+
+def inside(work, parts):
+    os.umask(0o022)
+    kubernetes = Kubernetes(work)
+    level = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+    kubernetes.api("PATCH", "/api/v1/namespaces/default", {"metadata": {"labels": level}})
+    values(User(kubernetes, work / "values"))
+    for part in parts:
+        print(f"--- {part}")
+        begun, user = time.monotonic(), User(kubernetes, work / part)
+        PARTS[part](user)
+        user.uninstall()
+        user.shell("kubectl delete persistentvolumeclaims,secrets --all")
+        for stop in user.forwards.values():
+            stop()
+        print(f"--- {part} passed in {time.monotonic() - begun:.0f} s")
+
+
+PARTS = {part.__name__: part for part in (standalone, cluster, secured)}
+
+
+def main():
+    if os.getpid() == 1 and "MINFS_HELM_WORK" in os.environ:
+        return inside(Path(os.environ["MINFS_HELM_WORK"]), sys.argv[1:] or PARTS)
+    if set(sys.argv[1:]) - set(PARTS):
+        sys.exit(__doc__)
+    need("micromamba create -p DIR -c conda-forge kubernetes-helm kubernetes-client kubernetes-server, and put DIR/bin on PATH",
+         "helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
+    need("apt-get install etcd-server iproute2 curl openssl", "etcd", "ip", "curl", "openssl")
+    need("pip install awscli", "aws")
+    with tempfile.TemporaryDirectory(prefix="minfs-helm-") as work:
+        alone = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        code = subprocess.call([*alone, sys.executable, *sys.argv], env=os.environ | {"MINFS_HELM_WORK": work})
+        if code != 0:
+            for log in sorted(Path(work).glob("*.log"), key=os.path.getmtime)[-12:]:
+                print(f"\n--- {log.name}", *log.read_text().splitlines()[-12:], sep="\n")
+    sys.exit(code)
+
+
+if __name__ == "__main__":
+    main()
