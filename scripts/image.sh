@@ -18,7 +18,7 @@ fail() {
 
 # collect DIRECTORY. What belongs to root goes to system/, what belongs to the image's user to volume/.
 collect() {
-    local system="$1/system" file libraries libc
+    local system="$1/system" file libraries libc=/lib
     install -D --strip -t "$system/usr/bin" "$programs"/{minfs,metaserver,dataserver}
     mapfile -t libraries < <(ldd "$system"/usr/bin/* | sed -n 's|^\t[^/]*\(/.*\) (0x.*|\1|p' | sort -u)
     for file in "${libraries[@]}"; do
@@ -26,7 +26,7 @@ collect() {
         [[ "$file" != */libc.so.6 ]] || libc="${file%/*}"
     done
     # Before 2.34, glibc loads these to look up a host. The licences go with the libraries.
-    for file in ${libc:+"$libc"/lib{nss_files,nss_dns,resolv}.so.2} /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright; do
+    for file in "$libc"/lib{nss_files,nss_dns,resolv}.so.2 /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright; do
         [[ ! -e "$file" ]] || install -D -m 644 "$file" "$system$file"
     done
     install -D -m 644 "$root/LICENSE" "$system/usr/share/doc/minfs/copyright"

@@ -176,11 +176,18 @@ fn the_package_has_programs_that_run_and_what_their_units_need() {
             format!("{server} {version}\n")
         );
     }
-    assert!(
-        dir.path()
-            .join("lib/systemd/system/minfs-mount@.service")
-            .exists()
-    );
+    for file in [
+        "lib/systemd/system/dataserver@.service",
+        "lib/systemd/system/minfs-mount@.service",
+        "lib/systemd/system/minfs-s3.service",
+        "lib/systemd/system/minfs-server.service",
+        "usr/share/man/man1/minfs.1.gz",
+        "usr/share/bash-completion/completions/minfs",
+        "usr/share/zsh/vendor-completions/_metaserver",
+        "usr/share/fish/vendor_completions.d/dataserver.fish",
+    ] {
+        assert!(dir.path().join(file).metadata().unwrap().len() > 0, "{file}");
+    }
     for helper in ["sbin/mount.minfs", "sbin/mount.fuse.minfs"] {
         let program = std::fs::read_link(dir.path().join(helper)).unwrap();
         assert_eq!(program, Path::new("/usr/bin/minfs"));

@@ -1,0 +1,256 @@
+"""The Debian package in clean roots, each booted with its own systemd.
+
+MINFS_OLD_PACKAGE names the package of an earlier release, to upgrade from. Without it, the same files get a lower version."""
+
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+import sandbox
+from common import PROGRAMS, ROOT, run, succeeds, until
+
+HOSTS = {name: f"10.32.0.{number}" for number, name in enumerate(["one", "h1", "h2", "h3"], 1)}
+CONTENT = secrets.token_hex(3_000_000)
+CURL = "curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD'"
+UNITS = "metaserver.service 'dataserver*' 'minfs-*'"
+
+
+def prepare(work):
+    sandbox.debian()
+    shared = work / "shared"
+    # Where the README's build puts the programs.
+    (work / "release").symlink_to(PROGRAMS)
+    environment = {"PATH": os.environ["PATH"], "CARGO_TARGET_DIR": work}
+    begun = time.monotonic()
+    run(ROOT / "scripts/package.sh", "--quick", shared, env=environment)
+    [package] = shared.iterdir()
+    print(f"{package.name}: {package.stat().st_size / 2**20:.0f} MiB, made in {time.monotonic() - begun:.0f} s")
+    package.rename(shared / "new.deb")
+    run("dpkg-deb", "--raw-extract", shared / "new.deb", work / "lower")
+    run("sed", "-i", "/^Version:/s/$/~lower/", work / "lower/DEBIAN/control")
+    run("dpkg-deb", "-Znone", "--build", work / "lower", shared / "lower.deb")
+    shutil.copy(os.environ.get("MINFS_OLD_PACKAGE", shared / "lower.deb"), shared / "old.deb")
+    (shared / "file").write_text(CONTENT)
+    run("chmod", "-R", "a+rX", shared)
+
+
+class Host:
+    """A machine in the test's network. Called with a script, it runs that there."""
+
+    def __init__(self, work, name):
+        self.name = name
+        self.root = work / name / "root"
+        for part in ["root", "upper", "work"]:
+            (work / name / part).mkdir(mode=0o755, parents=True)
+        layers = f"lowerdir={sandbox.debian()},upperdir={work / name}/upper,workdir={work / name}/work"
+        run("mount", "-t", "overlay", "-o", layers, "overlay", self.root)
+        (self.root / "etc/hostname").write_text(f"{name}\n")
+        # Debian's installer gives a machine's own name this address.
+        names = HOSTS | {"localhost": "127.0.0.1", name: "127.0.1.1"}
+        (self.root / "etc/hosts").write_text("".join(f"{ip} {host}\n" for host, ip in names.items()))
+        (self.root / "etc/resolv.conf").write_text("")
+        run("ip", "netns", "add", name)
+        run("ip", "link", "add", name, "up", "master", "switch", "type", "veth", "peer", "name", "eth0", "netns", name)
+        run("ip", "-netns", name, "address", "add", f"{HOSTS[name]}/24", "dev", "eth0")
+        for device in ["lo", "eth0"]:
+            run("ip", "-netns", name, "link", "set", device, "up")
+        self.options = [f"--directory={self.root}", f"--machine={name}", f"--network-namespace-path=/run/netns/{name}"]
+        self.options += [f"--bind={work}/shared:/shared", "--bind=/dev/fuse"]
+        for disk in ["disk1", "disk2"]:
+            (work / name / disk).mkdir(mode=0o755)
+            self.options.append(f"--bind={work / name / disk}:/mnt/{disk}")
+        self.boot()
+        self("useradd --create-home anna")
+
+    def boot(self):
+        cgroup = Path("/sys/fs/cgroup") / f"{self.name}-{secrets.token_hex(4)}"
+        cgroup.mkdir()
+        alone = ["--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off", "--timezone=off", "--console=passive"]
+        command = ["systemd-nspawn", "--quiet", "--boot", *alone, *self.options]
+        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, preexec_fn=lambda: sandbox.join(cgroup))
+
+        def first_process():
+            assert self.process.poll() is None, "systemd-nspawn has ended"
+            processes = cgroup / "payload/init.scope/cgroup.procs"
+            return processes.exists() and processes.read_text().split()
+
+        self.pid = until(f"systemd runs on {self.name}", first_process)[0]
+        until(f"{self.name} has booted", lambda: self("systemctl is-system-running", code=None).strip() in ("running", "degraded"))
+
+    def power_off(self):
+        os.kill(int(self.pid), signal.SIGRTMIN + 4)
+        self.process.wait(timeout=120)
+
+    def command(self, script, user):
+        environment = ["PATH=/usr/sbin:/usr/bin", "LANG=C.UTF-8", f"HOME={'/root' if user == 'root' else f'/home/{user}'}"]
+        account = ["setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "env", "-i", *environment]
+        return ["nsenter", f"--target={self.pid}", "--all", *account, "bash", "-eo", "pipefail", "-c", f"cd; {script}"]
+
+    def __call__(self, script, user="root", **options):
+        return run(*self.command(script, user), **options)
+
+    def until(self, script, user="root"):
+        until(f"on {self.name}: {script}", lambda: succeeds(*self.command(script, user)))
+
+    def install(self, package):
+        self(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -o Dpkg::Options::=--force-confold /shared/{package}.deb")
+
+    def running(self):
+        """The units of MinFS that run, each with its process."""
+        listed = self(f"systemctl list-units --plain --no-legend --state=running {UNITS}")
+        units = [line.split()[0] for line in listed.splitlines()]
+        return {unit.removesuffix(".service"): self(f"systemctl show --value -p MainPID '{unit}'").strip() for unit in units}
+
+    def upgrade(self):
+        before = self.running()
+        self.install("new")
+        after = self.running()
+        assert before and before.keys() == after.keys(), (before, after)
+        for unit in before:
+            assert (before[unit] == after[unit]) == unit.startswith("minfs-mount@"), (unit, before, after)
+
+    def purge(self, *places):
+        """Removes the package and then purges it. No file in these places may change or go."""
+        self("apt-get remove -y minfs; test -e /etc/minfs/config.yaml; test ! -e /usr/bin/minfs")
+        assert not self.running()
+        self("! grep minfs /proc/mounts | grep fuse")
+        sums = f"find {' '.join(places)} -type f -exec md5sum {{}} + | sort"
+        before = self(sums)
+        self("apt-get purge -y minfs; id minfs")
+        assert before and self(sums) == before
+        names = "-name '*minfs*' -o -name '*metaserver*' -o -name '*dataserver*'"
+        assert self(f"find /usr /var/log /etc/systemd/system/*.wants {names}; find /etc/minfs -name config.yaml || true") == ""
+
+
+def as_a_user(host, script):
+    """Runs the script beside a `minfs server` of anna's own."""
+    host("systemd-run --unit=annas --uid=anna --collect minfs server --data /home/anna/data")
+    # An earlier release has no `minfs ready`.
+    host.until("curl -fs localhost:12000/ready")
+    host(script, user="anna")
+    host("systemctl stop annas")
+
+
+def manuals_and_completions(host):
+    for page, word in [("minfs", "put"), ("minfs-put", "REMOTE"), ("metaserver", "--node-id"), ("dataserver", "--advertise")]:
+        assert word in host(f"man {page}", user="anna"), page
+    for line, wanted in [("minfs sna", "snapshot"), ("metaserver --node", "--node-id"), ("dataserver --adv", "--advertise")]:
+        program, word = line.split()
+        bash = f"""set +e; . /usr/share/bash-completion/bash_completion; _completion_loader {program}
+            COMP_WORDS=({line}) COMP_CWORD=1 COMP_LINE='{line}' COMP_POINT={len(line)}
+            "$(complete -p {program} | sed 's/.*-F \\([^ ]*\\).*/\\1/')" {program} {word} {program}; echo "${{COMPREPLY[@]}}" """
+        assert wanted in host(bash, user="anna").split(), line
+        assert wanted in host(f"fish -c 'complete -C \"{line}\"'", user="anna").split(), line
+        zsh = f"autoload compinit; compinit -D; autoload +X $_comps[{program}] && functions $_comps[{program}]"
+        assert wanted in host(f"zsh -c '{zsh}'", user="anna"), line
+
+
+def one_machine(host):
+    host.install("old")
+    assert not host.running()
+    as_a_user(host, "minfs put /shared/file /file")
+
+    # A cluster of one, as docs/guides/deploy.md makes it.
+    settings = "raft: { peers: [{ id: one, raft_addr: 'one:10090', grpc_addr: 'one:9090' }] }\netcd: { endpoints: [] }\n"
+    host("cat >/etc/minfs/config.yaml", input=settings + "cluster: { default_replication: 1 }\n")
+    host("""install -d -o minfs -m 700 /var/lib/minfs/metaserver /var/log/minfs
+        systemd-run --unit=first --uid=minfs metaserver --config /etc/minfs/config.yaml --node-id one \
+            --data-dir /var/lib/minfs/metaserver --bootstrap""")
+    host.until("minfs ls /")
+    host("""systemctl stop first
+        mkdir /etc/systemd/system/dataserver.service.d
+        printf '[Service]\\nEnvironment=METASERVERS=one:9090\\n' >/etc/systemd/system/dataserver.service.d/override.conf
+        systemctl enable --now metaserver dataserver""")
+    host.until("curl -fs localhost:11001/ready")
+    host("minfs put /shared/file /file", user="anna")
+    host.upgrade()
+    host.until("minfs ready 11001")
+    host("minfs get /file copy; cmp copy /shared/file", user="anna")
+    host("systemctl stop metaserver dataserver")
+    as_a_user(host, "minfs get /file own; cmp own /shared/file")
+
+    assert host("dpkg --verify minfs").split() == ["??5??????", "c", "/etc/minfs/config.yaml"]
+    units = [unit.name.replace("@", "@mnt-disk1") for unit in (ROOT / "ops").glob("*.service")]
+    assert host(f"systemd-analyze verify {' '.join(units)} 2>&1") == ""
+    manuals_and_completions(host)
+
+    secret = secrets.token_hex(16)
+    host("umask 077; cat >/etc/minfs/server.env", input=f"MINFS_ACCESS_KEY=anna\nMINFS_SECRET_KEY={secret}\nMINFS_BUCKETS=photos\n")
+    host("systemctl enable --now minfs-server")
+    host.until("minfs ready")
+    host(f"{CURL} --user anna:{secret} -T /shared/file localhost:9000/photos/a", user="anna")
+    # Inside its sandbox it can still tell root from other accounts.
+    host("minfs cat /photos/a | cmp - /shared/file")
+    assert "token" in host("! minfs cat /photos/a 2>&1", user="anna")
+    host.purge("/var/lib/minfs", "/home/anna/data", "/etc/minfs/server.env")
+
+    host.install("lower")
+    host("systemctl start minfs-server")
+    host.upgrade()
+    host.until("minfs ready")
+    host(f"{CURL} --user anna:{secret} localhost:9000/photos/a | cmp - /shared/file", user="anna")
+
+
+def cluster(hosts):
+    first = hosts[0]
+    for host in hosts:
+        host.install("lower")
+    first(f"minfs init-cluster {' '.join(host.name for host in hosts)} --disk /mnt/disk1 --disk /mnt/disk2", user="anna")
+    for host in hosts:
+        run("cp", "-r", first.root / "home/anna/minfs-cluster" / host.name, host.root / "root")
+        host(f"{host.name}/install.sh")
+
+    def serves():
+        for host in hosts:
+            host.until("for port in 12090 11001 11002 12000; do minfs ready $port; done")
+            assert host.running().keys() >= {"metaserver", "dataserver@mnt-disk1", "dataserver@mnt-disk2", "minfs-s3"}
+
+    serves()
+    minfs = "minfs --profile minfs-cluster/admin/profile.yaml"
+    first(f"{minfs} mkdir /photos; {minfs} put /shared/file /photos/a", user="anna")
+    first("! minfs --server h1:9090 --timeout 3s ls /", user="anna")
+    key = ":".join(first(f"{minfs} user key admin", user="anna").split())
+    s3 = f"{CURL} --cacert /etc/minfs/ca.pem --user '{key}'"
+    hosts[1](f"{s3} -T /shared/file https://h3:9000/photos/b; {s3} https://h1:9000/photos/a | cmp - /shared/file", user="anna")
+
+    first("""cp -r ~anna/minfs-cluster/admin /root/admin
+        mkdir /etc/systemd/system/minfs-mount@mnt-data.service.d
+        printf '[Service]\\nEnvironment=MINFS_SERVER=h1:9090,h2:9090,h3:9090 MINFS_SECURITY_DIR=/root/admin\\n' \
+            >/etc/systemd/system/minfs-mount@mnt-data.service.d/override.conf
+        systemctl enable --now minfs-mount@mnt-data
+        cmp /mnt/data/photos/a /shared/file; cp /shared/file /mnt/data/photos/c""")
+
+    for host in hosts:
+        host.upgrade()
+        serves()
+    hosts[-1].power_off()
+    hosts[-1].boot()
+    serves()
+    for name in "abc":
+        first(f"{minfs} cat /photos/{name} | cmp - /shared/file", user="anna")
+    first("cmp /mnt/data/photos/a /shared/file")
+    first.purge("/var/lib/minfs", "/mnt/disk1", "/mnt/disk2", "/etc/minfs/security")
+
+
+def test(work):
+    run("ip", "link", "add", "switch", "up", "type", "bridge")
+    hosts = []
+    try:
+        hosts.append(Host(work, "one"))
+        one_machine(hosts[0])
+        hosts.pop().power_off()
+        print("one machine: installed, upgraded, purged")
+        hosts += [Host(work, name) for name in ["h1", "h2", "h3"]]
+        cluster(hosts)
+        print("a secured cluster: installed, upgraded, purged")
+    except BaseException:
+        for host in hosts:
+            print(host("journalctl --lines=40 -u metaserver -u 'dataserver*' -u 'minfs-*' -u annas", code=None))
+        raise
+
+
+sandbox.main("package", prepare, test)
