@@ -13,6 +13,8 @@ services:
     ports: ["${MINFS_PUBLISH:-127.0.0.1:9000}:9000"]
     volumes: [data:/data]
     restart: unless-stopped
+    # Podman 4.3 kills at once without it.
+    stop_grace_period: 15s
     read_only: true
     cap_drop: [ALL]
     security_opt: [no-new-privileges]

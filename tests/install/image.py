@@ -238,7 +238,6 @@ def compose_files(work):
         compose.up()
         assert has("photos/a")
         if file == "cluster.yaml":
-            print(end=compose("exec", "-T", "s3", "minfs", "cluster"))
             compose("stop", "m1", "ds1")
             put("photos/b")
             assert has("photos/a") and has("photos/b")
