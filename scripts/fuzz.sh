@@ -8,11 +8,10 @@
 # fails is saved in fuzz/artifacts/. Copy it to fuzz/seeds/ when the cause is fixed: then `cargo test` always tries it. The
 # script works with stable Rust. It compiles the crates with targets with coverage, and takes the others from the tests' build.
 # An input fails if it panics, runs for 20 seconds, or allocates more than 64 MiB at once.
-# With --asan, cargo-fuzz compiles everything with nightly Rust and the address sanitizer, which takes minutes.
+# With --asan, it compiles everything with nightly Rust and the address sanitizer, which takes minutes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-CARGO_FUZZ=0.13.2
 # Each target has a directory of seeds.
 ALL=(fuzz/seeds/*)
 ALL=("${ALL[@]##*/}")
@@ -52,12 +51,14 @@ done
 scripts/setup.sh build
 if [[ -n "$asan" ]]; then
     rustup run nightly rustc --version >/dev/null || { echo "fuzz.sh: --asan needs nightly Rust" >&2; exit 1; }
-    cargo fuzz --version >/dev/null 2>&1 || cargo install --locked "cargo-fuzz@$CARGO_FUZZ"
-    (cd fuzz && cargo +nightly fuzz build)
-    programs=fuzz/target/$(rustc -vV | sed -n 's/^host: //p')/release
+    host=$(rustc -vV | sed -n 's/^host: //p')
+    # With --target, build scripts get no sanitizer.
+    (cd fuzz && RUSTC_WRAPPER=$PWD/rustc-with-coverage RUSTFLAGS="-Zsanitizer=address -Cdebug-assertions" CARGO_TARGET_DIR=$PWD/target \
+        cargo +nightly build --locked --release --example fuzz --target "$host")
+    programs=fuzz/target/$host/release/examples
 else
-    (cd fuzz && RUSTC_WRAPPER=$PWD/rustc-with-coverage CARGO_TARGET_DIR=$PWD/../target cargo build --locked)
-    programs=target/debug
+    (cd fuzz && RUSTC_WRAPPER=$PWD/rustc-with-coverage CARGO_TARGET_DIR=$PWD/../target cargo build --locked --example fuzz)
+    programs=target/debug/examples
 fi
 
 failed=()
