@@ -1,8 +1,9 @@
 # The configuration of a MetaServer. All nodes of a cluster share this file.
 #
 # It shows the default values. Only raft.peers is required. Write durations as 500ms, 1s or 2m, and sizes as a
-# number of bytes or as 4MiB, 64GiB or 16TiB. An unknown key or an impossible value stops the start; the message
-# names the key. A relative path starts at the working directory, and "${config_dir}/…" at the directory of this file.
+# number of bytes or as 4M, 64GiB or 1.5TB. An unknown key or an impossible value stops the start; the message
+# names the key. A relative path starts at the working directory, "~/…" at the home directory, and "${config_dir}/…" at the
+# directory of this file. `metaserver --check-config` prints the settings in effect.
 
 # Requests of clients and DataServers.
 server:

@@ -4,14 +4,15 @@
 //! problems at once, each with the full dotted name of its key. [`Config::for_node`] adds the command line, and
 //! derives the node's name, listen addresses and data directory. `metaserver` calls both at start.
 //!
-//! Durations are written `500ms`, `1s`, `2m`. Numbers of bytes are whole numbers, or numbers with the unit `KiB`,
-//! `MiB`, `GiB` or `TiB`. Relative paths start at the working directory; `${config_dir}/…` starts at the file's.
+//! Sizes, durations and addresses have the forms of [`minfs_daemon::values`] and [`minfs_daemon::addresses`].
+//! Relative paths start at the working directory; `${config_dir}/…` starts at the file's.
 //!
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
 
 pub mod arguments;
 mod paths;
 mod read;
+mod show;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -34,6 +35,9 @@ use crate::domain::command::MAX_REPLICAS;
 pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
 use read::section;
 use values::*;
+
+/// A setting that is shown with a unit.
+type Bytes = u64;
 
 /// All settings of a MetaServer, validated.
 #[derive(Clone, Debug, PartialEq)]
@@ -88,15 +92,15 @@ section! {
         /// `dir` (old name `badger_dir`): the data directory. [`NodeSettings::data_dir`] is the one to use.
         dir: PathBuf = "./metadb".into(), path;
         /// `map_size`, bytes: the maximum size of the state. Reserves neither memory nor disk.
-        map_size: u64 = TIB, map_size;
+        map_size: Bytes = TIB, map_size;
         /// `min_free_space`, bytes: the node refuses writes when less than this and the size of a snapshot is free. 0
         /// turns the check off.
-        min_free_space: u64 = 512 * MIB, bytes(0..=1 << 47);
+        min_free_space: Bytes = 512 * MIB, bytes(0..=1 << 47);
         /// `verify_at_start`: whether to verify the state and the newest snapshot before the node serves requests.
         verify_at_start: bool = true, boolean;
         /// `verify_first_up_to`, bytes: a larger state that was closed cleanly is verified while the node serves
         /// requests.
-        verify_first_up_to: u64 = 256 * MIB, bytes(0..=1 << 47);
+        verify_first_up_to: Bytes = 256 * MIB, bytes(0..=1 << 47);
         /// `compare_interval`: how often this node compares its state hash with its peers.
         compare_interval: Duration = seconds(10), duration;
     }
@@ -115,7 +119,7 @@ section! {
         /// least `heartbeat_timeout`.
         permanent_down_threshold: Duration = seconds(60), duration;
         /// `max_file_size`, bytes: the maximum size of a file.
-        max_file_size: u64 = 16 * TIB, bytes(1..=i64::MAX as u64);
+        max_file_size: Bytes = 16 * TIB, bytes(1..=i64::MAX as u64);
     }
 }
 
@@ -159,13 +163,13 @@ section! {
         /// `gc_interval`: the time between two passes of garbage collection.
         gc_interval: Duration = seconds(60), duration;
         /// `block_size`, bytes. The SDK always uses blocks of 4 MiB.
-        block_size: u64 = 4 * MIB, bytes(1..=GIB);
+        block_size: Bytes = 4 * MIB, bytes(1..=GIB);
         /// `max_concurrent_repairs`: the most concurrent copies of full blocks. More copies of smaller blocks are
         /// allowed, up to the same number of bytes.
         max_concurrent_repairs: usize = 100, number(1..=1 << 20);
         /// `balance_rate`, bytes per second: how fast each DataServer sends and receives replicas that move to less full
         /// DataServers or to other failure domains. 0: none moves.
-        balance_rate: u64 = 16 * MIB, bytes(0..=1 << 47);
+        balance_rate: Bytes = 16 * MIB, rate;
         /// `write_lease`: a write without any progress for this long is abandoned.
         write_lease: Duration = seconds(3600), duration;
         /// `orphan_grace`: how long an orphan is kept before it becomes garbage. Longer than `write_lease`.
@@ -228,7 +232,7 @@ section! {
         /// missing: none.
         record: Option<PathBuf> = None, path_or_none;
         /// `record_keep`: the size of the record's ten files together. 0: there is one file without a limit.
-        record_keep: u64 = minfs_daemon::record::KEEP, bytes(0..=1 << 50);
+        record_keep: Bytes = minfs_daemon::record::KEEP, bytes(0..=1 << 50);
     }
 }
 
@@ -452,7 +456,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read, is not YAML, or has invalid keys or values.
     pub fn load(path: &Path) -> Result<Loaded, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        let text = minfs_proto::text_file::read(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;

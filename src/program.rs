@@ -28,11 +28,13 @@ pub fn main() -> ExitCode {
         node,
         bootstrap,
         bootstrap_with_peers,
+        check_config,
         command,
     } = Arguments::parse();
     minfs_daemon::private::set_umask();
     let system = actix_rt::System::new();
     let done = match command {
+        None if check_config => return print_settings(node),
         None => {
             let settings = match settings(node).and_then(start_logging) {
                 Ok(settings) => settings,
@@ -42,7 +44,10 @@ pub fn main() -> ExitCode {
                 }
             };
             let bootstrap = bootstrap || bootstrap_with_peers && settings.config.raft.peers.len() > 1;
-            return system.block_on(serve(settings, bootstrap));
+            let exit = system.block_on(serve(settings, bootstrap));
+            // The node has closed its files. To drop the runtime would wait for lookups of host names, which may hang.
+            std::mem::forget(system);
+            return exit;
         }
         Some(Command::Recover {
             data_dir,
@@ -105,6 +110,22 @@ fn settings_for(command: &str, arguments: NodeArguments) -> Option<NodeSettings>
         eprintln!("metaserver {command}: warning: {warning}");
     }
     Some(settings)
+}
+
+/// `--check-config`. It writes no file.
+fn print_settings(arguments: NodeArguments) -> ExitCode {
+    let Some(settings) = settings_for("--check-config", arguments) else {
+        return ExitCode::from(2);
+    };
+    // A closed pipe is not an error here.
+    let _ = writeln!(io::stdout(), "{settings}");
+    match Tls::open(&settings.security()) {
+        Ok(_) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("metaserver --check-config: {error} (security.dir)");
+            ExitCode::from(2)
+        }
+    }
 }
 
 fn start_logging(

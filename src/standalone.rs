@@ -23,8 +23,7 @@ use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
 use minfs_daemon::{monitoring, private};
 use minfs_dataserver::DataServer;
-use minfs_s3::keys::VARIABLES;
-use minfs_s3::{ClusterKeys, OneKey};
+use minfs_s3::ClusterKeys;
 use minfs_security::accounts::Owner;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -118,8 +117,8 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
 
 /// Checks the data directory, reads its settings, and starts the log. Makes nothing in a directory that lacks a part.
 fn open(dir: &Directory) -> Result<(NodeSettings, Credentials)> {
-    let environment = VARIABLES.map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
-    dir.check_parts(environment.iter().all(Option::is_none))?;
+    let environment = Credentials::from_environment()?;
+    dir.check_parts(environment.is_none())?;
     let reserve = Reserve::of(&dir.path);
     reserve.make_room()?;
     let (mut settings, warnings) = dir.settings()?;
@@ -152,7 +151,7 @@ async fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     // The second one to start must not touch the settings.
-    let dir = Directory::lock(&arguments.data)?;
+    let dir = Directory::lock(&arguments.data()?)?;
     let (settings, credentials) = open(&dir)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
@@ -180,8 +179,9 @@ async fn serve(
     let store = data_server.store().clone();
     let is_full = servers.check_disk(&store, false).await?;
 
-    let key = OneKey::new(&credentials.access_key, &credentials.secret_key, ADMIN);
-    let keys = Arc::new(ClusterKeys::new(&client, Some(key)));
+    let made = minfs_s3::make_buckets(&client, "/", &arguments.buckets()).await;
+    made.map_err(|error| format!("a bucket cannot be made: {error} (--bucket)"))?;
+    let keys = Arc::new(ClusterKeys::new(&client, None).and(credentials.keys(ADMIN)));
     let mut s3_settings = minfs_s3::Settings::default();
     s3_settings.domains.extend_from_slice(&arguments.domain);
     let (stop_gateway, stopped) = oneshot::channel::<()>();

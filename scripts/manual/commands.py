@@ -9,7 +9,7 @@ from .pages import Problem, prose, table
 
 PROGRAMS = ["minfs", "metaserver", "dataserver"]
 # Commands that `--help` does not list.
-HIDDEN = {"minfs": ["mirror", "diff"]}
+HIDDEN = {"minfs": ["mirror", "diff", "man-pages"]}
 
 # The name of a command, argument or option, and its text.
 Entry = tuple[str, str]
@@ -41,6 +41,12 @@ def _parse(text: str) -> Help:
     about, _, rest = text.partition("Usage: ")
     usage, _, rest = rest.partition("\n\n")
     sections: dict[str, list[Entry]] = {}
+    # `minfs` has groups of commands, two in a line.
+    if not re.match("Commands:|Arguments:|Options:", rest):
+        groups, options_begin, rest = rest.partition("Options:\n")
+        rest = options_begin + rest
+        cells = [cell for line in groups.splitlines() if line.startswith(" ") for cell in (line[:42], line[42:])]
+        sections["Commands"] = [(name, text.strip()) for name, _, text in (cell.strip().partition(" ") for cell in cells)]
     while section := re.match(r"(Commands|Arguments|Options):\n((?: .*\n|\n)*)", rest):
         sections[section[1]] = _entries(section[2])
         rest = rest[section.end() :]

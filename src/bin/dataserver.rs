@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 use minfs_dataserver::block_store::BlockStore;
@@ -38,7 +39,12 @@ fn main() -> ExitCode {
         .enable_all()
         .build();
     match runtime {
-        Ok(runtime) => runtime.block_on(serve(settings)),
+        Ok(runtime) => {
+            let exit = runtime.block_on(serve(settings));
+            // The lookup of a host name may hang for much longer.
+            runtime.shutdown_timeout(Duration::from_secs(2));
+            exit
+        }
         Err(error) => {
             log::error!("cannot start threads: {error}");
             ExitCode::FAILURE

@@ -2,10 +2,18 @@
 
 use std::process::ExitCode;
 
+use clap::CommandFactory;
+
 /// As in the other servers, for `minfs server`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    minfs_cli::main(minfs::standalone::run)
+    let servers = || {
+        vec![
+            minfs::config::arguments::Arguments::command(),
+            minfs_dataserver::Arguments::command(),
+        ]
+    };
+    minfs_cli::main_beside(minfs::standalone::run, servers)
 }

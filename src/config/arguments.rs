@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use minfs_daemon::values::{accept_home, accept_homes};
 use minfs_security::settings as security;
 
 /// The metadata server of MinFS.
@@ -11,7 +12,9 @@ use minfs_security::settings as security;
     name = "metaserver",
     version,
     about = "MinFS's metadata server, replicated through Raft",
-    args_conflicts_with_subcommands = true
+    args_conflicts_with_subcommands = true,
+    mut_args = accept_home,
+    mut_subcommands = accept_homes
 )]
 pub struct Arguments {
     /// Which node this is.
@@ -23,6 +26,9 @@ pub struct Arguments {
     /// Like --bootstrap, but only if raft.peers lists other nodes, too; for systemd units
     #[arg(long)]
     pub bootstrap_with_peers: bool,
+    /// Only check the configuration and the certificate, and print the settings in effect; the exit code is 2 if they are wrong
+    #[arg(long)]
+    pub check_config: bool,
     /// `None`: it serves.
     #[command(subcommand)]
     pub command: Option<Command>,

@@ -2,21 +2,21 @@
 //!
 //! This code does not use a derived `Deserialize`, for two reasons. First, it reports all mistakes at once, each with
 //! its full dotted name, and for an unknown key the name that was probably meant; serde stops at the first mistake.
-//! Second, the crate's deserializer converts types silently: `"9"`, `true` and `8.6` all become whole numbers.
+//! Second, the crate's deserializer converts types silently: `true` and `8.6` become whole numbers.
 //!
 //! Each known key is removed from its table when it is read. The keys that are left at the end are unknown.
 
 use std::any::Any;
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use config::{File, FileFormat, Value, ValueKind};
 use ipnet::IpNet;
+use minfs_daemon::addresses::{META_SERVER, RAFT};
 use minfs_daemon::values::months_warning;
 use minfs_security::old_clients::parse_network;
 
-use super::values::{display, node_id, peer_addr, read_mode, text};
+use super::values::{display, node_id, path, peer_addr, read_mode, text};
 use super::{
     Backup, Cluster, Config, Database, Etcd, History, Loaded, Logging, Monitoring, Peer, Problem, Raft,
     ReadMode, Scheduler, Security, Server,
@@ -53,6 +53,15 @@ macro_rules! section {
                 )*
                 section.finish(diagnostics);
                 Self { $($key,)* }
+            }
+
+            /// Adds the section to the text of a file.
+            fn show(&self, text: &mut String) {
+                text.push_str(concat!($name, ":\n"));
+                $(
+                    let key = $crate::config::read::key_name!($key $($name_in_file)?);
+                    show::setting(text, key, &self.$key, stringify!($type) == "Bytes");
+                )*
             }
         }
     };
@@ -166,9 +175,7 @@ fn root(table: Table, diagnostics: &mut Diagnostics) -> Config {
 /// Reads `database`. Accepts `badger_dir`, the old name of `dir`.
 fn database(mut section: Section, diagnostics: &mut Diagnostics) -> Database {
     let has_dir = section.table.contains_key("dir");
-    let old = section.value("badger_dir", None, diagnostics, |value| {
-        text(value).map(|dir| Some(PathBuf::from(dir)))
-    });
+    let old = section.value("badger_dir", None, diagnostics, |value| path(value).map(Some));
     let mut database = Database::read(section, diagnostics);
     match old {
         Some(old) if !has_dir => database.dir = old,
@@ -379,8 +386,8 @@ fn peer(
         diagnostics.ok(section.full_name(key), value)
     };
     let id = field("id", node_id, ids);
-    let raft_addr = field("raft_addr", peer_addr, addresses);
-    let grpc_addr = field("grpc_addr", peer_addr, addresses);
+    let raft_addr = field("raft_addr", |value| peer_addr(value, RAFT), addresses);
+    let grpc_addr = field("grpc_addr", |value| peer_addr(value, META_SERVER), addresses);
     section.finish(diagnostics);
     Some(Peer {
         id: id?,

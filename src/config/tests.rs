@@ -375,8 +375,8 @@ fn invalid_values_are_refused_with_the_key() {
         ),
         (
             "server.grpc_port",
-            "\"9090\"",
-            "server.grpc_port: must be a whole number, is `9090`",
+            "\"90.9\"",
+            "server.grpc_port: must be a whole number, is `90.9`",
         ),
         (
             "cluster.default_replication",
@@ -405,8 +405,8 @@ fn invalid_values_are_refused_with_the_key() {
         ),
         (
             "scheduler.mass_delete_share",
-            "\"0.2\"",
-            "must be a number such as 0.2, is `0.2`",
+            "\"0,2\"",
+            "must be a number such as 0.2, is `0,2`",
         ),
         (
             "history.min_free",
@@ -421,7 +421,7 @@ fn invalid_values_are_refused_with_the_key() {
         (
             "scheduler.block_size",
             "99999999TiB",
-            "must be a number of bytes such as 4194304 or 4MiB",
+            "`99999999TiB` is too large",
         ),
         (
             "database.map_size",
@@ -464,8 +464,8 @@ fn invalid_values_are_refused_with_the_key() {
         ),
         (
             "etcd.endpoints",
-            "[h]",
-            "etcd.endpoints[0]: must be host:port, is `h`",
+            "[h:x]",
+            "etcd.endpoints[0]: not an address such as host:port: `h:x`",
         ),
         (
             "security.tls",
@@ -484,6 +484,85 @@ fn invalid_values_are_refused_with_the_key() {
     ] {
         let refusal = refusal(key, bad);
         assert!(refusal.contains(said), "{refusal}");
+    }
+}
+
+#[test]
+fn values_have_the_forms_that_people_and_templates_write() {
+    let home = std::env::home_dir().unwrap().display().to_string();
+    for (key, typed, meant) in [
+        ("server.grpc_port", "'9091'", "9091"),
+        ("server.grpc_threads", "'2'", "2"),
+        ("monitoring.port", "'0'", "0"),
+        ("history.min_free", "'0.25'", "0.25"),
+        ("history.keep", "7D", "168h"),
+        ("history.keep", "0d", "0"),
+        ("database.verify_at_start", "'false'", "false"),
+        ("database.verify_at_start", "No", "false"),
+        ("database.min_free_space", "1.5g", "1610612736"),
+        ("database.min_free_space", "10 GB", "10000000000"),
+        ("scheduler.balance_rate", "1M/s", "1048576"),
+        ("security.tls", "Required", "required"),
+        (
+            "etcd.endpoints",
+            "[e, 2380, 'https://e:1/']",
+            "['e:2379', 'localhost:2380', 'https://e:1']",
+        ),
+        ("database.dir", "~/minfs-data", &format!("{home}/minfs-data")),
+        ("backup.to", "~/minfs-backups", &format!("{home}/minfs-backups")),
+        (
+            "raft.peers",
+            "[{ id: a, raft_addr: h, grpc_addr: 'http://h/' }, { id: b, raft_addr: 1, grpc_addr: ':2' }]",
+            "[{ id: a, raft_addr: 'h:10090', grpc_addr: 'h:9090' }, { id: b, raft_addr: 'localhost:1', grpc_addr: 'localhost:2' }]",
+        ),
+    ] {
+        assert_eq!(set(key, typed), set(key, meant), "{key}: {typed}");
+    }
+}
+
+#[test]
+fn a_file_is_read_as_editors_save_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = |bytes: &[u8]| {
+        std::fs::write(dir.path().join("c"), bytes).unwrap();
+        Config::load(&dir.path().join("c")).map(|loaded| loaded.config)
+    };
+    let text = format!("\u{feff}# Größe\n{}", with("database.dir", "/größe"));
+    let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+    let lines = |end| text.replace('\n', end).into_bytes();
+    for saved in [
+        lines("\n"),
+        lines("\r\n"),
+        lines("\r"),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
+    ] {
+        assert_eq!(load(&saved).unwrap(), set("database.dir", "/größe"));
+    }
+    let latin1: Vec<u8> = text.chars().skip(1).map(|c| c as u8).collect();
+    let said = load(&latin1).unwrap_err().to_string();
+    assert!(
+        said.ends_with("database.dir: has a character in another encoding: save the file as UTF-8"),
+        "{said}"
+    );
+}
+
+#[test]
+fn the_settings_in_effect_are_a_file_with_the_same_meaning() {
+    let text = format!(
+        "{PEERS}server: {{ grpc_port: 2, grpc_threads: 3, request_timeout: 90500ms }}\nreads: lease\nhistory: {{ keep: 0, min_free: 1 }}\n\
+         logging: {{ file: '/a: #\"b', record_keep: 1GB }}\nsecurity: {{ legacy_networks: [10.1.0.0/16], legacy_user: '12' }}"
+    );
+    let config = parse(&text).unwrap().config;
+    let shown = config.clone().for_node(named("a")).unwrap().to_string();
+    assert_eq!(parse(&shown).unwrap().config, config, "{shown}");
+    for line in [
+        "  block_size: 4MiB",
+        "  snapshot_threshold: 8192",
+        "  request_timeout: 1m 30s 500ms",
+        "  port: \"auto\"",
+    ] {
+        assert!(shown.lines().any(|shown| shown == line), "{line}: {shown}");
     }
 }
 
@@ -507,22 +586,20 @@ fn every_entry_of_raft_peers_is_validated() {
         ["raft.peers[0].grpc_adr: unknown key; is `grpc_addr` meant?"]
     );
     for bad in [
-        "h",
         "h:",
-        ":1",
         "h:0",
         "h:65536",
         "h:+1",
         "::1:5",
         "[::1:5",
-        "http://h:1",
+        "http://h:1/path",
         "a b:1",
         "h:1:2",
     ] {
         let said = said(&format!("{{ id: a, raft_addr: \"h:1\", grpc_addr: \"{bad}\" }}"));
-        assert_eq!(
-            said,
-            [format!("raft.peers[0].grpc_addr: must be host:port, is `{bad}`")]
+        assert!(
+            said[0].starts_with("raft.peers[0].grpc_addr: ") && said[0].contains(bad),
+            "{said:?}"
         );
     }
     for nowhere in ["0.0.0.0:1", "[::]:1"] {

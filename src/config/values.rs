@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::{Value, ValueKind};
-use minfs_daemon::values::{KIB, MIB, parse_bytes, parse_duration, parse_id};
+use minfs_daemon::addresses::{self, Typed, parse_server};
+use minfs_daemon::values::{KIB, MIB, any_duration, parse_bytes, parse_duration, parse_id, parse_rate};
 use minfs_proto::address::HostPort;
+use minfs_proto::home;
 use minfs_security::Mode;
 
 use super::ReadMode;
@@ -28,14 +30,15 @@ pub(super) fn duration(value: &Value) -> Result<Duration, String> {
 pub(super) fn duration_or_zero(value: &Value) -> Result<Duration, String> {
     match &value.kind {
         ValueKind::I64(0) => Ok(Duration::ZERO),
-        ValueKind::String(text) if matches!(text.as_str(), "0" | "0s") => Ok(Duration::ZERO),
+        ValueKind::String(text) if any_duration(text) == Ok(Duration::ZERO) => Ok(Duration::ZERO),
         _ => duration(value),
     }
 }
 
 pub(super) fn boolean(value: &Value) -> Result<bool, String> {
-    match value.kind {
-        ValueKind::Boolean(value) => Ok(value),
+    match value.kind.to_string().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Ok(true),
+        "false" | "no" | "off" => Ok(false),
         _ => Err(format!("must be true or false, is {}", display(value))),
     }
 }
@@ -59,6 +62,14 @@ pub(super) fn bytes(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<u64
     }
 }
 
+/// Bytes per second.
+pub(super) fn rate(value: &Value) -> Result<u64, String> {
+    match &value.kind {
+        ValueKind::String(text) => check_range(parse_rate(text)?, &(0..=1 << 47)),
+        _ => bytes(0..=1 << 47)(value),
+    }
+}
+
 /// A size for LMDB's map.
 pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     let size = bytes(MIB..=1 << 47)(value)?;
@@ -68,8 +79,18 @@ pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     }
 }
 
+/// The value, with a number in quotes as a number. Templates and converters quote everything.
+fn unquoted(value: &Value) -> ValueKind {
+    let ValueKind::String(text) = &value.kind else {
+        return value.kind.clone();
+    };
+    let whole = text.trim().parse().map(ValueKind::I64).ok();
+    let number = whole.or_else(|| text.trim().parse().map(ValueKind::Float).ok());
+    number.unwrap_or_else(|| value.kind.clone())
+}
+
 fn integer(value: &Value) -> Result<u64, String> {
-    match value.kind {
+    match unquoted(value) {
         ValueKind::I64(number) => {
             u64::try_from(number).map_err(|_| format!("must not be negative, is {number}"))
         }
@@ -101,7 +122,7 @@ pub(super) fn fraction(value: &Value) -> Result<f64, String> {
 
 /// A number in a range, which the message describes in words.
 fn float(value: &Value, range: impl RangeBounds<f64>, words: &str) -> Result<f64, String> {
-    let number = match value.kind {
+    let number = match unquoted(value) {
         ValueKind::Float(number) => number,
         ValueKind::I64(number) => number as f64,
         _ => return Err(format!("must be a number such as 0.2, is {}", display(value))),
@@ -115,13 +136,17 @@ fn float(value: &Value, range: impl RangeBounds<f64>, words: &str) -> Result<f64
 pub(super) fn text(value: &Value) -> Result<String, String> {
     match &value.kind {
         ValueKind::String(text) if text.trim().is_empty() => Err("must not be empty".into()),
+        // It would name another directory than the one that was meant.
+        ValueKind::String(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
+            Err("has a character in another encoding: save the file as UTF-8".into())
+        }
         ValueKind::String(text) => Ok(text.clone()),
         _ => Err(format!("must be text, is {}", display(value))),
     }
 }
 
 pub(super) fn path(value: &Value) -> Result<PathBuf, String> {
-    text(value).map(PathBuf::from)
+    text(value).map(home::expand)
 }
 
 /// A path. Empty or null: `None`.
@@ -141,7 +166,7 @@ pub(super) fn backups_place(value: &Value) -> Result<Option<String>, String> {
         ValueKind::String(place) if place.contains("://") && !place.starts_with("s3://") => {
             Err(format!("must be a directory or s3://bucket/path, is {place}"))
         }
-        _ => text(value).map(Some),
+        _ => path(value).map(|place| Some(place.to_string_lossy().into_owned())),
     }
 }
 
@@ -159,7 +184,7 @@ pub(super) fn log_level(value: &Value) -> Result<String, String> {
 }
 
 pub(super) fn read_mode(value: &Value) -> Result<ReadMode, String> {
-    match text(value)?.as_str() {
+    match text(value)?.to_ascii_lowercase().as_str() {
         "linearizable" => Ok(ReadMode::Linearizable),
         "lease" => Ok(ReadMode::Lease),
         "local" => Ok(ReadMode::Local),
@@ -169,9 +194,9 @@ pub(super) fn read_mode(value: &Value) -> Result<ReadMode, String> {
 
 /// A number of threads, or `auto`.
 pub(super) fn threads(value: &Value) -> Result<Option<usize>, String> {
-    match &value.kind {
-        ValueKind::String(text) if text == "auto" => Ok(None),
-        ValueKind::I64(count @ 0..=64) => Ok(Some(*count as usize)),
+    match unquoted(value) {
+        ValueKind::String(text) if text.eq_ignore_ascii_case("auto") => Ok(None),
+        ValueKind::I64(count @ 0..=64) => Ok(Some(count as usize)),
         _ => Err(format!(
             "must be auto or a number from 0 to 64, is {}",
             display(value)
@@ -181,9 +206,9 @@ pub(super) fn threads(value: &Value) -> Result<Option<usize>, String> {
 
 /// A port, 0 for none, or `auto`.
 pub(super) fn port_or_auto(value: &Value) -> Result<Option<u16>, String> {
-    let port = match &value.kind {
-        ValueKind::String(text) if text == "auto" => return Ok(None),
-        ValueKind::I64(port) => u16::try_from(*port).ok(),
+    let port = match unquoted(value) {
+        ValueKind::String(text) if text.eq_ignore_ascii_case("auto") => return Ok(None),
+        ValueKind::I64(port) => u16::try_from(port).ok(),
         _ => None,
     };
     port.map(Some)
@@ -194,30 +219,35 @@ pub(super) fn node_id(value: &Value) -> Result<String, String> {
     parse_id(&text(value)?)
 }
 
-/// An address to which others connect.
-pub(super) fn peer_addr(value: &Value) -> Result<String, String> {
-    let addr = text(value)?;
-    let address = host_and_port(&addr)?;
-    match address.is_unspecified() {
-        true => Err(format!(
-            "`{addr}`: others reach this node here, so name a host and not {}",
-            address.host
-        )),
-        false => Ok(addr),
+/// An address. YAML reads a port alone as a number.
+fn address(value: &Value) -> Result<String, String> {
+    match value.kind {
+        ValueKind::I64(port) => Ok(port.to_string()),
+        _ => text(value),
     }
 }
 
-pub(super) fn endpoint(value: &Value) -> Result<String, String> {
-    let endpoint = text(value)?;
-    let address = endpoint
-        .strip_prefix("http://")
-        .or(endpoint.strip_prefix("https://"));
-    host_and_port(address.unwrap_or(&endpoint))?;
-    Ok(endpoint)
+/// An address to which others connect, as `host:port`.
+pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, String> {
+    let addr = parse_server(&address(value)?, default_port)?;
+    match HostPort::split(&addr).filter(HostPort::is_unspecified) {
+        Some(address) => Err(format!(
+            "`{addr}`: others reach this node here, so name a host and not {}",
+            address.host
+        )),
+        None => Ok(addr),
+    }
 }
 
-fn host_and_port(addr: &str) -> Result<HostPort<'_>, String> {
-    HostPort::parse(addr).map_err(|_| format!("must be host:port, is `{addr}`"))
+/// An address of etcd. Its library needs to see the scheme.
+pub(super) fn endpoint(value: &Value) -> Result<String, String> {
+    let typed = address(value)?;
+    let scheme = match Typed::parse(&typed)?.is_https {
+        true => "https://",
+        false if typed.starts_with("http://") => "http://",
+        false => "",
+    };
+    Ok(format!("{scheme}{}", parse_server(&typed, addresses::ETCD)?))
 }
 
 /// Describes a value for a message.

@@ -209,7 +209,7 @@ impl fmt::Display for Remains {
             write!(
                 f,
                 "; the last change is of {}",
-                time.format("%Y-%m-%d %H:%M:%S UTC")
+                minfs_daemon::times::in_message(time)
             )?;
         }
         let committed = self.committed.map_or(0, |committed| committed.index);

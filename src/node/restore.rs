@@ -245,7 +245,7 @@ impl fmt::Display for Restoration {
             log_index,
             ..
         } = &self.manifest;
-        let time = time.format("%Y-%m-%d %H:%M:%S UTC");
+        let time = minfs_daemon::times::in_message(*time);
         let (place, cluster) = (&self.place, self.cluster);
         writeln!(f, "{place}/{name} of cluster {cluster}")?;
         writeln!(

@@ -25,6 +25,7 @@ mod file_counts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod heartbeat;
+pub mod home;
 pub mod ids;
 pub mod limits;
 pub mod metadata;

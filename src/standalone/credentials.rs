@@ -8,58 +8,88 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable;
+use minfs_s3::OneKey;
+use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use rand::distr::{Alphanumeric, SampleString};
 
 const ACCESS_KEY: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
 
-/// An access key for S3.
+/// The access key that is shown at the start, and where it comes from.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Credentials {
-    pub(super) access_key: String,
-    pub(super) secret_key: String,
-    /// The file that has them. `None`: they are from the environment.
-    pub(super) file: Option<PathBuf>,
+    key: AccessKey,
+    origin: Origin,
+    /// The key in the directory, beside that of MinIO's variables. These may be set for another program.
+    second: Option<AccessKey>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Origin {
+    Variables([&'static str; 2]),
+    File(PathBuf),
 }
 
 impl Credentials {
-    /// The keys in the environment, or those in `dir`. If there are none, it makes new ones.
-    ///
-    /// # Errors
-    /// Only one of the two is in the environment, or the file cannot be read or written.
-    pub(super) fn of(environment: [Option<String>; 2], dir: &Path) -> io::Result<Credentials> {
-        match environment {
-            [Some(access_key), Some(secret_key)] => Ok(Credentials {
-                access_key,
-                secret_key,
-                file: None,
-            }),
-            [None, None] => read(&dir.join("credentials")),
-            [Some(_), None] | [None, Some(_)] => Err(io::Error::other(
-                "set both MINFS_ACCESS_KEY and MINFS_SECRET_KEY, or none of them",
-            )),
+    /// The key in the environment, if it has one.
+    pub(super) fn from_environment() -> Result<Option<Credentials>, String> {
+        let of = |names| {
+            let found = AccessKey::from_variables(names)?;
+            Ok::<_, String>(found.map(|key| Credentials {
+                key,
+                origin: Origin::Variables(names),
+                second: None,
+            }))
+        };
+        match of(VARIABLES)? {
+            None => Ok(of(MINIO_VARIABLES).unwrap_or_else(|why| {
+                super::say(&format!("warning: {why}"));
+                None
+            })),
+            own => Ok(own),
         }
     }
-}
 
-impl Credentials {
+    /// The key of the environment, or that in `dir`. If there is none, it makes one.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub(super) fn of(environment: Option<Credentials>, dir: &Path) -> io::Result<Credentials> {
+        let file = dir.join("credentials");
+        match environment {
+            Some(found) if found.origin == Origin::Variables(MINIO_VARIABLES) && file.exists() => {
+                Ok(Credentials {
+                    second: Some(read(&file)?),
+                    ..found
+                })
+            }
+            Some(found) => Ok(found),
+            None => Ok(Credentials {
+                key: read(&file)?,
+                origin: Origin::File(file),
+                second: None,
+            }),
+        }
+    }
+
+    /// The keys for the gateway. They have the rights of `user`.
+    pub(super) fn keys(&self, user: &str) -> impl Iterator<Item = OneKey> {
+        let keys = [&self.key].into_iter().chain(&self.second);
+        keys.map(move |key| OneKey::new(&key.id, &key.secret, user))
+    }
+
     /// What a new user tries first.
     pub(super) fn instructions(&self, endpoint: &str, meta_server: &str) -> String {
-        let Credentials {
-            access_key,
-            secret_key,
-            file,
-        } = self;
-        let (key, export) = match file {
-            Some(file) => (
-                format!("{access_key}, with the secret {secret_key}"),
+        let AccessKey { id, secret } = &self.key;
+        let (key, export) = match &self.origin {
+            Origin::File(file) => (
+                format!("{id}, with the secret {secret}"),
                 format!("AWS_SHARED_CREDENTIALS_FILE={}", quoted(file)),
             ),
             // The secret stays where it is.
-            None => (
-                format!("{access_key}, with the secret in MINFS_SECRET_KEY"),
-                "AWS_ACCESS_KEY_ID=\"$MINFS_ACCESS_KEY\" AWS_SECRET_ACCESS_KEY=\"$MINFS_SECRET_KEY\""
-                    .to_owned(),
+            Origin::Variables([id_in, secret_in]) => (
+                format!("{id}, with the secret in {secret_in}"),
+                format!("AWS_ACCESS_KEY_ID=\"${id_in}\" AWS_SECRET_ACCESS_KEY=\"${secret_in}\""),
             ),
         };
         format!(
@@ -86,22 +116,12 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }
 
-fn read(path: &Path) -> io::Result<Credentials> {
+fn read(path: &Path) -> io::Result<AccessKey> {
     let text = match minfs_proto::text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => create(path)?,
         text => text.map_err(|error| in_file(path, &error.to_string()))?,
     };
-    let value = |name| {
-        let values = text.lines().filter_map(|line| line.split_once('='));
-        let mut named = values.filter(|(key, _)| key.trim() == name);
-        let value = named.next().map(|(_, value)| value.trim().to_owned());
-        value.ok_or_else(|| in_file(path, &format!("{name} is missing")))
-    };
-    Ok(Credentials {
-        access_key: value(ACCESS_KEY)?,
-        secret_key: value(SECRET_KEY)?,
-        file: Some(path.to_owned()),
-    })
+    AccessKey::from_text(&text).map_err(|why| in_file(path, &why))
 }
 
 /// Writes a new key that only the owner of the file can read.
@@ -140,33 +160,35 @@ mod tests {
     #[test]
     fn new_keys_are_kept_and_private() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Credentials::of([None, None], dir.path()).unwrap();
-        assert_eq!((&*first.access_key, first.secret_key.len()), ("minfs", 40));
-        let mode = fs::metadata(first.file.as_ref().unwrap())
+        let first = Credentials::of(None, dir.path()).unwrap();
+        assert_eq!((&*first.key.id, first.key.secret.len()), ("minfs", 40));
+        let mode = fs::metadata(dir.path().join("credentials"))
             .unwrap()
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(Credentials::of([None, None], dir.path()).unwrap(), first);
+        assert_eq!(Credentials::of(None, dir.path()).unwrap(), first);
         let other = tempfile::tempdir().unwrap();
-        assert_ne!(
-            Credentials::of([None, None], other.path()).unwrap().secret_key,
-            first.secret_key
-        );
+        assert_ne!(Credentials::of(None, other.path()).unwrap().key, first.key);
     }
 
     #[test]
-    fn the_environment_comes_first_and_must_be_complete() {
+    fn the_environment_comes_first_and_only_that_of_minio_leaves_the_file_valid() {
         let dir = tempfile::tempdir().unwrap();
-        let [access, secret] = ["a", "s"].map(|key| Some(key.to_owned()));
-        let keys = Credentials::of([access.clone(), secret], dir.path()).unwrap();
-        assert_eq!(
-            (&*keys.access_key, &*keys.secret_key, keys.file),
-            ("a", "s", None)
-        );
-        let error = Credentials::of([access, None], dir.path()).unwrap_err();
-        assert!(error.to_string().contains("MINFS_SECRET_KEY"), "{error}");
+        let keys = |names| {
+            let environment = Credentials {
+                key: AccessKey::from_text("a s").unwrap(),
+                origin: Origin::Variables(names),
+                second: None,
+            };
+            let Credentials { key, second, .. } = Credentials::of(Some(environment), dir.path()).unwrap();
+            (key.id, second.map(|key| key.id))
+        };
+        assert_eq!(keys(MINIO_VARIABLES), ("a".to_owned(), None));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        Credentials::of(None, dir.path()).unwrap();
+        assert_eq!(keys(VARIABLES), ("a".to_owned(), None));
+        assert_eq!(keys(MINIO_VARIABLES), ("a".to_owned(), Some("minfs".to_owned())));
     }
 
     #[test]
@@ -177,7 +199,7 @@ mod tests {
             "[default]\naws_access_key_id = a\n",
         )
         .unwrap();
-        let error = Credentials::of([None, None], dir.path()).unwrap_err().to_string();
+        let error = Credentials::of(None, dir.path()).unwrap_err().to_string();
         assert!(
             error.ends_with("credentials: aws_secret_access_key is missing"),
             "{error}"

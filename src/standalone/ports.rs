@@ -6,6 +6,8 @@
 use std::io::{self, ErrorKind};
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use minfs_daemon::addresses::{self, parse_listen};
+use minfs_daemon::listener;
 use minfs_proto::address::HostPort;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
@@ -77,13 +79,15 @@ pub(super) struct S3Port {
     pub reserved: Option<TcpSocket>,
 }
 
-/// Listens on `host:port`, or on a port of this machine alone.
+/// Listens where `--s3` says.
 pub(super) async fn listen_for_s3(address: &str) -> Result<S3Port> {
-    let listener = listen(address).await;
+    let parsed = parse_listen(address, addresses::S3).map_err(|why| format!("{why} (--s3)"))?;
+    let listener = listen(&parsed).await;
     let listener = listener.map_err(|error| format!("cannot listen on {address} (--s3): {error}"))?;
     let mut reached = listener.local_addr()?;
     if reached.ip().is_unspecified() {
-        reached.set_ip(LOCALHOST[usize::from(reached.is_ipv6())]);
+        // `::` takes IPv4, too, and a container may lack `::1`.
+        reached.set_ip(LOCALHOST[0]);
     }
     let (mut endpoint, mut reserved) = (format!("http://{reached}"), None);
     let named = lookup_host(("localhost", reached.port())).await;
@@ -101,8 +105,8 @@ pub(super) async fn listen_for_s3(address: &str) -> Result<S3Port> {
 }
 
 async fn listen(address: &str) -> io::Result<TcpListener> {
-    if let Ok(port) = address.parse() {
-        return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    if let Ok(address) = address.parse() {
+        return listener::bind(address).await;
     }
     let addresses: Vec<_> = lookup_host(address).await?.collect();
     // Otherwise two programs share the name, and each gets some of the clients.

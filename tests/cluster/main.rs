@@ -25,6 +25,7 @@ mod disk_full;
 mod drain_and_balance;
 mod files_in_and_out;
 mod files_service;
+mod first_steps;
 mod golden_data;
 mod idle;
 mod inline_content;

@@ -63,7 +63,7 @@ impl Standalone {
     }
 
     /// Runs a program that has the client `s3`.
-    fn python(&self, program: &str) {
+    pub fn python(&self, program: &str) {
         let Some(modules) = modules() else { return };
         let mut command = Command::new("python3");
         command

@@ -79,6 +79,28 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     Ok(environment)
 }
 
+/// The key and the endpoint that the AWS CLI would use.
+pub struct AwsCli {
+    /// The access key.
+    pub key: String,
+    /// Its secret.
+    pub secret: String,
+    /// `None`: AWS itself.
+    pub endpoint: Option<String>,
+}
+
+/// The settings of the AWS CLI, if they have a key.
+pub fn aws_cli() -> Option<AwsCli> {
+    let mut settings = settings(environment()).ok()?;
+    Some(AwsCli {
+        key: settings.remove(KEY)?,
+        secret: settings.remove(SECRET)?,
+        endpoint: settings
+            .remove("AWS_ENDPOINT_URL_S3")
+            .or(settings.remove("AWS_ENDPOINT_URL")),
+    })
+}
+
 /// Checks that the operator has named a service that gives out credentials.
 fn check_service(environment: &Values, profile: &Profile) -> Result<(), String> {
     let has = |name| environment.contains_key(name);

@@ -19,6 +19,7 @@ mod private_file;
 pub mod records;
 mod s3;
 
+pub use self::aws::{AwsCli, aws_cli};
 pub use self::manifest::{Manifest, name_at, time_of};
 pub use self::place::{Listed, Place};
 

@@ -73,7 +73,8 @@ impl Place {
                 return Err(Error::Usage(why));
             }
             // Only the root is empty without its last slash.
-            None => Place::directory(if place.is_empty() { "/" } else { place })?,
+            None if place.is_empty() => Place::directory("/")?,
+            None => Place::directory(&minfs_proto::home::expand(place).to_string_lossy())?,
         };
         Ok((place, name))
     }

@@ -1,82 +1,77 @@
-//! The command line: commands, options, and the exit codes that `--help` lists.
+//! The command line: commands and options.
 
 use std::any::TypeId;
 use std::ffi::OsString;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use minfs_client::Source;
+use minfs_client::Client;
+use minfs_client::files::Files;
 use minfs_client::names::escape_typed;
-use minfs_daemon::values::check_unambiguous;
-use minfs_security::{Tls, settings as security};
+use minfs_daemon::addresses::{DATA_SERVER, parse_server, split_list};
+use minfs_daemon::values::{accept_home, accept_homes, any_duration, check_unambiguous, parse_rate};
 
-use super::Failure;
 use super::attributes::{Chmod, Chown};
 use super::backup::BackupCommand;
-use super::copy::{Cp, Sync, names_content};
+use super::connection::Connection;
+use super::copy::{Cp, Sync};
 use super::edit::{Append, Join, Truncate};
+use super::find::{self, Find};
+use super::help::{EXIT_CODES, TEMPLATE};
+use super::init_cluster::InitCluster;
 use super::list::Ls;
 use super::members::NodeCommand;
 use super::mount::Mount;
-use super::nodes::{Ln, Rm, Stat};
+use super::nodes::{Ln, Rm};
 use super::past::{Log, Restore, Snapshot};
+use super::profile::ProfileCommand;
+use super::ready::Ready;
 use super::rename::Mv;
 use super::s3::S3;
 use super::security::SecurityCommand;
+use super::share::Share;
+use super::stat::Stat;
 use super::transfer::{Cat, Get, Put};
 use super::usage::{Df, Du, QuotaOfDirectory};
 use super::users::{TokenCommand, UserCommand};
 
-/// The address of a single MetaServer with the default settings.
-const DEFAULT_SERVER: &str = "localhost:9090";
-
 /// The prefix of cluster paths in commands that take local paths too.
 pub(super) const REMOTE: &str = "minfs:";
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done
-  1  cluster --verify found differences, fsck or cluster found a problem, or a node is not
-     safe to stop
-  2  the command line is wrong
-  3  not found
-  4  already exists
-  5  another wrong request: invalid argument, directory not empty, not a directory, ...
-  6  unavailable: the failed request changed nothing, try again
-  7  outcome unknown: the failed request may have been executed, check before you try again
-  8  a local file or directory, the place of a backup, or the output cannot be read or written
-  9  any other error of the server
-  10 damaged: a file does not match its checksum, or a backup or (cluster --verify) the state
-     of a MetaServer does not match its hash
-  11 not allowed: the user has no right to do this, or is not authenticated
-  130, 143  interrupted, terminated; the last request may have been executed
-
-With --json, every command prints one JSON document on stdout; an error is
-{\"error\":{\"kind\":…,\"reason\":…,\"message\":…}} with the kinds not_found, already_exists, invalid_argument,
-failed_precondition, permission_denied, unavailable, outcome_unknown, local_io, damaged, server, usage.
-A refusal has a reason, such as not_a_directory, not_empty or quota_exceeded; else it is null.
-
-put and cp replace a file in one step: the old content can be read until the new content is complete.
-A failed transfer leaves no partial file, neither locally nor in the cluster.";
-
 /// Manage the files and servers of a MinFS cluster.
 #[derive(Debug, Parser)]
-#[command(name = "minfs", version, after_help = EXIT_CODES, mut_subcommands = accept_any_names)]
+#[command(name = "minfs", version, help_template = TEMPLATE, after_help = EXIT_CODES)]
+#[command(mut_args = accept_home, mut_subcommands = accept_any_names)]
 pub struct Arguments {
     #[command(flatten)]
     pub(super) connection: Connection,
     /// Print one JSON document instead of text
     #[arg(long, global = true)]
     pub(super) json: bool,
+    /// Print only results and errors: no progress, no summary
+    #[arg(short, long, global = true, overrides_with_all = ["quiet", "verbose"])]
+    pub(super) quiet: bool,
+    /// Name each path that is copied, changed or deleted
+    #[arg(short, long, global = true, overrides_with_all = ["quiet", "verbose"])]
+    pub(super) verbose: bool,
     #[command(subcommand)]
     pub(super) command: Command,
 }
 
+/// Reads a command line with `parse`. That of `find` may have the single dashes of GNU find.
+pub(super) fn parse_words<T>(
+    words: &[OsString],
+    mut parse: impl FnMut(&[OsString]) -> Result<T, clap::Error>,
+) -> Result<T, clap::Error> {
+    parse(words).or_else(|error| find::with_two_dashes(words).map_or(Err(error), |words| parse(&words)))
+}
+
 /// Lets the cluster paths of a command have names that are not UTF-8. They are escaped as a copy escapes them.
 fn accept_any_names(command: clap::Command) -> clap::Command {
-    command.mut_args(|argument| {
+    accept_homes(command).mut_args(|argument| {
         let is_path = argument.is_positional() || argument.get_id() == "to";
         match is_path && argument.get_value_parser().type_id() == TypeId::of::<String>() {
             true => argument.value_parser(OsStringValueParser::new().map(|typed| escape_typed(&typed))),
@@ -85,98 +80,21 @@ fn accept_any_names(command: clap::Command) -> clap::Command {
     })
 }
 
-/// How to reach the cluster.
-#[derive(Debug, Args)]
-pub(super) struct Connection {
-    /// Addresses of MetaServers, host:port[,host:port…]; one is enough [env: MINFS_SERVER] [default:
-    /// localhost:9090]
-    #[arg(long, global = true, value_name = "ADDRESSES")]
-    pub(super) server: Option<String>,
-    /// Addresses of etcd, host:port[,host:port…], to find the MetaServers there [env: MINFS_ETCD]
-    #[arg(long, global = true, value_name = "ADDRESSES")]
-    pub(super) etcd: Option<String>,
-    /// Time limit for one operation with all its retries, such as 500ms, 30s or 2m [default: 30s]
-    #[arg(long, global = true, value_name = "TIME", value_parser = duration)]
-    pub(super) timeout: Option<Duration>,
-    #[command(flatten)]
-    pub(super) security: security::Arguments,
-}
-
-/// The settings from environment variables. The command line has priority.
-#[derive(Debug, Default)]
-pub struct Environment {
-    /// `MINFS_SERVER`.
-    pub server: Option<String>,
-    /// `MINFS_ETCD`.
-    pub etcd: Option<String>,
-    /// `MINFS_SECURITY_DIR` and `MINFS_TLS`.
-    pub security: security::Environment,
-    /// The history file of the shell: `MINFS_HISTORY`, or `.minfs_history` in the home directory.
-    pub history: Option<PathBuf>,
-}
-
-impl Environment {
-    /// Reads the environment of the process. An empty variable counts as unset.
-    pub fn read() -> Self {
-        let read = |name| {
-            std::env::var(name)
-                .ok()
-                .filter(|value: &String| !value.is_empty())
-        };
-        Self {
-            server: read("MINFS_SERVER"),
-            etcd: read("MINFS_ETCD"),
-            security: security::Environment::read(),
-            history: read("MINFS_HISTORY")
-                .map(PathBuf::from)
-                .or_else(|| Some(PathBuf::from(read("HOME")?).join(".minfs_history"))),
-        }
-    }
-}
-
-impl Connection {
-    /// The servers to connect to. The command line has priority over the environment, and `--server` over
-    /// `--etcd`.
-    pub(super) fn source(&self, environment: &Environment) -> Result<Source, Failure> {
-        let source = match (&self.server, &self.etcd, &environment.server, &environment.etcd) {
-            (Some(_), Some(_), _, _) => {
-                return Err(Failure::Usage(
-                    "--server and --etcd exclude each other".to_string(),
-                ));
-            }
-            (Some(servers), None, _, _) | (None, None, Some(servers), _) => Source::servers(servers),
-            (None, Some(etcd), _, _) | (None, None, None, Some(etcd)) => Source::etcd(etcd),
-            (None, None, None, None) => Source::servers(DEFAULT_SERVER),
-        };
-        Ok(source?)
-    }
-
-    /// How the connections are secured.
-    pub(super) fn tls(&self, environment: &Environment) -> Result<Tls, Failure> {
-        let settings = self
-            .security
-            .settings(&environment.security)
-            .map_err(Failure::Usage)?;
-        let tls = Tls::open(&settings);
-        let tls = tls.map_err(|error| Failure::Usage(format!("{error} (--security-dir)")))?;
-        // The servers would only close the connection.
-        match tls.expires().is_some_and(|end| end < SystemTime::now()) {
-            true => Err(Failure::Usage(format!(
-                "your certificate in {} has expired: ask for a new one",
-                settings.dir.display()
-            ))),
-            false => Ok(tls),
-        }
-    }
-}
-
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let time = any_duration(text)?;
     check_unambiguous(text)?;
     if time.is_zero() {
         return Err("must be more than 0".to_string());
     }
     Ok(time)
+}
+
+/// The id or the address of a server of the cluster, which may be written as a URL.
+pub(super) fn server_name(text: &str) -> Result<String, String> {
+    match text.contains("://") {
+        true => parse_server(text, DATA_SERVER),
+        false => Ok(text.to_owned()),
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -197,8 +115,19 @@ pub(super) enum Command {
         paths: Vec<String>,
     },
     /// List directories, now or at an earlier moment, or what was deleted in one
+    #[command(disable_help_flag = true)]
     Ls(Ls),
-    /// Show all attributes of a path
+    /// Find files and directories by name, size and time
+    ///
+    /// It prints each path that passes all tests. Links are not followed. The tests may be written with one dash, as for GNU
+    /// find: `minfs find /photos -name '*.jpg' -size +10M -mtime -7`.
+    Find(Find),
+    /// Make a link with which anybody can download a file for a while (a presigned URL)
+    ///
+    /// The link leads to the S3 gateway, and is signed with an S3 key: it has the rights of that key, and ends with it. The key
+    /// is that of --key-file, or of MINFS_ACCESS_KEY and MINFS_SECRET_KEY, or that of the AWS CLI if it has an endpoint, too.
+    Share(Share),
+    /// Show all attributes of a path, also extended attributes and the metadata of S3
     Stat(Stat),
     /// Rename files and directories, or move them into a directory
     ///
@@ -332,6 +261,8 @@ pub(super) enum Command {
         /// Maximum number of files, and of blocks, in transfer at once
         #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
         jobs: u16,
+        #[command(flatten)]
+        bandwidth: Bandwidth,
         /// Absolute path of a directory or file
         #[arg(default_value = "/")]
         path: String,
@@ -366,7 +297,7 @@ pub(super) enum Command {
         #[arg(long)]
         deep: bool,
         /// With --deep, the most bytes to read in a second, like 20M; 0: no limit
-        #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = crate::size_change::bytes)]
+        #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = crate::size_change::rate)]
         rate: u64,
         /// Absolute path of a file or directory [default: everything]
         path: Option<String>,
@@ -390,7 +321,7 @@ pub(super) enum Command {
         verify: bool,
         /// Instead, allow these DataServers (ids or addresses, separated by commas) to take new blocks
         /// although they have a new, empty disk, or hold blocks of another cluster
-        #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "verify")]
+        #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "verify", value_parser = server_name)]
         admit: Vec<String>,
     },
     /// Show the address of the leader
@@ -407,7 +338,8 @@ pub(super) enum Command {
     /// Run all servers in this process, with S3: for a laptop, a test or a small site
     ///
     /// DIR has everything that belongs to it, and is created if it is missing. The first start makes a key for S3 and keeps
-    /// it there. If MINFS_ACCESS_KEY and MINFS_SECRET_KEY are set, they are the key.
+    /// it there. If MINFS_ACCESS_KEY and MINFS_SECRET_KEY are set, they are the key; else MINIO_ROOT_USER and
+    /// MINIO_ROOT_PASSWORD. With _FILE at its end, each of these variables names a file with the value.
     Server(ServerArguments),
     /// Mount the cluster, or a directory of it, as a file system
     ///
@@ -446,17 +378,67 @@ pub(super) enum Command {
     ///
     /// It runs until SIGTERM or SIGINT, and lets running requests finish.
     S3(S3),
+    /// Write a directory for each host of a secured cluster: settings, certificates and systemd units
+    ///
+    /// Each host gets DataServers and an S3 gateway, and the first ones also a MetaServer. Copy its directory to each host, and
+    /// run install.sh there. No server is needed, and no host is contacted.
+    InitCluster(InitCluster),
+    /// Check that a server is ready, for the health check of a container
+    ///
+    /// It asks /ready of the server's monitoring port. The exit code is 0 if the server is ready, otherwise 1.
+    Ready(Ready),
+    /// Save servers, certificates and other options under a name
+    ///
+    /// --profile NAME or MINFS_PROFILE chooses a profile. The profile `default` is used when no server is named. Each is a file
+    /// in ~/.config/minfs/profiles.
+    Profile {
+        #[command(subcommand)]
+        command: ProfileCommand,
+    },
+    /// Print the script that completes commands and options in a shell
+    ///
+    /// For bash: `source <(minfs completions bash)`, and the same for zsh. For fish: `minfs completions fish | source`.
+    #[command(alias = "completion")]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+        /// minfs, metaserver or dataserver
+        #[arg(default_value = "minfs")]
+        program: String,
+    },
+    /// Write the man pages of all programs
+    #[command(hide = true)]
+    ManPages {
+        /// The directory for them
+        dir: PathBuf,
+    },
 }
 
 /// The options of `minfs server`.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArguments {
     /// The directory for all data
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
-    /// Where S3 listens. Without a host: only on this machine
-    #[arg(long, value_name = "[HOST:]PORT", default_value = "localhost:9000")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "MINFS_DATA",
+        hide_env_values = true,
+        required_unless_present = "dir"
+    )]
+    data: Option<PathBuf>,
+    /// The same as --data
+    dir: Option<PathBuf>,
+    /// Where S3 listens. 9000: only on this machine; :9000: on all networks
+    #[arg(
+        long,
+        alias = "address",
+        value_name = "[HOST:]PORT",
+        default_value = "localhost:9000"
+    )]
+    #[arg(env = "MINFS_S3", hide_env_values = true)]
     pub s3: String,
+    #[command(flatten)]
+    buckets: Buckets,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
@@ -466,85 +448,75 @@ pub struct ServerArguments {
     pub mount: Option<PathBuf>,
 }
 
-impl Command {
-    /// Replaces every cluster path in the arguments by `resolve(path)`.
-    pub(super) fn resolve(&mut self, mut resolve: impl FnMut(&str) -> String) {
-        let mut each = |path: &mut String| *path = resolve(path);
-        match self {
-            Command::Mkdir { paths, .. }
-            | Command::Touch { paths }
-            | Command::Rm(Rm { paths, .. })
-            | Command::Join(Join { paths }) => {
-                paths.iter_mut().for_each(each);
-            }
-            Command::Cat(cat) => cat.paths.iter_mut().for_each(each),
-            Command::Mv(mv) => mv.paths.iter_mut().for_each(each),
-            Command::Chmod(chmod) => chmod.paths.paths.iter_mut().for_each(each),
-            Command::Chown(chown) => chown.paths.paths.iter_mut().for_each(each),
-            // Without a path, these commands show the current directory of the shell.
-            Command::Ls(Ls { paths, .. }) | Command::Du(Du { paths, .. }) => {
-                if paths.is_empty() {
-                    paths.push(String::new());
-                }
-                paths.iter_mut().for_each(each);
-            }
-            Command::Replicas { path, .. } | Command::Fsck { path, .. } => path.iter_mut().for_each(each),
-            Command::Restore(Restore { path, to, .. }) => {
-                each(path);
-                to.iter_mut().for_each(each);
-            }
-            Command::Stat(Stat { path, .. })
-            | Command::Log(Log { path })
-            | Command::Truncate(Truncate { path, .. })
-            | Command::Quota(QuotaOfDirectory { path, .. })
-            | Command::S3(S3 { root: path, .. })
-            | Command::Migrate { path, .. }
-            | Command::User {
-                command: UserCommand::Grant { path, .. } | UserCommand::Revoke { path, .. },
-            } => each(path),
-            // The path to which a link points stays as it is typed.
-            Command::Ln(Ln { link, .. }) => each(link),
-            Command::Mirror { remote, .. }
-            | Command::Diff { remote, .. }
-            | Command::Put(Put { remote, .. })
-            | Command::Append(Append { remote, .. })
-            | Command::Get(Get { remote, .. }) => each(remote),
-            Command::Cp(Cp { places, .. }) => places
-                .iter_mut()
-                .for_each(|place| resolve_place(place, &mut each)),
-            Command::Sync(Sync {
-                source, destination, ..
-            }) => [source, destination]
-                .into_iter()
-                .for_each(|place| resolve_place(place, &mut each)),
-            Command::Df(_)
-            | Command::Snapshot(_)
-            | Command::Shell
-            | Command::Cluster { .. }
-            | Command::Leader
-            | Command::Backup { .. }
-            | Command::Server(_)
-            | Command::Mount(_)
-            | Command::Security { .. }
-            | Command::Node { .. }
-            | Command::User { .. }
-            | Command::Token { .. } => (),
+impl ServerArguments {
+    /// The directory for all data.
+    ///
+    /// # Errors
+    /// The command line names two.
+    pub fn data(&self) -> Result<PathBuf, String> {
+        let inherited = std::env::var_os("MINFS_DATA").map(minfs_proto::home::expand);
+        match (&self.dir, &self.data) {
+            (Some(dir), Some(data)) if dir != data && self.data != inherited => Err(format!(
+                "two data directories: {} and {}",
+                dir.display(),
+                data.display()
+            )),
+            (dir, data) => Ok(dir.clone().or(data.clone()).unwrap_or_default()),
         }
+    }
+
+    /// The buckets to make at the start.
+    pub fn buckets(&self) -> Vec<&str> {
+        self.buckets.names()
     }
 }
 
-/// Resolves a path in the cluster, which begins with [`REMOTE`]. A local path stays as it is.
-fn resolve_place(place: &mut OsString, resolve: &mut impl FnMut(&mut String)) {
-    if let Some(remote) = place.to_str().and_then(|place| place.strip_prefix(REMOTE)) {
-        // Cleaning removes a final `.`, but it means "the content of the directory": put it back.
-        let content = if names_content(remote.as_bytes()) {
-            "/."
-        } else {
-            ""
-        };
-        let mut remote = remote.to_owned();
-        resolve(&mut remote);
-        *place = format!("{REMOTE}{remote}{content}").into();
+/// The buckets that a gateway makes at its start.
+#[derive(Debug, Clone, Args)]
+pub(super) struct Buckets {
+    /// Make this bucket if it is missing; may be repeated
+    #[arg(long, value_name = "NAME[,…]", env = "MINFS_BUCKETS", hide_env_values = true, value_parser = buckets)]
+    bucket: Vec<String>,
+}
+
+fn buckets(list: &str) -> Result<String, String> {
+    match split_list(list).find(|name| !minfs_s3::is_bucket_name(name)) {
+        Some(name) => Err(format!(
+            "`{name}` is no name of a bucket: it has letters, digits, `-`, `_` and `.`, and begins with a letter or digit"
+        )),
+        None => Ok(list.to_owned()),
+    }
+}
+
+impl Buckets {
+    pub(super) fn names(&self) -> Vec<&str> {
+        self.bucket.iter().flat_map(|list| split_list(list)).collect()
+    }
+}
+
+/// The option `--bwlimit`.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(super) struct Bandwidth {
+    /// The most bytes of content in a second, such as 500K or 10M; 0: no limit
+    #[arg(long, value_name = "RATE", value_parser = bandwidth)]
+    bwlimit: Option<u64>,
+}
+
+fn bandwidth(text: &str) -> Result<u64, String> {
+    match if text == "off" { 0 } else { parse_rate(text)? } {
+        1.. if text.trim().parse::<u64>().is_ok() => Err(format!(
+            "`{text}` is ambiguous: rsync and rclone read it as KiB, and other sizes here are bytes. Write {text}K or {text}B"
+        )),
+        rate => Ok(rate),
+    }
+}
+
+impl Bandwidth {
+    pub(super) fn limit(self, files: Files) -> Files {
+        match self.bwlimit.and_then(NonZeroU64::new) {
+            Some(rate) => files.with_rate(rate),
+            None => files,
+        }
     }
 }
 
@@ -554,11 +526,14 @@ pub(super) struct Blocks {
     /// Maximum number of blocks in transfer at once (fewer for blocks larger than 32 MiB)
     #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
+    #[command(flatten)]
+    bandwidth: Bandwidth,
 }
 
 impl Blocks {
-    pub(super) fn get(self) -> usize {
-        usize::from(self.jobs)
+    pub(super) fn files(self, client: &Client) -> Files {
+        self.bandwidth
+            .limit(super::transfer::files(client, self.jobs.into()))
     }
 }
 

@@ -1,10 +1,11 @@
 //! One change for each of many paths, with many changes in one request.
 
-use minfs_client::{Client, Operation};
+use minfs_client::{Client, Error, Operation};
 use serde::Serialize;
 use serde_json::json;
 
-use super::output::{Output, print_error, printable};
+use super::glob::leads_nowhere;
+use super::output::{Output, Raw, print_error, printable};
 use super::{Exit, Failure};
 
 /// The most changes in one request. Two paths of 4 KiB each fit into the largest request.
@@ -33,6 +34,10 @@ impl Problem {
 /// Changes that are sent together. If one is refused, the others still happen.
 pub(super) struct Batch<'a> {
     client: &'a Client,
+    /// What happens to a path, such as `removed`: the name of their list in `--json`.
+    what: &'a str,
+    details: Option<Raw>,
+    ignores_missing: bool,
     waiting: Vec<(String, Operation)>,
     /// `None`: nobody wants to see them.
     changed: Option<Vec<String>>,
@@ -42,15 +47,45 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(client: &'a Client, out: &Output) -> Self {
+    pub(super) fn new(client: &'a Client, out: &Output, what: &'a str) -> Self {
         Self {
             client,
+            what,
+            details: out.details(),
+            ignores_missing: false,
             waiting: Vec::new(),
             changed: out.json().then(Vec::new),
             count: 0,
             failed: Vec::new(),
             first_failure: None,
         }
+    }
+
+    /// The same, but with `ignores` it is no failure if nothing is at a path.
+    pub(super) fn ignoring_missing(mut self, ignores: bool) -> Self {
+        self.ignores_missing = ignores;
+        self
+    }
+
+    /// Prints a path that a dry run would change, or counts why it would not.
+    ///
+    /// # Errors
+    /// [`Failure::Client`] if the cluster does not answer.
+    pub(super) fn pretend(
+        &mut self,
+        out: &mut Output,
+        path: String,
+        result: Result<(), Error>,
+    ) -> Result<(), Failure> {
+        match &result {
+            Err(error @ Error::Unavailable(_)) => return Err(error.clone().into()),
+            Ok(()) if !out.json() && self.details.is_none() => {
+                out.line(printable(&format!("{} {path}", self.what)))
+            }
+            Ok(()) | Err(_) => (),
+        }
+        self.count(path, result);
+        Ok(())
     }
 
     /// Adds a change of `path`.
@@ -76,25 +111,32 @@ impl<'a> Batch<'a> {
         let (paths, operations): (Vec<_>, Vec<_>) = self.waiting.drain(..).unzip();
         let results = self.client.change_each(operations).await?;
         for (path, result) in paths.into_iter().zip(results) {
-            match result {
-                Err(error) => self.fail(path, error.into()),
-                Ok(_) => {
-                    self.count += 1;
-                    self.changed
-                        .iter_mut()
-                        .for_each(|changed| changed.push(path.clone()));
-                }
-            }
+            self.count(path, result.map(drop));
         }
         Ok(())
     }
 
-    /// Sends the last changes and prints the failures. On success it prints nothing, except with `--json`: then `what`
-    /// is the name of the list of changed paths.
+    fn count(&mut self, path: String, result: Result<(), Error>) {
+        match result {
+            Err(error) if self.ignores_missing && leads_nowhere(&error) => (),
+            Err(error) => self.fail(path, error.into()),
+            Ok(()) => {
+                self.count += 1;
+                if let Some(details) = &self.details {
+                    details.say(&format!("{} {path}", self.what));
+                }
+                if let Some(changed) = &mut self.changed {
+                    changed.push(path);
+                }
+            }
+        }
+    }
+
+    /// Sends the last changes and prints the failures. On success it prints nothing, except with `--json`.
     ///
     /// # Errors
     /// [`Failure::Client`] if the cluster does not answer. If there was only one path, the reason why it failed.
-    pub(super) async fn finish(mut self, out: &mut Output, what: &str) -> Result<Exit, Failure> {
+    pub(super) async fn finish(mut self, out: &mut Output) -> Result<Exit, Failure> {
         self.send().await?;
         let exit = match self.first_failure {
             Some(failure) if self.count == 1 => return Err(failure),
@@ -102,7 +144,7 @@ impl<'a> Batch<'a> {
             None => Exit::Ok,
         };
         if let Some(changed) = self.changed {
-            let mut document = json!({ what: changed });
+            let mut document = json!({ self.what: changed });
             if !self.failed.is_empty() {
                 document["failed"] = json!(self.failed);
             }
@@ -126,9 +168,9 @@ pub(super) async fn change_each(
     what: &str,
     changes: Vec<(String, Operation)>,
 ) -> Result<Exit, Failure> {
-    let mut batch = Batch::new(client, out);
+    let mut batch = Batch::new(client, out, what);
     for (path, operation) in changes {
         batch.add(path, operation).await?;
     }
-    batch.finish(out, what).await
+    batch.finish(out).await
 }

@@ -36,7 +36,7 @@ impl Append {
         let progress = Progress::new(out);
         progress.expect(content.size.unwrap_or(0));
         progress.name(&printable(&self.remote));
-        let files = files(client, self.blocks.get());
+        let files = self.blocks.files(client);
         let moved = |bytes| progress.moved(bytes);
         let size = files.append(content, &self.remote, &moved).await;
         progress.finish(size.as_ref().map_or(0, |size| *size));
@@ -48,7 +48,7 @@ impl Append {
 fn print_size(out: &mut Output, path: &str, size: u64) {
     match out.json() {
         true => out.document(&json!({ "path": path, "size": size })),
-        false => out.line(printable(&format!("{path}: {size} bytes"))),
+        false => out.summary(printable(&format!("{path}: {size} bytes"))),
     }
 }
 

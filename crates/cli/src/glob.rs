@@ -5,9 +5,11 @@
 //! exists exactly as it is written, it is not a pattern. So a name with a star can be given to every command.
 
 use minfs_client::{Client, Error, Kind, Reason};
+use regex::Regex;
 
 use super::Failure;
 use super::output::join;
+use super::pattern::{WILDCARDS, translate, whole};
 
 /// Replaces each pattern by the paths that match it, in byte order.
 pub(super) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
@@ -24,7 +26,7 @@ pub(super) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<Stri
 }
 
 async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
-    if !path.contains(['*', '?', '[']) || exists(client, path).await? {
+    if !path.contains(WILDCARDS) || exists(client, path).await? {
         return Ok(Vec::new());
     }
     let directory_meant = path.ends_with('/');
@@ -77,7 +79,7 @@ async fn children(
     pattern: &Pattern,
     inner: bool,
 ) -> Result<Vec<String>, Error> {
-    let mut pages = client.pages(directory, &pattern.prefix())?;
+    let mut pages = client.pages(directory, &pattern.prefix)?;
     let mut found = Vec::new();
     loop {
         let nodes = match pages.next().await {
@@ -93,124 +95,43 @@ async fn children(
     }
 }
 
-/// A part of a pattern.
-#[derive(Debug, PartialEq)]
-enum Token {
-    Character(char),
-    /// `?`
-    Any,
-    /// `*`
-    AnyNumber,
-    /// `[a-z]`, or with `!` any other character.
-    Set {
-        negated: bool,
-        ranges: Vec<(char, char)>,
-    },
-}
-
 /// A pattern for one part of a path.
-struct Pattern(Vec<Token>);
+struct Pattern {
+    /// The characters with which all matching names begin.
+    prefix: String,
+    /// Whether they are all that it has.
+    is_literal: bool,
+    /// `None`: it matches nothing.
+    regex: Option<Regex>,
+}
 
 impl Pattern {
     fn parse(text: &str) -> Self {
-        let mut tokens = Vec::new();
-        let mut rest = text.chars();
-        while let Some(c) = rest.next() {
-            tokens.push(match c {
-                '*' => Token::AnyNumber,
-                '?' => Token::Any,
-                '\\' => Token::Character(rest.next().unwrap_or(c)),
-                '[' => match set(rest.as_str()) {
-                    Some((set, behind)) => {
-                        rest = behind.chars();
-                        set
-                    }
-                    None => Token::Character(c),
-                },
-                c => Token::Character(c),
-            });
+        let (mut prefix, mut rest) = (String::new(), text.chars());
+        let is_literal = loop {
+            match rest.next() {
+                None => break true,
+                Some(c) if WILDCARDS.contains(&c) => break false,
+                Some('\\') => prefix.push(rest.next().unwrap_or('\\')),
+                Some(c) => prefix.push(c),
+            }
+        };
+        Self {
+            prefix,
+            is_literal,
+            regex: translate(text, "[^/]*").and_then(|regex| whole(&regex)).ok(),
         }
-        Pattern(tokens)
     }
 
     /// The name, if the pattern matches only one.
     fn literal(&self) -> Option<String> {
-        let characters = self.0.iter().map(|token| match token {
-            Token::Character(c) => Some(*c),
-            Token::Any | Token::AnyNumber | Token::Set { .. } => None,
-        });
-        characters.collect()
-    }
-
-    /// The characters with which all matching names begin.
-    fn prefix(&self) -> String {
-        let characters = self.0.iter().map_while(|token| match token {
-            Token::Character(c) => Some(*c),
-            Token::Any | Token::AnyNumber | Token::Set { .. } => None,
-        });
-        characters.collect()
+        self.is_literal.then(|| self.prefix.clone())
     }
 
     fn matches(&self, name: &str) -> bool {
-        if name.starts_with('.') && self.0.first() != Some(&Token::Character('.')) {
-            return false;
-        }
-        let name: Vec<char> = name.chars().collect();
-        let (mut token, mut at) = (0, 0);
-        // Where to go on if the last `*` takes one character more.
-        let mut again: Option<(usize, usize)> = None;
-        while at < name.len() {
-            match self.0.get(token) {
-                Some(Token::AnyNumber) => {
-                    again = Some((token + 1, at + 1));
-                    token += 1;
-                }
-                Some(one) if one.fits(name[at]) => (token, at) = (token + 1, at + 1),
-                _ => match again {
-                    Some((after, next)) => {
-                        (token, at) = (after, next);
-                        again = Some((after, next + 1));
-                    }
-                    None => return false,
-                },
-            }
-        }
-        self.0[token..].iter().all(|token| *token == Token::AnyNumber)
+        let is_hidden = name.starts_with('.') && !self.prefix.starts_with('.');
+        !is_hidden && self.regex.as_ref().is_some_and(|regex| regex.is_match(name))
     }
-}
-
-impl Token {
-    fn fits(&self, c: char) -> bool {
-        match self {
-            Token::Character(wanted) => *wanted == c,
-            Token::Any => true,
-            Token::AnyNumber => false,
-            Token::Set { negated, ranges } => {
-                ranges.iter().any(|(first, last)| (*first..=*last).contains(&c)) != *negated
-            }
-        }
-    }
-}
-
-/// Reads a set behind its `[`. Returns it and the rest; `None` if it does not end.
-fn set(text: &str) -> Option<(Token, &str)> {
-    let negated = text.starts_with(['!', '^']);
-    let text = &text[usize::from(negated)..];
-    // A `]` at the beginning belongs to the set.
-    let first = text.chars().next()?.len_utf8();
-    let end = first + text[first..].find(']')?;
-    let characters: Vec<char> = text[..end].chars().collect();
-    let mut ranges = Vec::new();
-    let mut at = 0;
-    while at < characters.len() {
-        let last = match characters.get(at + 1..at + 3) {
-            Some(['-', last]) => *last,
-            _ => characters[at],
-        };
-        ranges.push((characters[at], last));
-        at += if last == characters[at] { 1 } else { 3 };
-    }
-    Some((Token::Set { negated, ranges }, &text[end + 1..]))
 }
 
 #[cfg(test)]
@@ -232,6 +153,11 @@ mod tests {
             ("[!a-c]", &["d", "-"], &["a", "dd"]),
             ("[]-]", &["]", "-"], &["a"]),
             ("a[b", &["a[b"], &["ab"]),
+            ("[ä-ü]", &["ö"], &["o", "öö"]),
+            ("{a,b}*", &["{a,b}c"], &["ac"]),
+            ("[{]**", &["{", "{a\nb"], &["\\"]),
+            (r"*\\xc3\", &[r"\xc3\"], &["xc3"]),
+            ("[z-a]", &[], &["a", "z"]),
             (r"\*\?", &["*?"], &["ab"]),
             ("*a*b*", &["ab", "xaxbx", "aab"], &["ba", "a"]),
             (".*", &[".a"], &["a"]),
@@ -246,7 +172,7 @@ mod tests {
             }
         }
         assert_eq!(Pattern::parse(r"a\*b").literal().as_deref(), Some("a*b"));
-        assert_eq!(Pattern::parse("ab*c").prefix(), "ab");
+        assert_eq!(Pattern::parse("ab*c").prefix, "ab");
     }
 
     proptest! {

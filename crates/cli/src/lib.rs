@@ -1,15 +1,15 @@
 //! The command `minfs`: its arguments, its output, its exit codes.
 //!
 //! The crate [`minfs_client`] talks to the servers. This crate turns the answers into text or JSON. There is
-//! one file per group of commands: `list` (ls), `nodes` (mkdir, touch, rm, ln, stat), `rename` (mv), `attributes`
+//! one file per group of commands: `list` (ls), `find`, `stat`, `nodes` (mkdir, touch, rm, ln), `rename` (mv), `attributes`
 //! (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit` (append,
-//! truncate, join), `copy` (cp, sync, migrate), `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
-//! `members` and `data_servers` (node), `users` (user, token), `security`, `backup`, `s3`, `mount`, and `shell`, which runs
-//! the others.
-//! `moment` reads the option `--at`, `stand_ins` says where the past is not exact, and `glob` reads the patterns in
-//! cluster paths.
+//! truncate, join), `copy` (cp, sync, migrate), `share`, `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
+//! `members` and `data_servers` (node), `users` (user, token), `security`, `init_cluster`, `backup`, `s3`, `mount`, `ready`,
+//! `profile`, `help` (completions, man-pages), and `shell`, which runs the others.
+//! `connection` finds the cluster, `moment` reads the option `--at`, `stand_ins` says where the past is not exact, `paths` reads
+//! cluster paths, and `glob` and `pattern` the wildcards in them.
 //!
-//! To add a command: add a variant in `arguments`, an arm in `Session::run`, and a file here.
+//! To add a command: add a variant in `arguments`, an arm in `Session::run` and in `paths`, a line in `help`, and a file here.
 //!
 //! Invariant: a command prints its result through [`Output`] and returns its [`Exit`]. Every error is a
 //! [`Failure`], and one function prints it.
@@ -20,12 +20,16 @@ mod attributes;
 mod backup;
 mod batch;
 mod cluster;
+mod connection;
 mod copy;
 mod data_servers;
 mod diff;
 mod edit;
+mod find;
 mod fsck;
 mod glob;
+mod help;
+mod init_cluster;
 mod list;
 mod local;
 mod members;
@@ -35,14 +39,20 @@ mod mount;
 mod nodes;
 mod output;
 mod past;
+mod paths;
+mod pattern;
+mod profile;
 mod progress;
+mod ready;
 mod rename;
 mod replicas;
 mod s3;
 mod security;
+mod share;
 mod shell;
 mod size_change;
 mod stand_ins;
+mod stat;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -54,21 +64,24 @@ mod verify;
 mod walk;
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
 use minfs_client::files::TransferError;
-use minfs_client::{self as client, Client, Options, Source, Token};
+use minfs_client::{self as client, Client, Options, Source};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use self::arguments::{Arguments, Environment, ServerArguments};
-use self::arguments::{Command, Connection};
+pub use self::arguments::{Arguments, ServerArguments};
+use self::arguments::{Command, parse_words};
+pub use self::connection::Environment;
+use self::copy::AtOnce;
 pub use self::output::Output;
-use self::output::print_error;
+use self::output::{Style, print_error};
+use self::profile::Profile;
 
 /// The exit codes. `--help` documents them, and they do not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +89,8 @@ use self::output::print_error;
 pub enum Exit {
     /// Done.
     Ok = 0,
-    /// `diff` or `cluster --verify` found differences, `fsck` or `cluster` found a problem, or a node is not safe to stop.
+    /// `diff` or `cluster --verify` found differences, `fsck` or `cluster` found a problem, a node is not safe to stop, or a
+    /// server is not ready.
     Differences = 1,
     /// The command line is wrong.
     Usage = 2,
@@ -211,38 +225,55 @@ fn exit_of(error: &client::Error) -> Exit {
 /// Runs the process: reads the command line and the environment, runs the command, prints the result. `server` runs
 /// `minfs server`: this crate knows no servers.
 pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
+    main_beside(server, Vec::new)
+}
+
+/// The same. `others` are the command lines of the other programs, for their completions and man pages.
+pub fn main_beside(server: fn(ServerArguments) -> ExitCode, others: Programs) -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     if mount::helper::is_called(&words) {
         // A helper prints only errors.
-        let run = |words: Vec<_>| execute(Arguments::try_parse_from(&words), &words, Box::new(io::sink()));
+        let run = |words: Vec<_>| {
+            execute(
+                Arguments::try_parse_from(&words),
+                &words,
+                Box::new(io::sink()),
+                others,
+            )
+        };
         return mount::helper::main(words, run).into();
     }
-    match Arguments::try_parse_from(&words) {
+    match parse_words(&words, |words| Arguments::try_parse_from(words)) {
         Ok(Arguments {
             command: Command::Server(arguments),
             ..
         }) => server(arguments),
-        arguments => execute(arguments, &words, Box::new(io::stdout())).into(),
+        arguments => execute(arguments, &words, Box::new(io::stdout()), others).into(),
     }
 }
+
+/// Makes the command lines of programs.
+pub type Programs = fn() -> Vec<clap::Command>;
 
 /// Runs the command line `words`, and returns the exit code.
 fn execute(
     arguments: Result<Arguments, clap::Error>,
     words: &[OsString],
     sink: Box<dyn io::Write + Send>,
+    others: Programs,
 ) -> u8 {
     let mut out = Output::new(sink);
-    let code = match arguments {
+    out.set_style(Style {
+        is_terminal: io::stdout().is_terminal(),
+        ..Style::default()
+    });
+    let code = match arguments.inspect(|arguments| out.follow(arguments)) {
         Ok(Arguments {
             command: Command::Mount(mount),
             connection,
-            json,
-        }) => {
-            out.set_json(json);
-            mount::main(*mount, connection, words, &mut out)
-        }
-        Ok(arguments) => in_runtime(arguments, &mut out) as u8,
+            ..
+        }) => mount::main(*mount, connection, words, &mut out),
+        Ok(arguments) => in_runtime(arguments, &mut out, others) as u8,
         Err(error) => handle_argument_error(&error, &mut out) as u8,
     };
     match out.finish() {
@@ -271,7 +302,7 @@ fn start_log(is_gateway: bool) {
         .init();
 }
 
-fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
+fn in_runtime(arguments: Arguments, out: &mut Output, others: Programs) -> Exit {
     let is_gateway = matches!(arguments.command, Command::S3(_));
     start_log(is_gateway);
     let mut threads = match is_gateway {
@@ -293,7 +324,7 @@ fn in_runtime(arguments: Arguments, out: &mut Output) -> Exit {
     // The gateway waits for signals itself, and lets running requests finish.
     let exit = runtime.block_on(async {
         let exit = tokio::select! {
-            exit = run(arguments, &environment, out) => exit,
+            done = run_command(arguments, &environment, out, others) => print_failure(done, out),
             exit = wait_for_signal(interactive), if !is_gateway => exit,
         };
         minfs_client::files::writes_given_up().await;
@@ -334,8 +365,9 @@ fn handle_argument_error(error: &clap::Error, out: &mut Output) -> Exit {
 
 /// Runs one command. The result goes to `out`; notes and (without `--json`) errors go to stderr.
 pub async fn run(arguments: Arguments, environment: &Environment, out: &mut Output) -> Exit {
-    out.set_json(arguments.json);
-    let done = run_command(arguments, environment, out).await;
+    out.set_style(Style::default());
+    out.follow(&arguments);
+    let done = run_command(arguments, environment, out, Vec::new).await;
     print_failure(done, out)
 }
 
@@ -361,47 +393,52 @@ async fn run_command(
     arguments: Arguments,
     environment: &Environment,
     out: &mut Output,
+    others: Programs,
 ) -> Result<Exit, Failure> {
-    if let Command::Security { command } = arguments.command {
-        return security::run(out, command);
+    let Arguments {
+        connection,
+        mut command,
+        ..
+    } = arguments;
+    command.accept_paths()?;
+    match command {
+        Command::Security { command } => security::run(out, command),
+        Command::InitCluster(init) => init.run(out),
+        Command::Ready(ready) => ready.run(out, connection.timeout).await,
+        Command::Profile { command } => profile::run(out, command, &connection, environment),
+        Command::Completions { shell, program } => help::completions(out, shell, &program, others()),
+        Command::ManPages { dir } => help::man_pages(&dir, others()),
+        command => {
+            let session = Session::open(connection.settings(environment)?, environment).await?;
+            match command {
+                Command::Shell => shell::run(&session, environment, out).await,
+                command => session.run(command, out).await,
+            }
+        }
     }
-    let session = Session::open(&arguments.connection, environment).await?;
-    match arguments.command {
-        Command::Shell => shell::run(&session, environment, out).await,
-        command => session.run(command, out).await,
-    }
-}
-
-/// The default of `--timeout`.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// What proves who the user is, if it has no certificate.
-fn token() -> Result<Option<Token>, Failure> {
-    Token::from_environment().map_err(|error| Failure::Usage(error.to_string()))
 }
 
 /// A connection to the cluster on which commands run.
 struct Session {
+    settings: Profile,
     source: Source,
     client: Client,
 }
 
 impl Session {
-    async fn open(connection: &Connection, environment: &Environment) -> Result<Self, Failure> {
-        let source = connection.source(environment)?;
-        let options = Options {
-            timeout: connection.timeout.unwrap_or(TIMEOUT),
-            token: token()?,
-            tls: connection.tls(environment)?,
-            ..Options::default()
-        };
-        let client = Client::connect(source.clone(), options).await?;
-        Ok(Self { source, client })
+    async fn open(settings: Profile, environment: &Environment) -> Result<Self, Failure> {
+        let (source, client) = settings.connect(environment).await?;
+        Ok(Self {
+            settings,
+            source,
+            client,
+        })
     }
 
     /// The same cluster with another time limit.
     fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
+            settings: self.settings.clone(),
             source: self.source.clone(),
             client: self.client.with_timeout(timeout),
         }
@@ -417,12 +454,14 @@ impl Session {
     }
 
     async fn run(&self, command: Command, out: &mut Output) -> Result<Exit, Failure> {
-        let (_stand_ins, client) = stand_ins::StandIns::of(&self.client);
+        let (_stand_ins, client) = stand_ins::StandIns::of(&self.client, out.style());
         let client = &client;
         match command {
             Command::Mkdir { parents, paths } => nodes::mkdir(client, out, &paths, parents).await,
             Command::Touch { paths } => nodes::touch(client, out, &paths).await,
             Command::Ls(ls) => ls.run(client, out).await,
+            Command::Find(find) => find.run(client, out).await,
+            Command::Share(share) => share.run(client, &self.settings, out).await,
             Command::Stat(stat) => stat.run(client, out).await,
             Command::Mv(mv) => mv.run(client, out).await,
             Command::Ln(ln) => ln.run(client, out).await,
@@ -458,8 +497,9 @@ impl Session {
                 from,
                 replace,
                 jobs,
+                bandwidth,
                 path,
-            } => copy::migrate(client, out, (&from, &path), replace, jobs.into()).await,
+            } => copy::migrate(client, out, (&from, &path), replace, AtOnce::new(jobs, bandwidth)).await,
             Command::Replicas {
                 set: Some(replicas),
                 path: Some(path),
@@ -480,6 +520,11 @@ impl Session {
                 ..
             } => fsck::fsck(client, out, path.as_deref(), max_problems, deep.then_some(rate)).await,
             Command::Security { command } => security::run(out, command),
+            Command::InitCluster(init) => init.run(out),
+            Command::Ready(ready) => ready.run(out, None).await,
+            Command::Profile { .. } | Command::Completions { .. } | Command::ManPages { .. } => Err(
+                Failure::Usage("this command works only outside the shell".to_string()),
+            ),
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),
             Command::Mount(_) => Err(Failure::Usage("the shell cannot become a mount".to_string())),
@@ -489,7 +534,7 @@ impl Session {
             Command::Backup { command } => backup::run(client, out, command).await,
             Command::Node { command } => members::run(client, out, command).await,
             Command::User { command } => users::run(client, out, command).await,
-            Command::Token { command } => users::narrow(token()?, out, command),
+            Command::Token { command } => users::narrow(self.settings.token()?, out, command),
             Command::Leader => cluster::leader(client, out).await,
             Command::S3(s3) => s3.run(client, out).await,
         }

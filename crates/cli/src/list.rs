@@ -4,22 +4,28 @@
 
 use std::ops::ControlFlow;
 
-use clap::Args;
+use clap::{ArgAction, Args, CommandFactory};
 use minfs_client::{Client, Error, Kind, Moment, Pages, Reason, Version};
 use serde_json::json;
 
 use super::accounts::Accounts;
 use super::arguments::Jobs;
 use super::moment::At;
-use super::output::{Columns, Entry, Output, printable, time};
-use super::{Exit, Failure, exit_of, glob, walk};
+use super::output::{Columns, Entry, Output, printable};
+use super::usage::Units;
+use super::{Arguments, Exit, Failure, exit_of, glob, walk};
 
 /// The arguments of `ls`.
 #[derive(Debug, Args)]
 pub(super) struct Ls {
-    /// Show type and permissions, owner, size in bytes and modification time (UTC)
+    /// Show type and permissions, owner, size in bytes and modification time
     #[arg(short, long)]
     long: bool,
+    #[command(flatten)]
+    units: Units,
+    /// All names are shown anyway, one in a line
+    #[arg(short = 'a', long = "all", short_aliases = ['A', '1'], action = ArgAction::Count, hide = true)]
+    _without_effect: u8,
     /// List everything below the directory, with full paths, parents first
     #[arg(short = 'R', long)]
     recursive: bool,
@@ -39,13 +45,18 @@ pub(super) struct Ls {
 }
 
 /// How entries are printed.
-struct Printer {
+pub(super) struct Printer {
     /// `None`: only names.
     long: Option<(Columns, Accounts)>,
 }
 
 impl Printer {
-    fn print(&mut self, out: &mut Output, entries: &[Entry], label: impl Fn(&Entry) -> &String) {
+    pub(super) fn new(long: bool, units: Units, out: &Output) -> Self {
+        let long = long.then(|| (Columns::new(units, out.style()), Accounts::read()));
+        Self { long }
+    }
+
+    pub(super) fn print(&mut self, out: &mut Output, entries: &[Entry], label: impl Fn(&Entry) -> &String) {
         if let Some((columns, accounts)) = &mut self.long {
             columns.fit(entries, accounts);
         }
@@ -61,14 +72,18 @@ impl Printer {
 
 impl Ls {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        // `ls -h` alone has no sizes to show, so it asks for help.
+        if self.units.human && !self.long && self.paths.is_empty() {
+            let help = Arguments::command().try_get_matches_from(["minfs", "ls", "--help"]);
+            out.text(&help.err().map(|help| help.to_string()).unwrap_or_default());
+            return Ok(Exit::Ok);
+        }
         let client = self.at.client(client).await?;
         let mut paths = glob::expand(&client, &self.paths).await?;
         if paths.is_empty() {
             paths.push("/".to_owned());
         }
-        let mut printer = Printer {
-            long: self.long.then(|| (Columns::default(), Accounts::read())),
-        };
+        let mut printer = Printer::new(self.long, self.units, out);
         match paths.as_slice() {
             [path] if self.deleted => list_deleted(&client, out, path, self.long).await,
             [path] if self.recursive => list_tree(&client, out, &mut printer, path, self.jobs.get()).await,
@@ -251,11 +266,12 @@ async fn list_tree(
 
 async fn list_deleted(client: &Client, out: &mut Output, path: &str, long: bool) -> Result<Exit, Failure> {
     let deleted = client.deleted(path).await?.into_iter();
+    let style = out.style();
     let entries = deleted.filter_map(|version| {
         let Version {
             node, until, caller, ..
         } = version;
-        let until = time(Moment::of_change(until).unix_ms());
+        let until = style.time(Moment::of_change(until).unix_ms());
         Some((Entry::child(path, node?, client.moment()), until, caller))
     });
     if out.json() {

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use minfs_client::view::{self, MemberState, NODE_TIMEOUT, Statuses};
 use minfs_client::{Client, Error};
+use minfs_daemon::addresses::{META_SERVER, parse_server};
 use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member};
 use serde_json::json;
 
-use super::arguments::duration;
+use super::arguments::{duration, server_name};
 use super::output::{Output, fields, printable, table};
 use super::stop::{self, Selection};
 use super::{Exit, Failure, data_servers};
@@ -66,6 +67,7 @@ pub(crate) enum NodeCommand {
         #[arg(long, conflicts_with = "no_wait")]
         cancel: bool,
         /// Its id or address
+        #[arg(value_parser = server_name)]
         name: String,
     },
     /// Put DataServers into maintenance for a while: their blocks are not copied to others meanwhile
@@ -89,6 +91,7 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         lose_blocks: bool,
         /// Its id or address
+        #[arg(value_parser = server_name)]
         name: String,
     },
     /// Say what would be unavailable or less safe without some servers, a host or a zone
@@ -154,6 +157,7 @@ async fn add(
     replaces: Option<String>,
     address: &str,
 ) -> Result<Exit, Failure> {
+    let address = &parse_server(address, META_SERVER).map_err(Failure::Usage)?;
     let new = client.node_status(address, NODE_TIMEOUT).await.map_err(|error| {
         Error::Unavailable(format!(
             "no MetaServer answers at {address}, start it first: {error}"

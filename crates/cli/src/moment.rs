@@ -6,7 +6,7 @@
 use chrono::Local;
 use clap::Args;
 use minfs_client::{Client, Error, Moment};
-use minfs_daemon::times::parse_time;
+use minfs_daemon::times::{is_never_a_name, parse_time};
 
 use super::Failure;
 
@@ -15,7 +15,7 @@ const FORMS: &str = "2026-12-17T07:00:00Z, '2026-12-17 07:00', 'yesterday 14:00'
 /// The option `--at`.
 #[derive(Debug, Args)]
 pub(super) struct At {
-    /// Read an earlier moment: 2026-12-17T07:00, 12:30, 'yesterday 14:00', '10m ago', or the name of a snapshot.
+    /// Read an earlier moment: 2026-12-17, '2026-12-17 07:00 UTC', 12:30, yesterday, '10m ago', 7d, or the name of a snapshot.
     /// Times without a zone are local
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
@@ -45,26 +45,26 @@ impl At {
 
 async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
     let now = Local::now();
-    if let Some(time) = parse_time(typed, now).map_err(Failure::Usage)? {
-        if time > now {
-            let message = format!("{typed} is in the future: {}", time.to_rfc3339());
-            return Err(Failure::Usage(message));
-        }
-        let moment = Moment::time(time.timestamp_millis());
-        // The servers refuse the root before the cluster existed. For another path they would only say "not found".
-        return match client.at(moment).stat("/").await {
-            Ok(_) | Err(Error::Denied(_)) => Ok(moment),
-            Err(error) => Err(error.into()),
+    let time = parse_time(typed, now).map_err(Failure::Usage);
+    if !is_never_a_name(typed) {
+        let snapshots = match client.snapshots().await {
+            Err(Error::Denied(_)) if !matches!(time, Ok(None)) => Vec::new(),
+            answer => answer?.snapshots,
         };
+        if let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.name == typed) {
+            return Ok(Moment::of_change(snapshot.at));
+        }
     }
-    let snapshots = client.snapshots().await?.snapshots;
-    match snapshots.iter().find(|snapshot| snapshot.name == typed) {
-        Some(snapshot) => Ok(Moment::of_change(snapshot.at)),
-        None => Err(Error::NotFound(format!("no snapshot or time: {typed} (possible: {FORMS})")).into()),
+    let time =
+        time?.ok_or_else(|| Error::NotFound(format!("no snapshot or time: {typed} (possible: {FORMS})")))?;
+    if time > now {
+        let message = format!("{typed} is in the future: {}", time.to_rfc3339());
+        return Err(Failure::Usage(message));
     }
-}
-
-/// Whether `--at` reads the text as a time.
-pub(super) fn is_time(text: &str) -> bool {
-    !matches!(parse_time(text, Local::now()), Ok(None))
+    let moment = Moment::time(time.timestamp_millis());
+    // The servers refuse the root before the cluster existed. For another path they would only say "not found".
+    match client.at(moment).stat("/").await {
+        Ok(_) | Err(Error::Denied(_)) => Ok(moment),
+        Err(error) => Err(error.into()),
+    }
 }

@@ -1,14 +1,12 @@
-//! `mkdir`, `touch`, `rm`, `ln`, `stat`: single paths.
+//! `mkdir`, `touch`, `rm`, `ln`: single paths.
 
 use clap::Args;
-use minfs_client::proto::v1;
-use minfs_client::{Client, Error, Kind, Node, Operation, Quota};
+use minfs_client::proto::{refusals, v1};
+use minfs_client::{Client, Error, Kind, Operation, Quota};
 use serde_json::json;
 
-use super::accounts::Accounts;
-use super::batch::change_each;
-use super::moment::At;
-use super::output::{Entry, Output, join, kind_name, mode_text, name_of, printable, time};
+use super::batch::{Batch, change_each};
+use super::output::{Output, join, name_of};
 use super::{Exit, Failure, glob};
 
 pub(super) async fn mkdir(
@@ -23,6 +21,11 @@ pub(super) async fn mkdir(
     let mut created = Vec::new();
     for path in paths {
         created.extend(client.create_with_parents(path).await?);
+    }
+    if let Some(details) = out.details() {
+        created
+            .iter()
+            .for_each(|path| details.say(&format!("created {path}")));
     }
     if out.json() {
         out.document(&json!({ "created": created }));
@@ -56,8 +59,14 @@ async fn create_each(
 #[derive(Debug, Args)]
 pub(super) struct Rm {
     /// Delete directories and everything below them
-    #[arg(short, long)]
+    #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
+    /// Ignore paths that do not exist
+    #[arg(short, long)]
+    force: bool,
+    /// Only show what would be deleted
+    #[arg(short = 'n', long)]
+    dry_run: bool,
     /// Also delete their earlier versions, even in snapshots: nobody can restore them. The paths may be deleted already
     #[arg(long)]
     forever: bool,
@@ -78,8 +87,37 @@ impl Rm {
             Ok((path, operation))
         };
         let paths = glob::expand(client, &self.paths).await?.into_iter();
-        let changes = paths.map(delete).collect::<Result<_, Error>>()?;
-        change_each(client, out, "removed", changes).await
+        let changes: Vec<_> = paths.map(delete).collect::<Result<_, Error>>()?;
+        let what = if self.dry_run { "delete" } else { "removed" };
+        let mut batch = Batch::new(client, out, what).ignoring_missing(self.force);
+        for (path, operation) in changes {
+            match self.dry_run {
+                true => {
+                    let checked = self.check(client, &path).await;
+                    batch.pretend(out, path, checked)?;
+                }
+                false => batch.add(path, operation).await?,
+            }
+        }
+        batch.finish(out).await
+    }
+
+    /// Whether there is something to delete at `path`. Only a real attempt shows whether the user may do it.
+    async fn check(&self, client: &Client, path: &str) -> Result<(), Error> {
+        if clean(path)? == "/" {
+            return Err(Error::InvalidArgument("the root cannot be deleted".to_owned()));
+        }
+        match client.stat_link(path).await {
+            Ok(node) if node.kind() == Kind::Directory && node.files > 0 && !self.recursive => {
+                Err(refusals::not_empty(path).into())
+            }
+            Err(missing @ Error::NotFound(_)) if self.forever => match client.history(path).await?.is_empty()
+            {
+                true => Err(missing),
+                false => Ok(()),
+            },
+            found => found.map(drop),
+        }
     }
 }
 
@@ -105,7 +143,7 @@ pub(super) struct Ln {
     no_dereference: bool,
     /// The path to which the link points, as it is typed. If it is relative, it begins at the directory of the link
     #[arg(value_name = "TARGET")]
-    to: String,
+    pub(super) to: String,
     /// Absolute path of the link, or of a directory that receives it
     #[arg(value_name = "LINK")]
     pub(super) link: String,
@@ -153,45 +191,6 @@ pub(super) async fn replace_by_link(client: &Client, path: &str, create: v1::Cre
     client.change_all(changes).await.map(drop)
 }
 
-/// The arguments of `stat`.
-#[derive(Debug, Args)]
-pub(super) struct Stat {
-    /// Show what a symbolic link points to, not the link
-    #[arg(short = 'L', long)]
-    dereference: bool,
-    #[command(flatten)]
-    at: At,
-    /// Absolute path
-    pub(super) path: String,
-}
-
-impl Stat {
-    pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let client = self.at.client(client).await?;
-        let node = match self.dereference {
-            true => client.stat(&self.path).await?,
-            false => client.stat_link(&self.path).await?,
-        };
-        let clean = clean(&self.path)?;
-        let entry = Entry::new(clean, node.clone(), client.moment());
-        let since = time(minfs_client::Moment::of_change(node.version).unix_ms());
-        if out.json() {
-            let mut document = json!(entry);
-            document["since"] = json!(since);
-            // A number of this size is rounded by many JSON readers.
-            document["version"] = json!(node.version.to_string());
-            if node.kind() == Kind::Directory && !self.at.is_given() {
-                document["files"] = json!(node.files);
-                document["quota"] = quota_document(node.quota.unwrap_or_default());
-            }
-            out.document(&document);
-        } else {
-            print_stat(out, &entry, &node, &since, self.at.is_given());
-        }
-        Ok(Exit::Ok)
-    }
-}
-
 /// A path as the servers understand it.
 pub(super) fn clean(path: &str) -> Result<String, Error> {
     let clean = minfs_proto::path::CleanPath::parse(path);
@@ -201,52 +200,4 @@ pub(super) fn clean(path: &str) -> Result<String, Error> {
 
 pub(super) fn quota_document(quota: Quota) -> serde_json::Value {
     json!({"bytes": quota.bytes, "files": quota.files})
-}
-
-fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: bool) {
-    let mut field = |name: &str, value: String| {
-        out.line(printable(&format!("{:9} {value}", format!("{name}:"))));
-    };
-    field("path", entry.path.clone());
-    field(
-        "type",
-        entry.special.unwrap_or(kind_name(entry.kind)).replace('_', " "),
-    );
-    if let Some(device) = &entry.device {
-        field("device", device.clone());
-    }
-    if let Some(links) = entry.links {
-        field("links", links.to_string());
-    }
-    if !entry.link_to.is_empty() {
-        field("points to", entry.link_to.clone());
-    }
-    let is_directory = entry.kind == Kind::Directory;
-    // The totals of a directory have no past.
-    if !is_directory || !past {
-        field("size", entry.size.to_string());
-    }
-    if is_directory && !past {
-        field("files", node.files.to_string());
-    }
-    field("modified", entry.mtime.clone());
-    field(
-        "mode",
-        format!(
-            "{:04o} {}",
-            entry.mode_bits,
-            mode_text(entry.letter, entry.mode_bits)
-        ),
-    );
-    field("owner", Accounts::read().owner(entry.uid, entry.gid));
-    field("since", since.to_owned());
-    if !entry.md5.is_empty() {
-        field("md5", entry.md5.clone());
-    }
-    let quota = node.quota.unwrap_or_default();
-    for (limit, what) in [(quota.bytes, "bytes"), (quota.files, "files")] {
-        if let Some(limit) = limit {
-            field("quota", format!("{limit} {what}"));
-        }
-    }
 }

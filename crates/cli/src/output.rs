@@ -6,7 +6,7 @@
 use std::io::{self, BufWriter, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, Local, SecondsFormat};
 use rustix::fs::{major, minor};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -14,12 +14,35 @@ use serde_json::{Value, json};
 use minfs_client::proto::v1::Special;
 use minfs_client::{Kind, Moment, Node};
 
+use super::Arguments;
 use super::accounts::Accounts;
+use super::usage::Units;
 
 /// The output of a command.
 pub struct Output {
-    json: bool,
+    style: Style,
     sink: Arc<Mutex<Sink>>,
+}
+
+/// What is printed, and how.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Style {
+    pub(super) json: bool,
+    pub(super) quiet: bool,
+    pub(super) verbose: bool,
+    pub(super) is_terminal: bool,
+}
+
+impl Style {
+    /// A time in a line of text: in the local zone on a terminal. It is one word, which `--at` takes.
+    pub(super) fn time(self, unix_ms: i64) -> String {
+        match DateTime::from_timestamp_millis(unix_ms).filter(|_| self.is_terminal && !self.json) {
+            Some(time) => time
+                .with_timezone(&Local)
+                .to_rfc3339_opts(SecondsFormat::Millis, true),
+            None => time(unix_ms),
+        }
+    }
 }
 
 struct Sink {
@@ -37,17 +60,48 @@ impl Output {
             failure: None,
         };
         Self {
-            json: false,
+            style: Style::default(),
             sink: Arc::new(Mutex::new(sink)),
         }
     }
 
-    pub(super) fn set_json(&mut self, json: bool) {
-        self.json = json;
+    pub(super) fn style(&self) -> Style {
+        self.style
+    }
+
+    pub(super) fn set_style(&mut self, style: Style) {
+        self.style = style;
+    }
+
+    /// Adds the options of a command line to the style.
+    pub(super) fn follow(&mut self, arguments: &Arguments) {
+        self.style.json |= arguments.json;
+        if arguments.quiet || arguments.verbose {
+            (self.style.quiet, self.style.verbose) = (arguments.quiet, arguments.verbose);
+        }
     }
 
     pub(super) fn json(&self) -> bool {
-        self.json
+        self.style.json
+    }
+
+    /// Prints what a command has done, unless it must be quiet.
+    pub(super) fn summary(&mut self, line: impl AsRef<str>) {
+        if !self.style.quiet {
+            self.line(line);
+        }
+    }
+
+    /// A remark that is no error, unless the command must be quiet.
+    pub(super) fn note(&self, note: impl AsRef<str>) {
+        if !self.style.quiet {
+            self.remark(note);
+        }
+    }
+
+    /// Where a line for each path goes, if they are wanted.
+    pub(super) fn details(&self) -> Option<Raw> {
+        (self.style.verbose && !self.style.json).then(|| self.raw())
     }
 
     /// Whether the pipe was closed or a write failed.
@@ -75,7 +129,7 @@ impl Output {
     /// Prints a note on stderr. With `--json` it prints nothing, because the document contains the
     /// information.
     pub(super) fn remark(&self, remark: impl AsRef<str>) {
-        if !self.json {
+        if !self.json() {
             print_error(remark.as_ref());
         }
     }
@@ -125,6 +179,13 @@ fn lock(sink: &Mutex<Sink>) -> MutexGuard<'_, Sink> {
 
 /// See [`Output::raw`]. After an error all writes fail; [`Output::finish`] returns the error.
 pub(super) struct Raw(Arc<Mutex<Sink>>);
+
+impl Raw {
+    /// Prints a line at once.
+    pub(super) fn say(&self, line: &str) {
+        let _ = lock(&self.0).write(|sink| writeln!(sink, "{}", printable(line)).and_then(|()| sink.flush()));
+    }
+}
 
 impl Write for Raw {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -252,8 +313,8 @@ pub(super) struct Entry {
     /// The size in bytes. For a directory: the sum of all files below it.
     pub(super) size: u64,
     /// RFC 3339, UTC.
-    pub(super) mtime: String,
-    mtime_ms: i64,
+    mtime: String,
+    pub(super) mtime_ms: i64,
     /// The permissions in octal.
     mode: String,
     #[serde(skip)]
@@ -269,19 +330,29 @@ pub(super) struct Entry {
     stand_in: Option<String>,
 }
 
-/// The widths of the columns of a long listing. They grow with the entries.
+/// The columns of a long listing. Their widths grow with the entries.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
+    units: Units,
+    style: Style,
     owner: usize,
     size: usize,
 }
 
 impl Columns {
+    pub(super) fn new(units: Units, style: Style) -> Self {
+        Self {
+            units,
+            style,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn fit(&mut self, entries: &[Entry], accounts: &Accounts) {
         for entry in entries {
             let owner = accounts.owner(entry.uid, entry.gid);
             self.owner = self.owner.max(owner.chars().count());
-            self.size = self.size.max(entry.size.to_string().len());
+            self.size = self.size.max(self.units.show(entry.size).len());
         }
     }
 }
@@ -332,8 +403,8 @@ impl Entry {
         printable(&format!(
             "{} {owner:owner_width$} {:>size_width$} {} {label}{link}{names}",
             mode_text(self.letter, self.mode_bits),
-            self.size,
-            self.mtime,
+            columns.units.show(self.size),
+            columns.style.time(self.mtime_ms),
             owner_width = columns.owner,
             size_width = columns.size,
         ))

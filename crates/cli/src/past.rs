@@ -3,11 +3,12 @@
 use clap::{Args, Subcommand};
 use minfs_client::proto::v1::Change;
 use minfs_client::{Client, Error, Kind, Moment, Version};
+use minfs_daemon::times::is_never_a_name;
 use serde_json::json;
 
 use super::batch::Problem;
 use super::copy::copy_tree;
-use super::moment::{At, is_time};
+use super::moment::At;
 use super::nodes::target;
 use super::output::{Entry, Output, print_error, printable, table, time};
 use super::{Exit, Failure};
@@ -95,7 +96,7 @@ impl Log {
                     Kind::Symlink => "symlink".to_owned(),
                     Kind::File => format!("{} bytes", event.size),
                 };
-                let at = time(event.at.unix_ms());
+                let at = out.style().time(event.at.unix_ms());
                 [at, event.what.to_owned(), size, printable(&event.caller)]
             })
             .collect();
@@ -147,11 +148,11 @@ impl Restore {
                 }
             }
         }
-        let at = time(then.moment().unix_ms());
+        let at = out.style().time(then.moment().unix_ms());
         if out.json() {
             out.document(&json!({"restored": to, "at": at, "failed": failed}));
         } else {
-            out.line(printable(&format!("{to}: as it was at {at}")));
+            out.summary(printable(&format!("{to}: as it was at {at}")));
         }
         Ok(exit)
     }
@@ -196,7 +197,7 @@ impl Snapshot {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         match &self.command {
             SnapshotCommand::Create { at, name } => {
-                if is_time(name) {
+                if is_never_a_name(name) {
                     let message = format!("{name} cannot be the name of a snapshot: --at reads it as a time");
                     return Err(Failure::Usage(message));
                 }
@@ -208,7 +209,8 @@ impl Snapshot {
             SnapshotCommand::List => {
                 let answer = client.snapshots().await?;
                 let horizon = Moment::of_change(answer.horizon);
-                let moment = |at| time(Moment::of_change(at).unix_ms());
+                let style = out.style();
+                let moment = |at| style.time(Moment::of_change(at).unix_ms());
                 if out.json() {
                     let snapshots = answer.snapshots.iter();
                     let snapshots = snapshots.map(|one| json!({"name": one.name, "at": moment(one.at)}));
@@ -220,7 +222,7 @@ impl Snapshot {
                     out.line(printable(&format!("{} {}", moment(snapshot.at), snapshot.name)));
                 }
                 if horizon.unix_ms() > 0 {
-                    let since = time(horizon.unix_ms());
+                    let since = style.time(horizon.unix_ms());
                     out.line(format!("every moment since {since} is readable"));
                 } else {
                     out.line("every moment is readable");

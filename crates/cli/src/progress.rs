@@ -6,24 +6,29 @@ use std::time::{Duration, Instant};
 
 use indicatif::{HumanDuration, ProgressBar, ProgressState, ProgressStyle};
 
-use super::output::Output;
+use super::output::{Output, Raw};
 
 /// No remaining time is shown before this many bytes were transferred. It is the size of a block, and the bar
 /// moves once per block.
 const MIN_BYTES_FOR_ESTIMATE: u64 = 4 << 20;
 
-/// A bar that counts bytes. It is hidden with `--json`, and when stderr is not a terminal.
+/// A bar that counts bytes. It is hidden with `--json` and `--quiet`, and when stderr is not a terminal.
 pub(super) struct Progress {
     bar: ProgressBar,
+    details: Option<Raw>,
     started: Instant,
 }
 
 impl Progress {
     pub(super) fn new(out: &Output) -> Self {
-        Self::with_bar(match out.json() {
+        let bar = match out.json() || out.style().quiet {
             true => ProgressBar::hidden(),
             false => ProgressBar::new(0),
-        })
+        };
+        Self {
+            details: out.details(),
+            ..Self::with_bar(bar)
+        }
     }
 
     pub(super) fn with_bar(bar: ProgressBar) -> Self {
@@ -34,6 +39,7 @@ impl Progress {
         };
         Self {
             bar,
+            details: None,
             started: Instant::now(),
         }
     }
@@ -64,6 +70,13 @@ impl Progress {
                 }
             }
         });
+    }
+
+    /// Prints a line above the bar, with `--verbose`.
+    pub(super) fn detail(&self, line: impl FnOnce() -> String) {
+        if let Some(details) = &self.details {
+            self.bar.suspend(|| details.say(&line()));
+        }
     }
 
     /// Shows the name of the current file.

@@ -50,7 +50,7 @@ impl Mv {
             (false, true) => Replace::No,
             (false, false) => Replace::Yes,
         };
-        let mut batch = Batch::new(client, out);
+        let mut batch = Batch::new(client, out, "renamed");
         let mut taken = HashSet::new();
         for from in sources {
             // With a slash at the end, the new name must be that of a directory.
@@ -79,6 +79,6 @@ impl Mv {
             };
             batch.add(from, Operation::Rename(rename)).await?;
         }
-        batch.finish(out, "renamed").await
+        batch.finish(out).await
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn set(
     path: &str,
     replicas: u32,
 ) -> Result<Exit, Failure> {
-    let mut batch = Batch::new(client, out);
+    let mut batch = Batch::new(client, out, "changed");
     let set = |path: &str| {
         let target = Some(target(path)?);
         Ok::<_, Failure>(Operation::SetReplicas(SetReplicas { target, replicas }))
@@ -93,7 +93,7 @@ pub(super) async fn set(
     } else {
         batch.add(path.to_owned(), set(path)?).await?;
     }
-    batch.finish(out, "changed").await
+    batch.finish(out).await
 }
 
 /// Requests every file below a directory.

@@ -5,26 +5,31 @@ use std::sync::Arc;
 
 use clap::Args;
 use minfs_client::Client;
+use minfs_daemon::addresses::{self, parse_listen};
+use minfs_daemon::listener::bind_named;
 use minfs_daemon::monitoring;
 use minfs_daemon::record::{self, Recorder};
-use minfs_s3::keys::VARIABLES;
+use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_s3::{ClusterKeys, OneKey, Settings, serve_monitored};
 use minfs_security::Mode;
 use serde_json::json;
-use tokio::net::TcpListener;
 
+use super::arguments::Buckets;
 use super::output::Output;
+use super::security::ADMINISTRATOR;
 use super::{Exit, Failure, wait_for_signal};
 
 /// The arguments of `s3`.
 #[derive(Debug, Args)]
 pub(super) struct S3 {
-    /// Where the gateway listens, host:port; port 0: any free one
+    /// Where the gateway listens. 9000: only on this machine; :9000: on all networks; port 0: any free one
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:9000")]
     listen: String,
     /// The directory whose directories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(super) root: String,
+    #[command(flatten)]
+    buckets: Buckets,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
@@ -42,8 +47,18 @@ pub(super) struct S3 {
 
 impl S3 {
     pub(super) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let key = OneKey::from_environment();
         let security = client.options().tls.mode();
+        let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
+        let key = match (security, of(VARIABLES)) {
+            (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
+            (Mode::Off, key) => key?,
+            // A secured cluster needs no key here. One that was meant for MinIO must not open it.
+            (Mode::Optional | Mode::Required, key) => key.unwrap_or_else(|why| {
+                log::warn!("{why}");
+                None
+            }),
+        };
+        let key = key.map(|key| OneKey::new(&key.id, &key.secret, &key.id));
         // Only a secured cluster knows who is a gateway, and gives it the keys of users.
         if key.is_none() && security == Mode::Off {
             let [access_key, secret] = VARIABLES;
@@ -55,7 +70,9 @@ impl S3 {
             path: self.listen.clone().into(),
             source,
         };
-        let listener = TcpListener::bind(&self.listen).await.map_err(unusable)?;
+        let listen = parse_listen(&self.listen, addresses::S3)
+            .map_err(|why| Failure::Usage(format!("--listen: {why}")))?;
+        let listener = bind_named(&listen).await.map_err(unusable)?;
         let address = listener.local_addr().map_err(unusable)?;
         let monitoring = monitoring::listen(self.monitoring_port, address).await;
         let monitoring = monitoring.map_err(|error| Failure::Local {
@@ -72,6 +89,13 @@ impl S3 {
                 "{address} takes requests without encryption: others on the network can read the objects"
             );
         }
+        // The certificate of a gateway has no rights of its own.
+        let maker = if security == Mode::Off {
+            client.clone()
+        } else {
+            client.acting_for(ADMINISTRATOR)
+        };
+        minfs_s3::make_buckets(&maker, &self.root, &self.buckets.names()).await?;
         let mut settings = Settings {
             record: record.clone(),
             root: self.root,

@@ -12,7 +12,7 @@ use super::output::Output;
 use super::{Exit, Failure};
 
 /// The name of the first administrator.
-const ADMINISTRATOR: &str = "admin";
+pub(super) const ADMINISTRATOR: &str = "admin";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SecurityCommand {
@@ -68,7 +68,7 @@ pub(super) fn run(out: &mut Output, command: SecurityCommand) -> Result<Exit, Fa
     match command {
         SecurityCommand::Init(Place { dir, valid }) => {
             let authority = Authority::create(&dir)?;
-            out.remark(format!(
+            out.note(format!(
                 "made a CA in {}: keep ca.key secret, no server needs it",
                 dir.display()
             ));

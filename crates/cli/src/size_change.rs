@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU64;
 
+use minfs_daemon::values::{parse_bytes, parse_rate};
+
 /// How a file's size changes. All numbers are bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SizeChange {
@@ -51,34 +53,20 @@ impl SizeChange {
 
 const FORM: &str = "must be a size such as 4096, 4K, 4KiB or 4KB, with at most one of + - < > / % before it";
 
-/// `4096`, `4K` and `4KiB` (powers of 1,024), `4KB` (powers of 1,000). A unit alone counts once.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let mut letters = unit.chars();
-    let power = match letters.next() {
-        None if !digits.is_empty() => 0,
-        Some('K' | 'k') => 1,
-        Some('M' | 'm') => 2,
-        Some('G' | 'g') => 3,
-        Some('T' | 't') => 4,
-        Some('P') => 5,
-        Some('E') => 6,
-        Some('Z') => 7,
-        Some('Y') => 8,
-        _ => return Err(FORM.to_owned()),
+/// As in coreutils, a unit alone counts once, and the limit is that of a local file.
+fn bytes(text: &str) -> Result<u64, String> {
+    let once = if text.starts_with(char::is_alphabetic) {
+        "1"
+    } else {
+        ""
     };
-    let base: u128 = match letters.as_str() {
-        "" | "iB" => 1024,
-        "B" => 1000,
-        _ => return Err(FORM.to_owned()),
-    };
-    let number = match digits {
-        "" => Some(1),
-        digits => digits.parse::<u128>().ok(),
-    };
-    // The limit is that of a local file.
-    let bytes = number.and_then(|number| i64::try_from(number.checked_mul(base.pow(power))?).ok());
-    bytes
-        .map(i64::unsigned_abs)
-        .ok_or_else(|| "is too large".to_owned())
+    match parse_bytes(text).or_else(|why| parse_bytes(&format!("{once}{text}")).map_err(|_| why))? {
+        bytes if i64::try_from(bytes).is_ok() => Ok(bytes),
+        _ => Err("is too large".to_owned()),
+    }
+}
+
+/// The value of `fsck --rate`, which may be a unit alone, too.
+pub(super) fn rate(text: &str) -> Result<u64, String> {
+    parse_rate(text).or_else(|_| bytes(text))
 }

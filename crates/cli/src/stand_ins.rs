@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use minfs_client::{Client, Moment, Node, Target};
 
-use super::output::{print_error, printable, time};
+use super::output::{Style, print_error, printable};
 
 /// So many files are named. The others are counted.
 const NAMED: usize = 5;
@@ -25,22 +25,22 @@ struct Seen {
 
 impl StandIns {
     /// Also returns the client whose reads are observed.
-    pub(super) fn of(client: &Client) -> (Self, Client) {
+    pub(super) fn of(client: &Client, style: Style) -> (Self, Client) {
         let seen = Arc::new(Mutex::new(Seen::default()));
         let stand_ins = StandIns(seen.clone());
         let add = move |file: &Target, node: &Node| {
             seen.lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .add(file, node);
+                .add(file, node, style);
         };
         (stand_ins, client.on_stand_in(add))
     }
 }
 
 impl Seen {
-    fn add(&mut self, file: &Target, node: &Node) {
+    fn add(&mut self, file: &Target, node: &Node, style: Style) {
         if self.all.insert((node.inode, node.version)) && self.notes.len() < NAMED {
-            let (path, given) = (&file.path, time(Moment::of_change(node.version).unix_ms()));
+            let (path, given) = (&file.path, style.time(Moment::of_change(node.version).unix_ms()));
             self.notes.push(printable(&format!(
                 "{path}: the version of that moment was thinned out; using the one of {given}"
             )));

@@ -7,6 +7,7 @@ use minfs_client::{Client, Error};
 use minfs_proto::admin::change_data_server_request::Change;
 use serde_json::json;
 
+use super::arguments::server_name;
 use super::output::{Output, printable};
 use super::{Exit, Failure};
 
@@ -20,7 +21,7 @@ pub(crate) struct Selection {
     #[arg(long, conflicts_with = "host")]
     zone: bool,
     /// A DataServer's id or address; for safe-to-stop also a MetaServer's name
-    #[arg(value_name = "NAME", required = true)]
+    #[arg(value_name = "NAME", required = true, value_parser = server_name)]
     names: Vec<String>,
 }
 

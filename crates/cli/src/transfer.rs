@@ -118,7 +118,7 @@ pub(super) struct Put {
     #[arg(short, long)]
     parents: bool,
     /// Local file, pipe or device, or - for the standard input
-    local: PathBuf,
+    pub(super) local: PathBuf,
     /// Absolute path of the file, or of a directory that receives it (a slash at the end always means a
     /// directory)
     pub(super) remote: String,
@@ -150,7 +150,7 @@ impl Put {
             true => progress.moved_from_pipe(bytes),
             false => progress.moved(bytes),
         };
-        let files = files(client, self.blocks.get());
+        let files = self.blocks.files(client);
         let stored = files.put_to(content, &to, &moved).await;
         let size = stored.as_ref().map_or(0, |stored| stored.size);
         let rate = progress.finish(size);
@@ -171,14 +171,14 @@ impl Put {
             return Ok(Exit::Ok);
         }
         remark_on_replicas(out, under_replicated_blocks);
-        out.line(printable(&format!("{path}: {size} bytes {rate}")));
+        out.summary(printable(&format!("{path}: {size} bytes {rate}")));
         Ok(Exit::Ok)
     }
 }
 
 pub(super) fn remark_on_replicas(out: &Output, under_replicated_blocks: u64) {
     if under_replicated_blocks > 0 {
-        out.remark(format!(
+        out.note(format!(
             "{under_replicated_blocks} blocks have fewer replicas than wanted; the cluster will create the others"
         ));
     }
@@ -249,14 +249,14 @@ pub(super) struct Get {
     pub(super) remote: String,
     /// Local file, pipe or device, a directory that receives it, or - for the standard output
     #[arg(default_value = ".")]
-    local: PathBuf,
+    pub(super) local: PathBuf,
 }
 
 impl Get {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
         let remotes = glob::expand(&client, std::slice::from_ref(&self.remote)).await?;
-        let files = files(&client, self.blocks.get());
+        let files = self.blocks.files(&client);
         if self.local.as_os_str() == "-" || is_output(&self.local) {
             return print_content(&files, out, &remotes).await;
         }
@@ -346,9 +346,9 @@ impl Get {
         let (shown, size) = (local.to_string_lossy(), fetched.size);
         if !out.json() {
             if !fetched.verified {
-                out.remark(printable(&format!("{remote}: {UNVERIFIED}")));
+                out.note(printable(&format!("{remote}: {UNVERIFIED}")));
             }
-            out.line(printable(&format!("{shown}: {size} bytes {rate}")));
+            out.summary(printable(&format!("{shown}: {size} bytes {rate}")));
         }
         Ok(json!({
             "path": remote,
@@ -383,7 +383,7 @@ impl Cat {
     pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
         let paths = glob::expand(&client, &self.paths).await?;
-        print_content(&files(&client, self.blocks.get()), out, &paths).await
+        print_content(&self.blocks.files(&client), out, &paths).await
     }
 }
 

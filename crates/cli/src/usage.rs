@@ -3,6 +3,7 @@
 use clap::{ArgAction, Args};
 use minfs_client::proto::refusals;
 use minfs_client::{Client, Error, Kind, Moment, Quota};
+use minfs_daemon::values::parse_bytes;
 use serde_json::json;
 
 use super::moment::At;
@@ -12,11 +13,11 @@ use super::tree::Tree;
 use super::{Exit, Failure, glob};
 
 /// How sizes are printed.
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct Units {
     /// Print sizes as 3.4K, 120M, 2.0T (powers of 1,024)
     #[arg(short = 'h', long = "human-readable")]
-    human: bool,
+    pub(super) human: bool,
     /// Print help
     // `-h` has another meaning here, as in coreutils.
     #[arg(long, action = ArgAction::Help)]
@@ -24,7 +25,7 @@ pub(super) struct Units {
 }
 
 impl Units {
-    fn show(self, bytes: u64) -> String {
+    pub(super) fn show(self, bytes: u64) -> String {
         match self.human {
             true => human(bytes),
             false => bytes.to_string(),
@@ -233,24 +234,11 @@ pub(super) struct QuotaOfDirectory {
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Limit(Option<u64>);
 
-/// Reads `1500`, `500M`, `2T` (powers of 1,024), `none`.
 fn limit(text: &str) -> Result<Limit, String> {
-    if text == "none" {
-        return Ok(Limit(None));
+    match text.eq_ignore_ascii_case("none") {
+        true => Ok(Limit(None)),
+        false => parse_bytes(text).map(|number| Limit(Some(number))),
     }
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let shift = match &text[digits.len()..] {
-        "" => 0,
-        "K" => 10,
-        "M" => 20,
-        "G" => 30,
-        "T" => 40,
-        "P" => 50,
-        _ => return Err("expected a number, with K, M, G, T or P, or `none`".to_owned()),
-    };
-    let number: u64 = digits.parse().map_err(|_| "expected a number".to_owned())?;
-    let bytes = number.checked_mul(1 << shift).ok_or("the number is too large")?;
-    Ok(Limit(Some(bytes)))
 }
 
 impl QuotaOfDirectory {

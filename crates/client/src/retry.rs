@@ -21,6 +21,9 @@ use super::Client;
 use super::error::Error;
 use super::servers::Server;
 
+const HTTP_PORT: &str =
+    "this is the port for S3, or for monitoring: a MetaServer has another one, 9090 by default";
+
 /// Whether an operation changes the cluster. Only then does it matter whether a failed attempt was executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OperationKind {
@@ -53,7 +56,7 @@ pub(super) enum Decision {
 /// without one comes from the server.
 pub(super) fn classify(status: &Status, legacy_server: bool) -> Decision {
     if status.source().is_some() {
-        let outcome = if never_connected(status) {
+        let outcome = if never_connected(status) || is_http_port(status) {
             AttemptOutcome::NotExecuted
         } else {
             AttemptOutcome::Unknown
@@ -110,8 +113,20 @@ fn never_connected(status: &Status) -> bool {
     false
 }
 
+/// Whether the other end has said that it speaks no gRPC.
+fn is_http_port(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |&error| error.source());
+    causes.any(|error| {
+        let reason = error.downcast_ref().and_then(h2::Error::reason);
+        reason == Some(h2::Reason::HTTP_1_1_REQUIRED) || minfs_security::refuses_http2(error)
+    })
+}
+
 /// The message of a status with its root cause, such as "connection refused".
 pub(super) fn describe(status: &Status) -> String {
+    if is_http_port(status) {
+        return HTTP_PORT.to_owned();
+    }
     let mut root = status.source();
     while let Some(deeper) = root.and_then(|error| error.source()) {
         root = Some(deeper);
@@ -193,6 +208,7 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
     let mut rotation = ServerRotation::from(first.unwrap_or(preferred));
     let mut attempt_limit = options.attempt_timeout;
     let (mut outcome_unknown, mut any_failed) = (false, false);
+    let mut http_ports = HashSet::new();
     loop {
         let server = servers.get(rotation.current);
         let limit = attempt_limit.min(deadline.saturating_duration_since(Instant::now()));
@@ -233,6 +249,14 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         log::debug!("{}: {message} ({outcome:?}, leader: {leader:?})", server.addr);
         any_failed = true;
         outcome_unknown |= kind == OperationKind::Write && outcome == AttemptOutcome::Unknown;
+        // Waiting does not mend an address.
+        if message == HTTP_PORT
+            && http_ports.insert(rotation.current)
+            && http_ports.len() == servers.count()
+            && !outcome_unknown
+        {
+            return Err(Error::Unavailable(format!("{}: {message}", server.addr)));
+        }
 
         let leader = leader.and_then(|addr| client.learn_leader(&addr));
         let new_round = rotation.advance(servers.count(), leader);

@@ -1,8 +1,10 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
-//! durable files ([`durable`]) and their modes ([`private`]), the parsing of settings ([`values`]) and times ([`times`]), and monitoring: an HTTP server
+//! durable files ([`durable`]) and their modes ([`private`]), what people type
+//! ([`values`], [`times`], [`addresses`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
+pub mod addresses;
 pub mod calls;
 pub mod connections;
 pub mod durable;
@@ -14,3 +16,6 @@ pub mod private;
 pub mod record;
 pub mod times;
 pub mod values;
+
+#[cfg(test)]
+mod forms;

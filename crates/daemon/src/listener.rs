@@ -30,3 +30,14 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(address)?;
     socket.listen(BACKLOG.into())
 }
+
+/// The same for `host:port`.
+///
+/// # Errors
+/// Those of [`bind`], or the host is not known.
+pub async fn bind_named(address: &str) -> io::Result<TcpListener> {
+    match address.parse() {
+        Ok(address) => bind(address).await,
+        Err(_) => TcpListener::bind(address).await,
+    }
+}

@@ -1,6 +1,10 @@
-//! Parses values of `config.yaml` and of command lines.
+//! Sizes, durations, ids and local paths as people write them, in `config.yaml` and on command lines. `forms.rs` has the table.
 
+use std::any::TypeId;
+use std::path::PathBuf;
 use std::time::Duration;
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
 
 /// Bytes in a KiB.
 pub const KIB: u64 = 1 << 10;
@@ -19,8 +23,7 @@ const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 /// # Errors
 /// The message says what is wrong.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text)
-        .map_err(|error| format!("must be a duration such as 500ms, 1s or 2m, is `{text}` ({error})"))?;
+    let duration = any_duration(text)?;
     match duration {
         _ if duration < Duration::from_millis(1) => Err(format!("must be at least 1ms, is `{text}`")),
         _ if duration > MAX_DURATION => match months_warning(text) {
@@ -29,6 +32,21 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         },
         _ => Ok(duration),
     }
+}
+
+/// Parses a duration of any length. Units may be in capitals, but `M` means months.
+///
+/// # Errors
+/// The message says what is wrong.
+pub fn any_duration(text: &str) -> Result<Duration, String> {
+    let characters: Vec<char> = text.trim().chars().collect();
+    let words = characters.chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic());
+    let words = words.map(|word| match String::from_iter(word) {
+        months if months == "M" || months.eq_ignore_ascii_case("mo") => "months".to_owned(),
+        word => word.to_ascii_lowercase(),
+    });
+    humantime::parse_duration(&String::from_iter(words))
+        .map_err(|error| format!("must be a duration such as 500ms, 1s or 2m, is `{text}` ({error})"))
 }
 
 /// Whether a duration has the unit `M`. It means months here, and minutes in other programs.
@@ -58,23 +76,78 @@ pub fn months_warning(duration: &str) -> Option<String> {
     })
 }
 
-/// Parses a number of bytes such as `4194304` or `4MiB`.
+/// Parses a size. `G`, `Gi` and `GiB` are powers of 1,024, and `GB` is one of 1,000. A fraction of a byte is dropped.
 ///
 /// # Errors
 /// The message says what is wrong.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let unit = match text[split..].trim() {
-        "" => Some(1),
-        "KiB" => Some(KIB),
-        "MiB" => Some(MIB),
-        "GiB" => Some(GIB),
-        "TiB" => Some(TIB),
-        _ => None,
+    let wrong = || format!("must be a number of bytes such as 4194304, 4M, 4MiB or 1.5GB, is `{text}`");
+    let typed = text.trim();
+    let (number, unit) = typed.split_at(typed.find(char::is_alphabetic).unwrap_or(typed.len()));
+    let number = number.trim_end();
+    if number.contains(',') {
+        return Err(format!(
+            "`{text}` is ambiguous: write a fraction with a point, and thousands without a comma"
+        ));
+    }
+    let lower = unit.to_ascii_lowercase();
+    let power = lower.chars().next().and_then(|letter| "kmgtpezy".find(letter));
+    let factor: u128 = match (power, lower.get(1..).unwrap_or_default()) {
+        (None, _) if ["", "b", "byte", "bytes"].contains(&lower.as_str()) => 1,
+        (Some(power), "" | "i" | "ib") => 1024u128.pow(power as u32 + 1),
+        // `Gb` is how gigabits are written. With `gb`, somebody has only spared the shift key.
+        (Some(power), "b") if unit == lower || unit.ends_with('B') => 1000u128.pow(power as u32 + 1),
+        (Some(_), "b" | "bit" | "bits" | "bps") => {
+            return Err(format!(
+                "`{text}` is ambiguous: `{unit}` may mean bits. Write bytes, with a capital B"
+            ));
+        }
+        _ => return Err(wrong()),
     };
-    unit.zip(text[..split].parse::<u64>().ok())
-        .and_then(|(unit, number)| number.checked_mul(unit))
-        .ok_or_else(|| format!("must be a number of bytes such as 4194304 or 4MiB, is `{text}`"))
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = format!("{whole}{fraction}");
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_number || factor == 1 && whole != number {
+        return Err(wrong());
+    }
+    let bytes = || {
+        let scaled = digits.parse::<u128>().ok()?.checked_mul(factor)?;
+        u64::try_from(scaled / 10u128.checked_pow(fraction.len().try_into().ok()?)?).ok()
+    };
+    bytes().ok_or_else(|| format!("`{text}` is too large"))
+}
+
+/// Parses bytes per second: a size, with or without `/s`.
+///
+/// # Errors
+/// The message says what is wrong.
+pub fn parse_rate(text: &str) -> Result<u64, String> {
+    parse_bytes(text.trim().strip_suffix("/s").unwrap_or(text))
+}
+
+/// A size with the largest unit that gives a whole number: `4MiB`.
+pub fn exact_bytes(bytes: u64) -> String {
+    let units = [(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")];
+    match units
+        .iter()
+        .find(|(unit, _)| bytes > 0 && bytes.is_multiple_of(*unit))
+    {
+        Some((unit, name)) => format!("{}{name}", bytes / unit),
+        None => bytes.to_string(),
+    }
+}
+
+/// Lets an argument that is a local path begin with `~`. For [`clap::Command::mut_args`].
+pub fn accept_home(argument: clap::Arg) -> clap::Arg {
+    match argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        true => argument.value_parser(PathBufValueParser::new().map(minfs_proto::home::expand)),
+        false => argument,
+    }
+}
+
+/// The same for all arguments of a command and of those below it.
+pub fn accept_homes(command: clap::Command) -> clap::Command {
+    command.mut_args(accept_home).mut_subcommands(accept_homes)
 }
 
 /// Validates the id of a server. Ids are used in etcd keys and in file names.

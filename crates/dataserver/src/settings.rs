@@ -3,16 +3,17 @@
 //! `src/bin/dataserver.rs` parses [`Arguments`]; tests build [`Settings`] directly. Invariant: [`Settings`]
 //! made from a command line are valid.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Parser};
 use ipnet::IpNet;
 
+use minfs_daemon::addresses::{self, Typed, parse_listen, parse_server, parse_servers};
 use minfs_daemon::logging::Logging;
-use minfs_daemon::values::{months_warning, parse_bytes, parse_duration, parse_id};
-use minfs_proto::address::{HostPort, parse_list};
+use minfs_daemon::values::{accept_home, months_warning, parse_bytes, parse_duration, parse_id, parse_rate};
+use minfs_proto::address::HostPort;
 use minfs_proto::etcd::DATA_SERVERS;
 use minfs_security::old_clients::parse_network;
 use minfs_security::settings as security;
@@ -22,7 +23,8 @@ use minfs_security::settings as security;
 #[command(
     name = "dataserver",
     version,
-    about = "Store blocks for a MinFS cluster and serve them to clients"
+    about = "Store blocks for a MinFS cluster and serve them to clients",
+    mut_args = accept_home
 )]
 pub struct Arguments {
     /// Port for clients and other DataServers; 0 chooses a free port [default: the port of --advertise, or
@@ -43,9 +45,9 @@ pub struct Arguments {
     /// localhost, and the port]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// IP address to listen on [default: loopback, or all addresses if --advertise names another host]
+    /// IP address to listen on, with or without the port [default: loopback, or all addresses if --advertise names another host]
     #[arg(long, value_name = "IP")]
-    pub listen: Option<IpAddr>,
+    pub listen: Option<String>,
     /// Addresses of the MetaServers to report to [default: those registered in etcd]
     #[arg(long, value_name = "HOST:PORT[,…]", required_unless_present_any = ["etcd", "unpack"])]
     pub metaserver: Option<String>,
@@ -62,7 +64,7 @@ pub struct Arguments {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub rescan_interval: Duration,
     /// Bytes per second that the scrub reads to find silent corruption; 0 turns the scrub off
-    #[arg(long, value_name = "BYTES", default_value = "8MiB", value_parser = parse_bytes)]
+    #[arg(long, value_name = "BYTES", default_value = "8MiB", value_parser = parse_rate)]
     pub scrub_rate: u64,
     /// Minimum time between the starts of two scrubs
     #[arg(long, value_name = "TIME", default_value = "1day", value_parser = parse_duration)]
@@ -204,8 +206,8 @@ impl Arguments {
     /// The first invalid argument.
     pub fn settings(self) -> Result<(Settings, Logging), UsageError> {
         let wrong = |argument| move |what: String| UsageError { argument, what };
-        let list = |argument, text: Option<&str>| match text {
-            Some(text) => parse_list(text).map_err(|error| wrong(argument)(error.to_string())),
+        let list = |argument, text: Option<&str>, port| match text {
+            Some(text) => parse_servers(text, port).map_err(wrong(argument)),
             None => Ok(Vec::new()),
         };
         if let Some(id) = &self.id {
@@ -214,20 +216,29 @@ impl Arguments {
         if let Some(zone) = &self.zone {
             parse_id(zone).map_err(wrong("--zone"))?;
         }
-        let advertised = self.advertise.as_deref().map(advertised).transpose();
-        let advertised = advertised.map_err(wrong("--advertise"))?;
+        let listen = self.listen.as_deref().map(listened).transpose();
+        let (listen_ip, listen_port) = listen.map_err(wrong("--listen"))?.unzip();
+        let port = match (self.port, listen_port.flatten()) {
+            (Some(port), Some(other)) if port != other => {
+                return Err(wrong("--listen")(format!(
+                    "has the port {other}, and --port is {port}"
+                )));
+            }
+            (port, other) => port.or(other),
+        };
+        let advertise = self.advertise.as_deref().map(|text| advertised(text, port));
+        let advertise = advertise.transpose().map_err(wrong("--advertise"))?;
+        let advertised = advertise.as_deref().and_then(HostPort::split);
         if !self.etcd_prefix.starts_with('/') || !self.etcd_prefix.ends_with('/') {
             let what = format!("must begin and end with a slash, is `{}`", self.etcd_prefix);
             return Err(wrong("--etcd-prefix")(what));
         }
-        let ip = self
-            .listen
+        let ip = listen_ip
             .or(advertised.map(|address| address.listen_ip()))
             .unwrap_or_else(minfs_proto::address::localhost);
-        let port = self
-            .port
+        let port = port
             .or(advertised.map(|address| address.port))
-            .unwrap_or(8001);
+            .unwrap_or(addresses::DATA_SERVER);
         if ip.is_unspecified() && self.advertise.is_none() {
             let what = "needed when --listen takes all addresses".to_owned();
             return Err(wrong("--advertise")(what));
@@ -243,9 +254,9 @@ impl Arguments {
             id: self.id,
             zone: self.zone.unwrap_or_default(),
             listen: SocketAddr::new(ip, port),
-            advertise: self.advertise,
-            metaservers: list("--metaserver", self.metaserver.as_deref())?,
-            etcd: list("--etcd", self.etcd.as_deref())?,
+            advertise,
+            metaservers: list("--metaserver", self.metaserver.as_deref(), addresses::META_SERVER)?,
+            etcd: list("--etcd", self.etcd.as_deref(), addresses::ETCD)?,
             etcd_prefix: self.etcd_prefix,
             security: security.map_err(wrong("--tls"))?,
             legacy_networks: self.legacy_networks,
@@ -264,13 +275,27 @@ impl Arguments {
     }
 }
 
-/// Parses the advertised address.
-fn advertised(addr: &str) -> Result<HostPort<'_>, String> {
-    let address = HostPort::parse(addr).map_err(|error| error.to_string())?;
-    match address.is_unspecified() {
-        true => Err(format!("others cannot reach this server at {}", address.host)),
-        false => Ok(address),
+/// Parses the advertised address. `port` is the one to listen on.
+fn advertised(text: &str, port: Option<u16>) -> Result<String, String> {
+    let addr = parse_server(text, port.unwrap_or(addresses::DATA_SERVER))?;
+    match HostPort::split(&addr).filter(HostPort::is_unspecified) {
+        Some(address) => Err(format!("others cannot reach this server at {}", address.host)),
+        None => Ok(addr),
     }
+}
+
+/// Parses `--listen`: the IP address, and the port if it has one.
+fn listened(text: &str) -> Result<(IpAddr, Option<u16>), String> {
+    // An IPv6 address whose end looks like a port has none here.
+    if let Ok(ip) = text.parse() {
+        return Ok((ip, None));
+    }
+    let found = parse_listen(text, 0)?.to_socket_addrs();
+    let ips = found
+        .map_err(|error| format!("`{text}`: {error}"))?
+        .map(|address| address.ip());
+    let ip = ips.min().ok_or_else(|| format!("`{text}` has no IP address"))?;
+    Ok((ip, Typed::parse(text)?.port))
 }
 
 #[cfg(test)]
@@ -330,6 +355,18 @@ mod tests {
     }
 
     #[test]
+    fn addresses_sizes_and_paths_have_the_common_forms() {
+        let line = "--data-dir=~/d --metaserver m1,http://m2:1/ --etcd e --advertise ds1 --listen :8002 --scrub-rate 1.5m/s";
+        let settings = parse(line).unwrap();
+        assert_eq!(settings.data_dir, std::env::home_dir().unwrap().join("d"));
+        assert_eq!(settings.metaservers, ["m1:9090", "m2:1"]);
+        assert_eq!(settings.etcd, ["e:2379"]);
+        assert_eq!(settings.advertise.as_deref(), Some("ds1:8002"));
+        assert_eq!(settings.listen, "[::]:8002".parse().unwrap());
+        assert_eq!(settings.scrub_rate, 3 << 19);
+    }
+
+    #[test]
     fn the_port_defaults_to_the_advertised_port() {
         let port = |more: &str| {
             let settings = parse(&format!("--data-dir /d --etcd e:1 {more}")).unwrap();
@@ -345,7 +382,7 @@ mod tests {
         for (line, named) in [
             ("--metaserver a:1", "--data-dir"),
             ("--data-dir /d", "--metaserver"),
-            ("--data-dir /d --metaserver a", "--metaserver: not an address"),
+            ("--data-dir /d --metaserver a:b", "--metaserver: not an address"),
             ("--data-dir /d --etcd ,", "--etcd: not an address"),
             ("--data-dir /d --etcd e:1 --id a/b", "--id: must be 1 to 64"),
             ("--data-dir /d --etcd e:1 --zone a/b", "--zone: must be 1 to 64"),
@@ -371,8 +408,12 @@ mod tests {
                 "--rescan-interval",
             ),
             (
-                "--data-dir /d --etcd e:1 --reserved-space 1GB",
+                "--data-dir /d --etcd e:1 --reserved-space 1,5GB",
                 "--reserved-space",
+            ),
+            (
+                "--data-dir /d --etcd e:1 --listen 1 --port 2",
+                "--listen: has the port 1",
             ),
             ("--data-dir /d --etcd e:1 --scrub-rate 1.5", "--scrub-rate"),
             ("--data-dir /d --etcd e:1 --max-copies 0", "--max-copies"),

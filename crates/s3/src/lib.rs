@@ -21,6 +21,7 @@ pub mod fuzzing;
 mod handlers;
 mod http;
 mod memory;
+pub mod presign;
 mod settings;
 mod store;
 #[cfg(test)]
@@ -39,10 +40,31 @@ use self::http::guard::Guard;
 pub use self::http::keys;
 pub use self::keys::{ClusterKeys, Key, Keys, OneKey};
 pub use self::settings::Settings;
+pub use self::store::attributes::Described;
+pub use self::store::buckets::is_bucket_name;
 use self::store::session::Store;
 
 /// The unit in which the memory for content is counted, in bytes.
 const MEMORY_UNIT: u64 = 64 << 10;
+
+/// Makes the buckets that are missing below `root`.
+///
+/// # Errors
+/// A file has the name of one, or the cluster refuses.
+pub async fn make_buckets(client: &Client, root: &str, names: &[&str]) -> minfs_client::Result<()> {
+    for name in names {
+        let path = format!("{}/{name}", root.trim_end_matches('/'));
+        // A full disk must not keep a gateway from starting if its buckets exist.
+        if !client
+            .stat(&path)
+            .await
+            .is_ok_and(|node| node.kind() == minfs_client::Kind::Directory)
+        {
+            client.create_with_parents(&path).await?;
+        }
+    }
+    Ok(())
+}
 
 /// Serves S3 on `listener` until `stop` completes. Then lets running requests finish.
 pub async fn serve(

@@ -128,6 +128,13 @@ impl Channels {
     }
 }
 
+/// Whether this is the error of a TLS handshake with a server that has no HTTP/2, such as an S3 gateway.
+pub fn refuses_http2(error: &(dyn Error + 'static)) -> bool {
+    let inside = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    let alert = rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+    inside.and_then(|inside| inside.downcast_ref()) == Some(&alert)
+}
+
 /// Whether a call failed because somebody is there and refuses this program, or is not who this program looks for.
 pub fn is_refusal(status: &Status) -> bool {
     let by_status = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);

@@ -30,7 +30,7 @@ mod trust;
 
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
-pub use channel::{Channels, is_refusal};
+pub use channel::{Channels, is_refusal, refuses_http2};
 pub use guesses::Guesses;
 pub use identity::{Identity, Role};
 pub use process::{is_this_process, this_process};

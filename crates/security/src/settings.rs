@@ -41,7 +41,7 @@ impl FromStr for Mode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Mode, String> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "off" => Ok(Mode::Off),
             "optional" => Ok(Mode::Optional),
             "required" => Ok(Mode::Required),
@@ -73,12 +73,10 @@ impl Default for Settings {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(id = "security")]
 pub struct Arguments {
-    /// Directory with ca.pem, node.pem and node.key, as `minfs security` makes it; turns encryption on [env:
-    /// MINFS_SECURITY_DIR]
+    /// Directory with ca.pem, node.pem and node.key; turns TLS on [env: MINFS_SECURITY_DIR]
     #[arg(long, global = true, value_name = "DIR")]
     pub security_dir: Option<PathBuf>,
-    /// Which connections are encrypted: off, optional (if the other end can do it) or required [env: MINFS_TLS] [default:
-    /// required with --security-dir, else off]
+    /// off, optional or required [env: MINFS_TLS] [default: required with --security-dir]
     #[arg(long, global = true, value_name = "MODE")]
     pub tls: Option<Mode>,
 }
@@ -109,7 +107,7 @@ impl Arguments {
     /// # Errors
     /// `MINFS_TLS` is needed and is not a mode.
     pub fn settings(&self, environment: &Environment) -> Result<Settings, String> {
-        let named = environment.security_dir.as_ref().map(PathBuf::from);
+        let named = environment.security_dir.as_ref().map(minfs_proto::home::expand);
         let dir = self.security_dir.clone().or(named);
         let tls = match (self.tls, &environment.tls) {
             (Some(mode), _) => mode,

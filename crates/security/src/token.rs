@@ -206,7 +206,7 @@ impl Token {
     /// # Errors
     /// The file cannot be read, or has no token.
     pub fn from_file(path: &Path) -> Result<Token, TokenError> {
-        let path = path.to_owned();
+        let path = minfs_proto::home::expand(path);
         match minfs_proto::text_file::read(&path) {
             Ok(text) => text.parse().map_err(|error| TokenError::Content { path, error }),
             Err(source) => Err(TokenError::File { path, source }),

@@ -28,6 +28,10 @@ fn describe_command(facts: &mut Facts, path: &str, command: &Command) {
     required.sort();
     facts.insert(format!("{path}: requires [{}]", required.join(", ")));
     for argument in command.get_arguments() {
+        // One that was required may become optional.
+        let mut earlier = [required.clone(), vec![name(argument)]].concat();
+        earlier.sort();
+        facts.insert(format!("{path}: requires [{}]", earlier.join(", ")));
         // Every subcommand inherits the global options of its program.
         let program = path.split(' ').next().unwrap();
         if !facts.contains(&format!("{program} {}: is global", name(argument))) {

@@ -48,6 +48,8 @@ const FILES: &str = "\
     ls -R /d
     ls /d /d/f
     ls --deleted /d
+    find /d --name f
+    rm --dry-run /d/f
     stat /d
     stat /d/f
     stat /d/link
@@ -84,6 +86,8 @@ const OPERATORS: &str = "\
     replicas --set 3 /tree/large
     fsck
     fsck --allow-mass-delete
+    init-cluster --dir new h1 h2 h3
+    ready 1
     security init
     security issue user anna
     security revoke user anna

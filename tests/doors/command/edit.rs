@@ -81,7 +81,15 @@ async fn truncate_gives_the_bytes_that_coreutils_gives() {
         scene.minfs(&["put", &local, &remote]).await;
         let done = parse(&["truncate", "-s", &size, &remote]).is_ok()
             && scene.minfs(&["truncate", "-s", &size, &remote]).await.0 == Exit::Ok;
-        assert_eq!(done, truncate(&["-s", &size, &local]), "{size:?}");
+        // The sizes that only the common grammar has.
+        let same = match size.as_str() {
+            "5 " => "5",
+            "1.5K" => "1536",
+            "1B" | "1b" => "1",
+            "1Ki" | "1KIB" => "1K",
+            size => size,
+        };
+        assert_eq!(done, truncate(&["-s", same, &local]), "{size:?}");
         assert_eq!(scene.cat(&remote).await, scene.read(&name), "{size:?}");
     };
     let sizes = regular.chain(odd.map(str::to_owned)).enumerate();

@@ -2,6 +2,9 @@
 
 mod copy;
 mod edit;
+mod filters;
+mod find;
+mod habits;
 mod migrate;
 mod mirror;
 mod names;

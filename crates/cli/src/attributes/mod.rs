@@ -91,7 +91,7 @@ impl Paths {
                 attributes: Some(change(node)),
             }))
         };
-        let mut batch = Batch::new(client, out);
+        let mut batch = Batch::new(client, out, "changed");
         for path in glob::expand(client, &self.paths).await? {
             let node = match client.stat(&path).await {
                 Ok(node) => node,
@@ -114,6 +114,6 @@ impl Paths {
                 }
             }
         }
-        batch.finish(out, "changed").await
+        batch.finish(out).await
     }
 }

@@ -1,6 +1,6 @@
 //! Compares two trees for `sync`, and lists what has to be done.
 //!
-//! Invariant: nothing is deleted because its source could not be read.
+//! Invariant: nothing is deleted because its source could not be read, or because it is excluded, unless that is asked for.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,6 +10,7 @@ use minfs_client::Error;
 use minfs_client::files::{Files, TransferError, md5_of_local};
 
 use super::attributes::FileChange;
+use super::location::kind_of;
 use super::{Copying, Done, Found, Location, Task, There};
 use crate::local::Kind;
 use crate::{Failure, walk};
@@ -19,6 +20,7 @@ pub(super) struct Comparison<'a> {
     pub(super) copying: &'a Copying<'a>,
     pub(super) checksum: bool,
     pub(super) delete: bool,
+    pub(super) delete_excluded: bool,
     pub(super) dry_run: bool,
 }
 
@@ -28,6 +30,8 @@ pub(super) struct Pair {
     pub(super) to: Location,
     pub(super) new: Found,
     pub(super) old: Found,
+    /// For the filter.
+    pub(super) way: String,
 }
 
 /// What has to be done in some directories.
@@ -87,6 +91,10 @@ impl Comparison<'_> {
         let mut here: BTreeMap<_, _> = here.into_iter().collect();
         let (mut plan, mut below) = (Plan::default(), Vec::new());
         for (name, new) in there {
+            let way = copying.filter.below(&pair.way, &name);
+            if copying.filter.excludes(&way, kind_of(&new)) {
+                continue;
+            }
             let (from, to) = (pair.from.child(&name), pair.to.child(&name));
             match (new, here.remove(&name).transpose()) {
                 (Err(failure), _) | (_, Err(failure)) => plan.problems.failed.push((from.shown(), failure)),
@@ -94,17 +102,38 @@ impl Comparison<'_> {
                 (Ok(new), _) if new.kind == Kind::Special && (from.is_local() || to.is_local()) => {
                     plan.problems.skip_special(&from)
                 }
-                (Ok(new), Ok(None)) => plan.copies.push(Task::new(from, to, new, There::Seen(None))),
+                (Ok(new), Ok(None)) => plan
+                    .copies
+                    .push(Task::new(from, to, new, There::Seen(None)).by(way)),
                 (Ok(new), Ok(Some(old))) if (new.kind, old.kind) == (Kind::Directory, Kind::Directory) => {
-                    below.push(Pair { from, to, new, old });
+                    below.push(Pair {
+                        from,
+                        to,
+                        new,
+                        old,
+                        way,
+                    });
                 }
-                (Ok(new), Ok(Some(old))) => self.entries(Pair { from, to, new, old }, &mut plan).await,
+                (Ok(new), Ok(Some(old))) => {
+                    self.entries(
+                        Pair {
+                            from,
+                            to,
+                            new,
+                            old,
+                            way,
+                        },
+                        &mut plan,
+                    )
+                    .await
+                }
             }
         }
         for (name, old) in here.into_iter().filter(|_| self.delete) {
-            let to = pair.to.child(&name);
-            match old {
-                Ok(old) => plan.deletes.push((to, old.kind)),
+            let (to, way) = (pair.to.child(&name), copying.filter.below(&pair.way, &name));
+            match self.unprotected(to.clone(), old, &way).await {
+                Ok((deletes, _)) => plan.deletes.extend(deletes),
+                Err(failure) if failure.is_cluster_unavailable() => return Err(failure),
                 Err(failure) => plan.problems.failed.push((to.shown(), failure)),
             }
         }
@@ -113,6 +142,36 @@ impl Comparison<'_> {
             plan.directories.push(pair);
         }
         Ok((plan, below))
+    }
+
+    /// What may be deleted of an entry of the destination, and whether that is all of it. A directory stays with what is excluded.
+    async fn unprotected(
+        &self,
+        to: Location,
+        old: Result<Found, Failure>,
+        way: &str,
+    ) -> Result<(Vec<(Location, Kind)>, bool), Failure> {
+        let filter = &self.copying.filter;
+        let protects = !self.delete_excluded && !filter.is_empty();
+        if protects && filter.excludes(way, kind_of(&old)) {
+            return Ok((Vec::new(), false));
+        }
+        let (old, mut deletes, mut is_all) = (old?, Vec::new(), true);
+        if protects && old.kind == Kind::Directory {
+            let directory = to.entered(&old);
+            for (name, found) in directory.list(self.copying.target.client()).await? {
+                let way = filter.below(way, &name);
+                let (below, is_whole) =
+                    Box::pin(self.unprotected(directory.child(&name), found, &way)).await?;
+                deletes.extend(below);
+                is_all &= is_whole;
+            }
+        }
+        Ok(if is_all {
+            (vec![(to, old.kind)], true)
+        } else {
+            (deletes, false)
+        })
     }
 
     /// Compares two entries that are not both directories.
@@ -125,7 +184,13 @@ impl Comparison<'_> {
             plan.unchanged += 1;
             return;
         }
-        let Pair { from, to, new, old } = pair;
+        let Pair {
+            from,
+            to,
+            new,
+            old,
+            way,
+        } = pair;
         match (new.kind, old.kind) {
             // A change of attributes would also change the other names of a file, or what a link points to.
             (Kind::File, _) if same && !old.has_hard_links => {
@@ -137,14 +202,22 @@ impl Comparison<'_> {
                 });
             }
             (Kind::Directory, _) | (_, Kind::Directory) | (Kind::File, Kind::Special) => {
-                if self.delete {
-                    plan.deletes.push((to.clone(), old.kind));
-                    plan.copies.push(Task::new(from, to, new, There::Seen(None)));
-                } else {
-                    let message = format!("{} has another type (--delete replaces it)", to.shown());
-                    let failure = Error::AlreadyExists(message).into();
-                    plan.problems.failed.push((from.shown(), failure));
-                }
+                let why = match self.delete {
+                    true => match self.unprotected(to.clone(), Ok(old), &way).await {
+                        Ok((deletes, true)) => {
+                            plan.deletes.extend(deletes);
+                            return plan
+                                .copies
+                                .push(Task::new(from, to, new, There::Seen(None)).by(way));
+                        }
+                        Ok((_, false)) => "it has what is excluded",
+                        Err(failure) => return plan.problems.failed.push((to.shown(), failure)),
+                    },
+                    false => "--delete replaces it",
+                };
+                let message = format!("{} has another type ({why})", to.shown());
+                let failure = Error::AlreadyExists(message).into();
+                plan.problems.failed.push((from.shown(), failure));
             }
             _ => plan
                 .copies
@@ -152,7 +225,12 @@ impl Comparison<'_> {
         }
     }
 
-    async fn has_same_content(&self, Pair { from, to, new, old }: &Pair) -> Result<bool, TransferError> {
+    async fn has_same_content(
+        &self,
+        Pair {
+            from, to, new, old, ..
+        }: &Pair,
+    ) -> Result<bool, TransferError> {
         if new.kind != old.kind || new.link_to != old.link_to {
             return Ok(false);
         }

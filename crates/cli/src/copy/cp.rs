@@ -9,7 +9,7 @@ use minfs_client::{Client, Error, Moment};
 
 use super::location::remote_path;
 use super::real_path::below;
-use super::{AtOnce, Copying, Existing, Location, PathArgument, Report, Task, There};
+use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
 use crate::arguments::REMOTE;
 use crate::local::Kind;
 use crate::moment::At;
@@ -29,6 +29,8 @@ pub(crate) struct Cp {
     /// Do not replace existing files
     #[arg(short, long)]
     no_clobber: bool,
+    #[command(flatten)]
+    patterns: Patterns,
     #[command(flatten)]
     at_once: AtOnce,
     #[command(flatten)]
@@ -66,8 +68,7 @@ pub(crate) async fn copy(client: &Client, out: &mut Output, cp: &Cp) -> Result<E
         let message = format!("at least one path must be in the cluster: write it as {REMOTE}/path");
         return Err(Failure::Usage(message));
     }
-    let jobs = cp.at_once.large();
-    let (source, target) = (transfer::files(&source, jobs), transfer::files(client, jobs));
+    let (source, target) = (cp.at_once.transfers(&source), cp.at_once.transfers(client));
     let there = to.location.stat_followed(client).await?;
     match (&there, &sources[..]) {
         (Some(there), _) if there.kind == Kind::Directory => {
@@ -92,6 +93,7 @@ pub(crate) async fn copy(client: &Client, out: &mut Output, cp: &Cp) -> Result<E
         false => Existing::Replace,
     };
     let mut copying = Copying::new(&source, &target, existing, cp.at_once, Progress::new(out));
+    copying.filter = cp.patterns.filter()?;
     if cp.archive {
         copying = copying.archiving();
     }
@@ -105,8 +107,10 @@ pub(crate) async fn copy(client: &Client, out: &mut Output, cp: &Cp) -> Result<E
         };
         match planned
             .await
-            .and_then(|task| unless_repeated(task, &mut made, out))
-        {
+            .and_then(|task| match copying.filter.excludes(&task.way, task.found.kind) {
+                true => Ok(None),
+                false => unless_repeated(task, &mut made, out),
+            }) {
             Ok(task) => tasks.extend(task),
             Err(failure) => report.fail(typed.to_string_lossy().into_owned(), &failure),
         }
@@ -125,7 +129,7 @@ fn unless_repeated(
     match made.get(&task.to.key()) {
         Some((earlier, _)) if earlier.key() == task.from.key() => {
             let shown = printable(&task.from.shown());
-            out.remark(format!("{shown}: given more than once, copied once"));
+            out.note(format!("{shown}: given more than once, copied once"));
             Ok(None)
         }
         Some((earlier, kind)) if *kind != Kind::Directory && task.found.kind != Kind::Directory => {
@@ -195,6 +199,10 @@ impl Copying<'_> {
             Location::Local(local) if directory => self.progress.expect_tree(local.path()),
             Location::Local(_) | Location::Remote(_) => self.progress.expect(found.size),
         }
-        Ok(Task::new(source, target, found, there))
+        let way = match from.content {
+            true => String::new(),
+            false => self.filter.below("", &from.location.name()),
+        };
+        Ok(Task::new(source, target, found, there).by(way))
     }
 }

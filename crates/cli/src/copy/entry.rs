@@ -8,7 +8,7 @@ use minfs_client::proto::v1::{Condition, Create};
 use minfs_client::{Error, Kind as RemoteKind, Operation, Outcome};
 
 use super::local_tree::{self, blocking};
-use super::location::{Place, destination, listed};
+use super::location::{Place, destination, kind_of, listed};
 use super::{Copying, Done, Existing, Found, Location, Task, There};
 use crate::Failure;
 use crate::local::Kind;
@@ -31,7 +31,7 @@ impl Copying<'_> {
             (Location::Remote(from), Location::Remote(to)) if self.inside => {
                 // Each has many requests under way.
                 match self.large_files.acquire().await {
-                    Ok(_permit) => Box::pin(self.copy_inside(&task.found, &from.path, to)).await,
+                    Ok(_permit) => Box::pin(self.copy_inside(&task.found, &from.path, to, &task.way)).await,
                     Err(_stopped) => Ok(Done::default()),
                 }
             }
@@ -204,15 +204,19 @@ impl Copying<'_> {
         };
         for (name, found) in entries {
             let (from, to) = (task.from.child(&name), task.to.child(&name));
+            let way = self.filter.below(&task.way, &name);
             match found {
+                _ if self.filter.excludes(&way, kind_of(&found)) => (),
                 Ok(found) if found.kind == Kind::Special => done.skip_special(&from),
-                Ok(found) => done.below.push(Task::new(from, to, found, task.there.clone())),
+                Ok(found) => done
+                    .below
+                    .push(Task::new(from, to, found, task.there.clone()).by(way)),
                 Err(failure) => done.failed.push((from.shown(), failure)),
             }
         }
         if rest.is_some() {
             let (from, to) = (task.from.clone(), task.to.clone());
-            let same = Task::new(from, to, task.found.clone(), task.there.clone());
+            let same = Task::new(from, to, task.found.clone(), task.there.clone()).by(task.way.clone());
             done.below.push(Task { rest, ..same });
         }
         // The last entry leaves the stack first.

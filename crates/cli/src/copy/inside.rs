@@ -17,10 +17,11 @@ use minfs_client::{
 
 use super::attributes::set_attributes;
 use super::location::{Place, check_name};
-use super::{Copying, Done, Found};
+use super::{Copying, Done, Filter, Found};
 use crate::Failure;
 use crate::arguments::REMOTE;
 use crate::local::Kind;
+use crate::progress::Progress;
 
 /// The most directories that are listed, and requests with copies that are sent, at once.
 const LISTS: usize = 16;
@@ -32,11 +33,23 @@ const MOST_WAITING: usize = 10 * MAX_OPERATIONS;
 
 impl Copying<'_> {
     /// `from` has no link on its way.
-    pub(super) async fn copy_inside(&self, found: &Found, from: &str, to: &Place) -> Result<Done, Failure> {
+    pub(super) async fn copy_inside(
+        &self,
+        found: &Found,
+        from: &str,
+        to: &Place,
+        way: &str,
+    ) -> Result<Done, Failure> {
         let replace = !self.keeps_existing();
         let (source, client) = (self.source.client(), self.target.client());
         let done = if found.kind == Kind::Directory {
-            let mut done = copy_tree_to(source, client, from, to.clone(), replace, self.archive).await?;
+            let how = How {
+                replace,
+                archive: self.archive,
+                filter: &self.filter,
+                progress: Some(&self.progress),
+            };
+            let mut done = copy_tree_to(source, client, from, to.clone(), way, how).await?;
             for (path, _) in &mut done.failed {
                 path.insert_str(0, REMOTE);
             }
@@ -72,17 +85,32 @@ pub(crate) async fn copy_tree(
     to: &str,
     replace: bool,
 ) -> Result<Done, Failure> {
-    copy_tree_to(source, target, from, to.into(), replace, false).await
+    let how = How {
+        replace,
+        archive: false,
+        filter: &Filter::default(),
+        progress: None,
+    };
+    copy_tree_to(source, target, from, to.into(), "", how).await
 }
 
-/// The same. With `archive`, an existing directory gets the attributes of its source.
+/// How a tree is copied.
+struct How<'a> {
+    replace: bool,
+    /// An existing directory gets the attributes of its source.
+    archive: bool,
+    filter: &'a Filter,
+    progress: Option<&'a Progress>,
+}
+
+/// The same. `way` is that of `from`, for the filter.
 async fn copy_tree_to(
     source: &Client,
     target: &Client,
     from: &str,
     to: Place,
-    replace: bool,
-    archive: bool,
+    way: &str,
+    how: How<'_>,
 ) -> Result<Done, Failure> {
     let is_present = source.moment() == Moment::PRESENT;
     let (held, source) = HeldMoment::of(source, from).await?;
@@ -90,8 +118,7 @@ async fn copy_tree_to(
     let mut copy = TreeCopy {
         source,
         target: target.clone(),
-        replace,
-        archive,
+        how,
         is_present,
         waiting: Vec::new(),
         directories: Vec::new(),
@@ -103,6 +130,7 @@ async fn copy_tree_to(
         from: Place::from(from),
         to,
         node: root,
+        way: way.to_owned(),
     });
     copy.run().await;
     copy.set_times().await;
@@ -115,6 +143,7 @@ struct Item {
     from: Place,
     to: Place,
     node: Node,
+    way: String,
 }
 
 /// A directory that exists at its new place, and the names in it that were not read yet.
@@ -122,6 +151,7 @@ struct Listing {
     from: Place,
     to: Place,
     pages: Pages,
+    way: String,
 }
 
 enum Event {
@@ -129,11 +159,10 @@ enum Event {
     Copied(Vec<Item>, Result<Vec<Result<Outcome, Error>>, Error>),
 }
 
-struct TreeCopy {
+struct TreeCopy<'a> {
     source: Client,
     target: Client,
-    replace: bool,
-    archive: bool,
+    how: How<'a>,
     /// The source is what is there now.
     is_present: bool,
     /// Their directories exist.
@@ -147,7 +176,7 @@ struct TreeCopy {
     stopped: bool,
 }
 
-impl TreeCopy {
+impl TreeCopy<'_> {
     async fn run(&mut self) {
         let mut running: FuturesUnordered<BoxFuture<'static, Event>> = FuturesUnordered::new();
         let (mut lists, mut requests) = (0, 0);
@@ -193,7 +222,7 @@ impl TreeCopy {
                 from: Some(item.from.target.clone()),
                 at: self.source.moment().number(),
                 to: Some(item.to.target.clone()),
-                replace: self.replace,
+                replace: self.how.replace,
             })
         };
         let operations = items.iter().map(copy).collect();
@@ -216,7 +245,12 @@ impl TreeCopy {
                 self.fail(listing.from.path.clone(), failure);
                 continue;
             }
+            let way = self.how.filter.below(&listing.way, &node.name);
+            if self.how.filter.excludes(&way, Kind::of_node(&node)) {
+                continue;
+            }
             self.waiting.push(Item {
+                way,
                 from: listing.from.child(&node.name),
                 to: listing.to.child(&node.name),
                 node,
@@ -238,6 +272,9 @@ impl TreeCopy {
         };
         for (item, result) in items.into_iter().zip(results) {
             let is_directory = item.node.kind() == RemoteKind::Directory;
+            if let (Ok(_), Some(progress)) = (&result, self.how.progress) {
+                progress.detail(|| format!("copied {REMOTE}{}", item.to.path));
+            }
             match result {
                 Ok(Outcome::Created(created)) if is_directory => {
                     self.keep_time(&item, created.inode);
@@ -256,7 +293,7 @@ impl TreeCopy {
                         Err(error) => self.fail(item.from.path, error.into()),
                     }
                 }
-                Err(Error::AlreadyExists(_)) if !self.replace => self.done.already_there += 1,
+                Err(Error::AlreadyExists(_)) if !self.how.replace => self.done.already_there += 1,
                 Err(error) => self.fail(item.from.path, error.into()),
             }
         }
@@ -268,7 +305,7 @@ impl TreeCopy {
 
     /// Goes on with a directory that was at its new place before, with the inode `there`.
     async fn merge(&mut self, item: Item, there: u64) {
-        if self.archive {
+        if self.how.archive {
             let attributes = Found::from(item.node.clone()).attributes(true);
             let set = set_attributes(&item.to.entered(there), attributes);
             if let Err(error) = self.target.change(set).await {
@@ -280,12 +317,12 @@ impl TreeCopy {
     }
 
     /// Goes on with the content of a directory that exists at its new place now, with the inode `copy`.
-    fn enter(&mut self, Item { from, to, node }: Item, copy: u64) {
+    fn enter(&mut self, Item { from, to, node, way }: Item, copy: u64) {
         self.done.directories += 1;
         let (from, to) = (from.entered(node.inode), to.entered(copy));
         // By its path: in the past, a directory that was renamed since is not found by its inode.
         match self.source.pages(&from.path, "") {
-            Ok(pages) => self.directories.push(Listing { from, to, pages }),
+            Ok(pages) => self.directories.push(Listing { from, to, pages, way }),
             Err(error) => self.fail(from.path, error.into()),
         }
     }

@@ -225,6 +225,11 @@ fn found(node: Result<Node, Error>) -> Result<Option<Found>, Failure> {
 /// A name in a directory, as the cluster has it, and what is there.
 pub(super) type Listed = (String, Result<Found, Failure>);
 
+/// The kind of a listed entry, for a filter. What cannot be read counts as a file.
+pub(super) fn kind_of(found: &Result<Found, Failure>) -> Kind {
+    found.as_ref().map_or(Kind::File, |found| found.kind)
+}
+
 /// A node in the listing of `directory`.
 pub(super) fn listed(directory: &str, node: Node) -> Listed {
     (

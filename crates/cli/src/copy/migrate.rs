@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use minfs_client::files::{self, Files, TransferOptions};
 use minfs_client::{Client, Error, Options, Source};
+use minfs_daemon::addresses::META_SERVER;
 use minfs_proto::path::CleanPath;
 
 use super::{AtOnce, Copying, Existing, Found, Location, Report, Task, There};
+use crate::connection::servers;
 use crate::local::Kind;
 use crate::output::{Output, parent_of};
 use crate::progress::Progress;
@@ -21,7 +23,7 @@ pub(crate) async fn migrate(
     out: &mut Output,
     (from, path): (&str, &str),
     replace: bool,
-    jobs: usize,
+    at_once: AtOnce,
 ) -> Result<Exit, Failure> {
     let path = CleanPath::parse(path).map_err(|refusal| Error::InvalidArgument(refusal.to_string()))?;
     let options = Options {
@@ -31,30 +33,25 @@ pub(crate) async fn migrate(
         legacy_server: true,
         ..Options::default()
     };
-    let old = Client::connect(Source::servers(from)?, options).await?;
+    let old = Client::connect(Source::Servers(servers(from, META_SERVER)?), options).await?;
     // Followers of the first server can lack recent changes.
     old.prefer_leader().await;
     let source = TransferOptions {
-        jobs,
+        jobs: at_once.large(),
         ..TransferOptions::default()
     };
     let target = TransferOptions {
         read_back: true,
         ..source.clone()
     };
-    let (source, target) = (Files::new(old, source), Files::new(client.clone(), target));
+    let (source, target) = (
+        at_once.bandwidth.limit(Files::new(old, source)),
+        Files::new(client.clone(), target),
+    );
     let existing = Existing::Compare { replace };
     let copying = Copying {
         inside: false,
-        ..Copying::new(
-            &source,
-            &target,
-            existing,
-            AtOnce {
-                jobs: u16::try_from(jobs).ok(),
-            },
-            Progress::new(out),
-        )
+        ..Copying::new(&source, &target, existing, at_once, Progress::new(out))
     };
     let location = Location::Remote(path.as_str().into());
     let found = location.stat_followed(copying.source.client()).await?;

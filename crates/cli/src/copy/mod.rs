@@ -10,6 +10,7 @@
 //! - `sync`, `compare`: copy what differs
 //! - `migrate`: copies from another cluster
 //! - `entry`: copies one file, link or directory
+//! - `filter`: what is left out
 //! - `inside`: copies trees inside the cluster without moving data
 //! - `attributes`: of directories, and of files whose content stays
 //! - `location`: local paths and cluster paths. `real_path`: cluster paths without links
@@ -20,6 +21,7 @@ mod attributes;
 mod compare;
 mod cp;
 mod entry;
+mod filter;
 mod inside;
 mod local_tree;
 mod location;
@@ -37,10 +39,11 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use minfs_client::files::Files;
-use minfs_client::{AttributeChange, Pages};
+use minfs_client::{AttributeChange, Client, Pages};
 use tokio::sync::Semaphore;
 
 pub(super) use self::cp::{Cp, copy};
+use self::filter::{Filter, Patterns};
 pub(super) use self::inside::copy_tree;
 pub(super) use self::location::names_content;
 use self::location::{Found, Location, PathArgument};
@@ -48,18 +51,31 @@ pub(super) use self::migrate::migrate;
 use self::real_path::RealPaths;
 use self::report::{Done, Report};
 pub(super) use self::sync::Sync;
+use super::arguments::Bandwidth;
 use super::local::Kind;
 use super::progress::Progress;
 
 /// How much is in transfer at once.
 #[derive(Debug, Clone, Copy, Args)]
-struct AtOnce {
+pub(super) struct AtOnce {
     /// Maximum number of files, and of blocks, in transfer at once (default: 8, and 64 files of up to 256 KiB)
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
+    #[command(flatten)]
+    bandwidth: Bandwidth,
 }
 
 impl AtOnce {
+    pub(super) fn new(jobs: u16, bandwidth: Bandwidth) -> Self {
+        let jobs = Some(jobs);
+        Self { jobs, bandwidth }
+    }
+
+    /// What reads the sources of a copy, or writes its destinations. Only one of the two moves content.
+    fn transfers(self, client: &Client) -> Files {
+        self.bandwidth.limit(super::transfer::files(client, self.large()))
+    }
+
     /// Large files, and their blocks. They take the memory.
     fn large(self) -> usize {
         self.jobs.unwrap_or(8).into()
@@ -82,6 +98,8 @@ struct Task {
     there: There,
     /// The directory exists at `to`, and some of its names were read. These are the others.
     rest: Option<Pages>,
+    /// For the [`Filter`].
+    way: String,
 }
 
 impl Task {
@@ -92,7 +110,12 @@ impl Task {
             found,
             there,
             rest: None,
+            way: String::new(),
         }
+    }
+
+    fn by(self, way: String) -> Self {
+        Self { way, ..self }
     }
 
     fn is_directory(&self) -> bool {
@@ -129,6 +152,7 @@ struct Copying<'a> {
     /// Both are the same cluster.
     inside: bool,
     existing: Existing,
+    filter: Filter,
     /// Every entry gets the whole mode of its source, also one that exists.
     archive: bool,
     /// And its user and its group.
@@ -157,6 +181,7 @@ impl<'a> Copying<'a> {
             target,
             inside: true,
             existing,
+            filter: Filter::default(),
             archive: false,
             owners: false,
             jobs: at_once.files(),
@@ -174,6 +199,10 @@ impl<'a> Copying<'a> {
             owners: rustix::process::geteuid().is_root(),
             ..self
         }
+    }
+
+    fn is_inside(&self, task: &Task) -> bool {
+        self.inside && !task.from.is_local() && !task.to.is_local()
     }
 
     /// Copies `sources` and everything below them. Directories among the sources are copied one after the
@@ -202,7 +231,13 @@ impl<'a> Copying<'a> {
                 break;
             };
             match done {
-                Ok(done) => report.add(done, &mut below),
+                Ok(done) => {
+                    // A tree inside the cluster names its entries itself.
+                    if done.files + done.directories > 0 && !(task.is_directory() && self.is_inside(&task)) {
+                        self.progress.detail(|| format!("copied {}", task.to.shown()));
+                    }
+                    report.add(done, &mut below);
+                }
                 Err(failure) => report.fail_at(task.from.shown(), &task.to, &failure),
             }
             if report.stopped {

@@ -124,7 +124,7 @@ impl Report {
         }
         transfer::remark_on_replicas(out, self.under_replicated_blocks);
         if self.unverified_files > 0 {
-            out.remark(format!("{} files: {UNVERIFIED}", self.unverified_files));
+            out.note(format!("{} files: {UNVERIFIED}", self.unverified_files));
         }
         let Report {
             files,
@@ -132,22 +132,22 @@ impl Report {
             bytes,
             ..
         } = self;
-        out.line(format!(
+        out.summary(format!(
             "{files} files, {directories} directories, {bytes} bytes {rate}"
         ));
         if self.already_there > 0 {
-            out.line(format!("{} files existed already", self.already_there));
+            out.summary(format!("{} files existed already", self.already_there));
         }
         if let (Some(unchanged), Some(deleted)) = (self.unchanged, self.deleted) {
-            out.line(format!(
+            out.summary(format!(
                 "{unchanged} files were the same, {deleted} entries were deleted"
             ));
         }
         if let Some(skipped) = self.skipped.sentence() {
-            out.line(skipped);
+            out.summary(skipped);
         }
         if !self.failed.is_empty() {
-            out.line(format!("{} not copied", self.failed.len()));
+            out.summary(format!("{} not copied", self.failed.len()));
         }
         exit
     }

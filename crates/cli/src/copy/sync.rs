@@ -5,7 +5,7 @@
 
 use std::ffi::OsString;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use futures::{StreamExt, stream};
 use minfs_client::proto::v1::Delete;
 use minfs_client::{Client, Error, Moment, Operation};
@@ -14,13 +14,13 @@ use serde_json::json;
 use super::compare::{Comparison, Pair, Plan};
 use super::local_tree::{self, blocking};
 use super::real_path::below;
-use super::{AtOnce, Copying, Existing, Location, PathArgument, Report, Task, There};
+use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
 use crate::arguments::REMOTE;
 use crate::local::Kind;
 use crate::moment::At;
 use crate::output::{Output, join, printable};
 use crate::progress::Progress;
-use crate::{Exit, Failure, transfer};
+use crate::{Exit, Failure};
 
 /// The arguments of `sync`.
 #[derive(Debug, Args)]
@@ -28,9 +28,18 @@ pub(crate) struct Sync {
     /// Compare the content of files by MD5, not their modification times
     #[arg(short, long)]
     checksum: bool,
-    /// Delete what is in DESTINATION and not in SOURCE
+    /// Delete what is in DESTINATION and not in SOURCE; what is excluded stays
     #[arg(long)]
     delete: bool,
+    /// Like --delete, and also delete what is excluded
+    #[arg(long)]
+    delete_excluded: bool,
+    #[command(flatten)]
+    patterns: Patterns,
+    /// rsync's options for what sync always does
+    #[arg(short = 'a', long = "archive", short_aliases = ['r', 'l', 'p', 't', 'P'], aliases = ["recursive", "progress"])]
+    #[arg(action = ArgAction::Count, hide = true)]
+    _without_effect: u8,
     /// Only show what would be done
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -55,8 +64,8 @@ impl Sync {
             return Err(Failure::Usage(message));
         }
         let jobs = self.at_once.large();
-        let source = transfer::files(&self.at.client(client).await?, jobs);
-        let files = transfer::files(client, jobs);
+        let source = self.at_once.transfers(&self.at.client(client).await?);
+        let files = self.at_once.transfers(client);
         let mut copying = Copying::new(
             &source,
             &files,
@@ -65,6 +74,7 @@ impl Sync {
             Progress::new(out),
         )
         .archiving();
+        copying.filter = self.patterns.filter()?;
         let (mut from, to) = (from.location, to.location);
         let new = from.stat_followed(source.client()).await?;
         let new = new.ok_or_else(|| from.missing())?;
@@ -87,11 +97,24 @@ impl Sync {
                 let comparison = Comparison {
                     copying: &copying,
                     checksum: self.checksum,
-                    delete: self.delete,
+                    delete: self.deletes(),
+                    delete_excluded: self.delete_excluded,
                     dry_run: self.dry_run,
                 };
                 let to = to.held().await?;
-                comparison.trees(Pair { from, to, new, old }, jobs * 4).await?
+                let way = String::new();
+                comparison
+                    .trees(
+                        Pair {
+                            from,
+                            to,
+                            new,
+                            old,
+                            way,
+                        },
+                        jobs * 4,
+                    )
+                    .await?
             }
             Some(_) => return Err(to.not_a_directory()),
             None => Plan {
@@ -105,11 +128,17 @@ impl Sync {
         }
     }
 
+    fn deletes(&self) -> bool {
+        self.delete || self.delete_excluded
+    }
+
     /// Refuses two real paths if the run would delete or overwrite its own source.
     async fn check_overlap(&self, client: &Client, from: &str, to: &str) -> Result<(), Failure> {
         let why = match (below(from, to), below(to, from)) {
-            (Some(_), _) if self.delete => format!("--delete would delete the source: {from} is inside {to}"),
-            (_, Some(_)) if self.delete => {
+            (Some(_), _) if self.deletes() => {
+                format!("--delete would delete the source: {from} is inside {to}")
+            }
+            (_, Some(_)) if self.deletes() => {
                 format!("--delete would delete in the source: {to} is inside {from}")
             }
             (Some(way), _) => match client.stat_link(join(from, way).as_str()).await {
@@ -146,7 +175,7 @@ fn show(out: &mut Output, plan: Plan) -> Exit {
     for (_, failure) in &failed {
         out.remark(printable(&failure.to_string()));
     }
-    out.line(format!("{} files are the same", plan.unchanged));
+    out.summary(format!("{} files are the same", plan.unchanged));
     exit
 }
 
@@ -180,6 +209,9 @@ async fn perform(copying: Copying<'_>, out: &mut Output, plan: Plan) -> Exit {
 async fn delete_all(copying: &Copying<'_>, entries: Vec<(Location, Kind)>, report: &mut Report) -> u64 {
     let (mut deleted, mut remote) = (0, Vec::new());
     for (location, kind) in entries {
+        copying
+            .progress
+            .detail(|| format!("deleting {}", location.shown()));
         match &location {
             Location::Remote(place) => {
                 let delete = Delete {

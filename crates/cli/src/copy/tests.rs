@@ -30,7 +30,10 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
             &files,
             &files,
             Existing::Replace,
-            AtOnce { jobs: Some(1) },
+            AtOnce {
+                jobs: Some(1),
+                bandwidth: Bandwidth::default(),
+            },
             progress,
         )
     };

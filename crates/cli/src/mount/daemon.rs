@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::{Mount, announce, local};
-use crate::output::{Output, print_error, printable};
+use crate::output::{Output, Style, print_error, printable};
 use crate::{Exit, Failure};
 
 /// Only the daemon has this variable. Its value is the log file, or empty.
@@ -30,7 +30,10 @@ pub(super) fn enter(mount: &mut Mount, out: &mut Output) -> bool {
     // Only the leader of a process group fails here, and a child is none.
     let _ = rustix::process::setsid();
     mount.log_file = (!log.is_empty()).then(|| log.into());
-    out.set_json(true);
+    out.set_style(Style {
+        json: true,
+        ..Style::default()
+    });
     true
 }
 

@@ -12,19 +12,24 @@ use std::path::{Path, PathBuf};
 
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::names::escape_typed;
-use minfs_client::{Client, Error, Options, Token};
+use minfs_client::{Client, Error};
+use minfs_daemon::addresses::parse_listen;
 use minfs_daemon::connections::ConnectionMetrics;
+use minfs_daemon::listener::bind_named;
 use minfs_daemon::logging::{self, Logging, LoggingError};
 use minfs_daemon::monitoring;
+use minfs_daemon::values::parse_bytes;
 use minfs_mount::Mounted;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::arguments::{Connection, REMOTE};
+use super::arguments::REMOTE;
+use super::connection::Connection;
 use super::moment::At;
 use super::output::{Output, printable};
-use super::{Environment, Exit, Failure, TIMEOUT, print_failure};
+use super::paths::cluster_path;
+use super::{Environment, Exit, Failure, print_failure};
 
 /// The options of `minfs mount`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +52,7 @@ pub(crate) struct Mount {
     #[command(flatten)]
     at: At,
     /// The most memory for read-ahead, like 512M [default: 128M]
-    #[arg(long, value_name = "SIZE", value_parser = crate::size_change::bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     cache_size: Option<u64>,
     /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
     #[arg(long, value_name = "FILE")]
@@ -158,7 +163,7 @@ impl Mount {
         std::env::set_current_dir("/").map_err(local("/"))?;
         let defaults = minfs_mount::Options::default();
         let options = minfs_mount::Options {
-            path: self.path(),
+            path: cluster_path(&self.path())?,
             read_only: self.read_only,
             allow_other: self.allow_other,
             cache_bytes: self.cache_size.unwrap_or(defaults.cache_bytes),
@@ -173,33 +178,26 @@ impl Mount {
         Ok(mounted)
     }
 
-    async fn connect(&self, mut connection: Connection) -> Result<Client, Failure> {
+    async fn connect(&self, connection: Connection) -> Result<Client, Failure> {
         let environment = Environment::read();
-        // Certificates are read again when they change.
-        let security = connection.security.settings(&environment.security);
-        let security = security.map_err(Failure::Usage)?;
-        connection.security.tls = Some(security.tls);
-        connection.security.security_dir = std::path::absolute(security.dir).ok();
-        let token = match &self.token_file {
-            Some(file) => Some(Token::from_file(file).map_err(|error| Failure::Usage(error.to_string()))?),
-            None => super::token()?,
-        };
-        let options = Options {
-            timeout: connection.timeout.unwrap_or(TIMEOUT),
-            token,
-            tls: connection.tls(&environment)?,
-            ..Options::default()
-        };
-        Ok(Client::connect(connection.source(&environment)?, options).await?)
+        let mut settings = connection.settings(&environment)?;
+        settings.token_file = self.token_file.clone().or(settings.token_file);
+        // Certificates are read again when they change, and the working directory does not stay.
+        let default =
+            (settings.tls.is_some() || environment.security.tls.is_some()).then(|| "security".into());
+        let dir = settings.security_dir.or(default);
+        settings.security_dir = dir.and_then(|dir| std::path::absolute(dir).ok());
+        Ok(settings.connect(&environment).await?.1)
     }
 
     async fn listen(&self) -> Result<Option<TcpListener>, Failure> {
         let address = match self.monitoring_port.as_deref() {
             None | Some("0") => return Ok(None),
-            Some(address) if address.contains(':') => address.to_owned(),
-            Some(port) => format!("127.0.0.1:{port}"),
+            Some(address) => {
+                parse_listen(address, 0).map_err(|why| Failure::Usage(format!("--monitoring-port: {why}")))?
+            }
         };
-        let listener = TcpListener::bind(&address).await;
+        let listener = bind_named(&address).await;
         let named = format!("{address} (--monitoring-port)");
         listener.map(Some).map_err(local(named))
     }

@@ -1,9 +1,12 @@
 //! `-o`: options as `/etc/fstab` has them. `cache_size=1G` means `--cache-size 1G`.
 
+use minfs_daemon::values::parse_bytes;
+use minfs_proto::home;
+
 use super::Mount;
 use crate::Failure;
-use crate::arguments::{Connection, duration};
-use crate::size_change::bytes;
+use crate::arguments::duration;
+use crate::connection::Connection;
 
 /// These are for mount(8) or systemd, which pass them on. So are all that begin with `x-`.
 const NOT_FOR_US: [&str; 13] = [
@@ -33,13 +36,14 @@ pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<()
             ("allow_other", None) => mount.allow_other = true,
             ("server", _) => servers.push(text()?),
             ("etcd", _) => etcd.push(text()?),
+            ("profile", _) => connection.profile = Some(text()?.to_owned()),
             ("timeout", _) => connection.timeout = Some(duration(text()?).map_err(wrong)?),
-            ("security_dir", _) => connection.security.security_dir = Some(text()?.into()),
+            ("security_dir", _) => connection.security.security_dir = Some(home::expand(text()?)),
             ("tls", _) => connection.security.tls = Some(text()?.parse().map_err(wrong)?),
             ("at", _) => mount.at = text()?.into(),
-            ("cache_size", _) => mount.cache_size = Some(bytes(text()?).map_err(wrong)?),
-            ("token_file", _) => mount.token_file = Some(text()?.into()),
-            ("log_file", _) => mount.log_file = Some(text()?.into()),
+            ("cache_size", _) => mount.cache_size = Some(parse_bytes(text()?).map_err(wrong)?),
+            ("token_file", _) => mount.token_file = Some(home::expand(text()?)),
+            ("log_file", _) => mount.log_file = Some(home::expand(text()?)),
             ("monitoring_port", _) => mount.monitoring_port = Some(text()?.to_owned()),
             (_, None) if name.contains(':') => {
                 return Err(wrong(format!("write server={name} for each server")));

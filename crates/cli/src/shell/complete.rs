@@ -42,9 +42,10 @@ fn argument_kind(command: &str, number: usize) -> ArgumentKind {
     match (command, number) {
         ("put" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
         ("put" | "mirror" | "diff", 1) | ("get", 0) => ArgumentKind::Remote,
-        ("stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota", 0) => {
-            ArgumentKind::Remote
-        }
+        (
+            "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share",
+            0,
+        ) => ArgumentKind::Remote,
         ("mkdir" | "touch" | "rm" | "cat" | "ls" | "mv" | "ln" | "du", _) => ArgumentKind::Remote,
         ("chmod" | "chown", 1..) => ArgumentKind::Remote,
         ("cp" | "sync", _) => ArgumentKind::Either,
@@ -80,6 +81,7 @@ pub(super) fn completions(
     if begun.starts_with('-') {
         let known = commands.find_subcommand(&command.text);
         let options = known.into_iter().flat_map(|command| command.get_arguments());
+        let options = options.filter(|option| !option.is_hide_set());
         let names = options.filter_map(|option| Some(format!("--{}", option.get_long()?)));
         let names = names.filter(|name| name.starts_with(&begun));
         return (start, names.map(|name| pair(&name, format!("{name} "))).collect());
@@ -242,10 +244,24 @@ mod tests {
 
     #[test]
     fn commands_and_options_are_completed() {
-        assert_eq!(complete("re", "/"), (0, texts(&["replicas ", "restore "])));
+        assert_eq!(
+            complete("re", "/"),
+            (0, texts(&["ready ", "replicas ", "restore "]))
+        );
         assert_eq!(
             complete("  c", "/"),
-            (2, texts(&["cat ", "cd ", "chmod ", "chown ", "cluster ", "cp "]))
+            (
+                2,
+                texts(&[
+                    "cat ",
+                    "cd ",
+                    "chmod ",
+                    "chown ",
+                    "cluster ",
+                    "completions ",
+                    "cp "
+                ])
+            )
         );
         assert!(complete("", "/").1.contains(&"exit ".to_string()));
         assert_eq!(complete("put --no", "/"), (4, texts(&["--no-clobber "])));

@@ -28,8 +28,10 @@ use serde_json::json;
 
 use self::complete::LineCompleter;
 use self::paths::resolve;
-use super::arguments::{Arguments, Command, Environment};
+use super::arguments::{Arguments, Command, parse_words};
+use super::connection::Environment;
 use super::output::{Output, print_error};
+use super::paths::cluster_path;
 use super::transfer::local_failure;
 use super::{Exit, Failure, Session, print_failure};
 
@@ -162,7 +164,7 @@ async fn run_lines(
     directory: &Mutex<String>,
     out: &mut Output,
 ) -> Result<Exit, Failure> {
-    let (json, interactive) = (out.json(), input.is_interactive_input());
+    let (style, interactive) = (out.style(), input.is_interactive_input());
     loop {
         let current = directory.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let read;
@@ -184,7 +186,7 @@ async fn run_lines(
             Ok(Step::Done(exit)) => exit,
             Err(failure) => print_failure(Err(failure), out),
         };
-        out.set_json(json);
+        out.set_style(style);
         let finished = out.finish();
         finished.map_err(|error| local_failure(Path::new("the output"), error))?;
         if out.closed() || (exit != Exit::Ok && !interactive) {
@@ -233,7 +235,7 @@ async fn run_line(
         }
         ["cd"] => *directory.lock().unwrap_or_else(PoisonError::into_inner) = "/".to_string(),
         ["cd", path] => {
-            let path = resolve(&current, path);
+            let path = resolve(&current, &cluster_path(path)?);
             let path = match path.trim_end_matches('/') {
                 "" => "/".to_string(),
                 path => path.to_string(),
@@ -259,7 +261,8 @@ async fn run_line(
 fn parse(words: &[&str]) -> Result<Arguments, clap::Error> {
     static PARSER: LazyLock<Mutex<clap::Command>> = LazyLock::new(|| Mutex::new(Arguments::command()));
     let mut parser = PARSER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut matches = parser.try_get_matches_from_mut([&["minfs"], words].concat())?;
+    let words: Vec<_> = ["minfs"].iter().chain(words).map(Into::into).collect();
+    let mut matches = parse_words(&words, |words| parser.try_get_matches_from_mut(words))?;
     Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut parser))
 }
 
@@ -283,13 +286,14 @@ async fn run_command(
             ));
         }
     };
+    out.follow(&arguments);
     let Arguments {
         connection,
-        json,
         mut command,
+        ..
     } = arguments;
-    if connection.server.is_some() || connection.etcd.is_some() {
-        let message = "--server and --etcd cannot be changed inside the shell";
+    if connection.server.is_some() || connection.etcd.is_some() || connection.profile.is_some() {
+        let message = "--server, --etcd and --profile cannot be changed inside the shell";
         return Err(Failure::Usage(message.to_string()));
     }
     if let Command::Put(put) = &command
@@ -298,7 +302,7 @@ async fn run_command(
         let message = "put - is not possible here: the shell reads the standard input";
         return Err(Failure::Usage(message.to_string()));
     }
-    out.set_json(json || out.json());
+    command.accept_paths()?;
     command.resolve(|path| resolve(current, path));
     match connection.timeout {
         Some(timeout) => session.with_timeout(timeout).run(command, out).await,

@@ -133,7 +133,11 @@ fn the_command_line_has_priority_over_the_environment() {
             etcd: etcd.map(Into::into),
             ..Environment::default()
         };
-        parse(arguments).connection.source(&environment).unwrap()
+        parse(arguments)
+            .connection
+            .settings(&environment)
+            .and_then(|settings| settings.source())
+            .unwrap()
     };
     let servers = |list: &str| Source::servers(list).unwrap();
     let etcd = |list: &str| Source::etcd(list).unwrap();

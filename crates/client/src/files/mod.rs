@@ -26,6 +26,7 @@ mod error;
 mod hash;
 mod local_path;
 mod open_writes;
+mod pace;
 mod read;
 mod requests;
 mod rounds;
@@ -99,6 +100,8 @@ pub struct Files {
     share: Option<(Arc<Semaphore>, usize)>,
     /// The bytes of the first allocation for content whose size is not known.
     part: u64,
+    /// See [`Files::with_rate`].
+    pace: Option<Arc<pace::Pace>>,
 }
 
 /// Lets a block be in memory.
@@ -120,6 +123,7 @@ impl Files {
             share: None,
             options: TransferOptions { jobs, ..options },
             part: minfs_proto::limits::STREAM_PART,
+            pace: None,
         }
     }
 

@@ -89,10 +89,25 @@ pub fn serve(
         match (ended, limits.linger) {
             (Ok(()), Some(limit)) => drop(timeout(limit, linger(serving.into_parts().io.into_inner())).await),
             (Ok(()), None) => {}
+            (Err(error), _) if error.is_parse_version_h2() => {
+                drop(timeout(SILENT_AT_END, refuse_http2(serving.into_parts().io.into_inner())).await);
+            }
             (Err(error), _) if error.is_timeout() => connection.closed_for(Reason::Timeout),
             (Err(error), _) => log::debug!("a connection ended early: {error}"),
         }
     })
+}
+
+/// Tells a gRPC client that it has the wrong port: empty `SETTINGS`, then `GOAWAY` with `HTTP_1_1_REQUIRED` (RFC 9113).
+async fn refuse_http2(mut socket: Socket) -> io::Result<()> {
+    const WHY: &[u8] = b"this port is for S3 or monitoring, not for gRPC";
+    let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let go_away = [0, 0, 8 + WHY.len() as u8, 7, 0, 0, 0, 0, 0];
+    let (last_stream, code) = ([0; 4], 0xd_u32.to_be_bytes());
+    socket
+        .write_all(&[&settings[..], &go_away, &last_stream, &code, WHY].concat())
+        .await?;
+    linger(socket).await
 }
 
 /// Completes when no byte has moved for `limit`. A timer that is set anew for each packet would cost more than the packet.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_client::proto::admin::GetKeyResponse;
+use minfs_client::proto::{home, text_file};
 use minfs_client::{Client, Error};
 
 /// An access key.
@@ -42,6 +43,74 @@ pub struct OneKey {
 /// The environment variables with an access key and its secret.
 pub const VARIABLES: [&str; 2] = ["MINFS_ACCESS_KEY", "MINFS_SECRET_KEY"];
 
+/// The same as MinIO names them.
+pub const MINIO_VARIABLES: [&str; 2] = ["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"];
+
+/// An access key as its owner has it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct AccessKey {
+    /// Its name.
+    pub id: String,
+    /// What requests are signed with.
+    pub secret: String,
+}
+
+impl std::fmt::Debug for AccessKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AccessKey")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl AccessKey {
+    /// The key in two environment variables. With `_FILE` at its end, a variable names a file with the value.
+    ///
+    /// # Errors
+    /// Only one of them is set, or a file cannot be read.
+    pub fn from_variables([id, secret]: [&str; 2]) -> Result<Option<Self>, String> {
+        match (variable(id)?, variable(secret)?) {
+            (Some(id), Some(secret)) => Ok(Some(Self { id, secret })),
+            (None, None) => Ok(None),
+            (Some(_), None) | (None, Some(_)) => Err(format!("set both {id} and {secret}, or none of them")),
+        }
+    }
+
+    /// The first key in a credentials file of AWS's programs, or a text that has only the id and the secret.
+    ///
+    /// # Errors
+    /// The message says what is missing.
+    pub fn from_text(text: &str) -> Result<Self, String> {
+        let value = |name: &str| {
+            let mut settings = text.lines().filter_map(|line| line.split_once('='));
+            let found = settings.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+            found
+                .map(|(_, value)| value.trim())
+                .ok_or_else(|| format!("{name} is missing"))
+        };
+        let (id, secret) = match text.split_whitespace().collect::<Vec<_>>()[..] {
+            [id, secret] if !id.contains(['=', '[']) => (id, secret),
+            _ => (value("aws_access_key_id")?, value("aws_secret_access_key")?),
+        };
+        Ok(Self {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+        })
+    }
+}
+
+fn variable(name: &str) -> Result<Option<String>, String> {
+    let read = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    match (read(name), read(&format!("{name}_FILE"))) {
+        (None, Some(file)) => match text_file::read(&home::expand(&file)) {
+            Ok(text) if text.trim().is_empty() => Err(format!("{file} is empty ({name}_FILE)")),
+            Ok(text) => Ok(Some(text.trim().to_owned())),
+            Err(error) => Err(format!("{file}: {error} ({name}_FILE)")),
+        },
+        (value, _) => Ok(value),
+    }
+}
+
 impl OneKey {
     /// The requests are those of `user`.
     pub fn new(access_key: &str, secret: &str, user: &str) -> Self {
@@ -57,8 +126,8 @@ impl OneKey {
     /// The key in the environment variables [`VARIABLES`], for a user who is called like the access key. `None` if one of
     /// them is missing or empty.
     pub fn from_environment() -> Option<Self> {
-        let [access_key, secret] = VARIABLES.map(|name| std::env::var(name).unwrap_or_default());
-        (!access_key.is_empty() && !secret.is_empty()).then(|| Self::new(&access_key, &secret, &access_key))
+        let AccessKey { id, secret } = AccessKey::from_variables(VARIABLES).ok()??;
+        Some(Self::new(&id, &secret, &id))
     }
 }
 
@@ -73,7 +142,7 @@ impl Keys for OneKey {
 /// gateways with a certificate, and to those in their own process.
 pub struct ClusterKeys {
     client: Client,
-    first: Option<OneKey>,
+    own: Vec<OneKey>,
     known: Mutex<HashMap<String, (Instant, Key)>>,
 }
 
@@ -89,9 +158,15 @@ impl ClusterKeys {
         Self {
             // Only who acts for others gets keys.
             client: client.acting_for("s3"),
-            first,
+            own: first.into_iter().collect(),
             known: Mutex::default(),
         }
+    }
+
+    /// The same with more keys that the MetaServers do not know.
+    pub fn and(mut self, keys: impl IntoIterator<Item = OneKey>) -> Self {
+        self.own.extend(keys);
+        self
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<String, (Instant, Key)>> {
@@ -121,9 +196,9 @@ impl ClusterKeys {
 
 impl Keys for ClusterKeys {
     fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>> {
-        match &self.first {
-            Some(first) if first.access_key == access_key => first.find(access_key),
-            _ => self.ask(access_key).boxed(),
+        match self.own.iter().find(|own| own.access_key == access_key) {
+            Some(own) => own.find(access_key),
+            None => self.ask(access_key).boxed(),
         }
     }
 }

@@ -57,6 +57,41 @@ pub(crate) struct Attributes {
     pub(crate) content: Option<OfContent>,
 }
 
+/// What a user has told S3 about an object, for programs that show it.
+#[derive(Debug, Serialize)]
+pub struct Described {
+    /// The ETag, if it is not the MD5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etag: Option<String>,
+    /// Such as `content-type`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    /// The user's metadata, without `x-amz-meta-`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub metadata: BTreeMap<String, String>,
+    /// Its tags.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+}
+
+impl Described {
+    /// Reads it from the extended attributes of a file.
+    pub fn of(node: &Node) -> Self {
+        let attributes = Attributes::of(node);
+        Self {
+            etag: attributes.content.and_then(|content| content.etag),
+            headers: attributes.headers,
+            metadata: attributes.metadata,
+            tags: attributes.tags,
+        }
+    }
+
+    /// Whether it comes from the extended attribute of this name.
+    pub fn covers(attribute: &str) -> bool {
+        [ATTRIBUTES, PART_SIZES].contains(&attribute)
+    }
+}
+
 /// What is true for one content only.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -20,7 +20,7 @@ const REMOVED_AT_ONCE: usize = 500;
 const MAX_REMOVED_BYTES: usize = 8 << 20;
 
 /// Users also create directories that AWS would not take as buckets. Programs can use them if their names can be in a URL.
-pub(crate) fn is_bucket_name(name: &str) -> bool {
+pub fn is_bucket_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=255).contains(&name.len())
         && name.bytes().all(is_allowed)

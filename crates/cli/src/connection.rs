@@ -1,0 +1,207 @@
+//! How to reach the cluster. An option comes first, then a profile that is named, then the environment, then the profile
+//! `default`.
+
+use std::net::ToSocketAddrs;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use minfs_client::{Client, Options, Source, Token};
+use minfs_daemon::addresses::{self, Typed, parse_servers, split_list};
+use minfs_proto::home;
+use minfs_security::{Mode, Tls, settings as security};
+
+use super::Failure;
+use super::arguments::duration;
+use super::profile::{self, Profile};
+
+/// The default of `--timeout`.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The options that say how to reach the cluster.
+#[derive(Debug, Args)]
+pub(super) struct Connection {
+    /// MetaServers, host[:port],… [env: MINFS_SERVER] [default: localhost:9090]
+    #[arg(long, global = true, value_name = "ADDRESSES")]
+    pub(super) server: Option<String>,
+    /// Find the MetaServers in this etcd [env: MINFS_ETCD]
+    #[arg(long, global = true, value_name = "ADDRESSES")]
+    pub(super) etcd: Option<String>,
+    /// Saved options: the name or file of a profile [env: MINFS_PROFILE]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) profile: Option<String>,
+    /// Time limit for one operation with its retries [default: 30s]
+    #[arg(long, global = true, value_name = "TIME", value_parser = duration)]
+    pub(super) timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(super) security: security::Arguments,
+}
+
+/// The settings from environment variables. The command line has priority.
+#[derive(Debug, Default)]
+pub struct Environment {
+    /// `MINFS_SERVER`.
+    pub server: Option<String>,
+    /// `MINFS_ETCD`.
+    pub etcd: Option<String>,
+    /// `MINFS_SECURITY_DIR` and `MINFS_TLS`.
+    pub security: security::Environment,
+    /// The history file of the shell: `MINFS_HISTORY`, or `.minfs_history` in the home directory.
+    pub history: Option<PathBuf>,
+    /// `MINFS_PROFILE`.
+    pub profile: Option<String>,
+    /// The directory with the profiles: `minfs/profiles` in `XDG_CONFIG_HOME`, or in `~/.config`.
+    pub profiles: Option<PathBuf>,
+}
+
+/// A variable of the environment. An empty one counts as unset.
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+impl Environment {
+    /// Reads the environment of the process.
+    pub fn read() -> Self {
+        let in_home = |name: &str| Some(PathBuf::from(variable("HOME")?).join(name));
+        let settings = variable("XDG_CONFIG_HOME").map(home::expand);
+        Self {
+            server: variable("MINFS_SERVER"),
+            etcd: variable("MINFS_ETCD"),
+            security: security::Environment::read(),
+            history: variable("MINFS_HISTORY")
+                .map(home::expand)
+                .or_else(|| in_home(".minfs_history")),
+            profile: variable("MINFS_PROFILE"),
+            profiles: settings
+                .or_else(|| Some(std::env::home_dir()?.join(".config")))
+                .map(|dir| dir.join("minfs/profiles")),
+        }
+    }
+}
+
+impl Connection {
+    /// The options alone.
+    pub(super) fn typed(&self) -> Result<Profile, Failure> {
+        if self.server.is_some() && self.etcd.is_some() {
+            return Err(Failure::Usage(
+                "--server and --etcd exclude each other".to_owned(),
+            ));
+        }
+        Ok(Profile {
+            server: self.server.clone(),
+            etcd: self.etcd.clone(),
+            timeout: self
+                .timeout
+                .map(|time| humantime::format_duration(time).to_string()),
+            security_dir: self.security.security_dir.clone(),
+            tls: self.security.tls.map(|mode| mode.to_string()),
+            ..Profile::default()
+        })
+    }
+
+    /// The settings in effect.
+    pub(super) fn settings(&self, environment: &Environment) -> Result<Profile, Failure> {
+        let typed = self.typed()?;
+        let variables = Profile {
+            server: environment.server.clone(),
+            etcd: environment.etcd.clone(),
+            security_dir: environment.security.security_dir.as_ref().map(home::expand),
+            ..Profile::default()
+        };
+        Ok(match self.profile.as_ref().or(environment.profile.as_ref()) {
+            Some(name) => typed.or(profile::read(name, environment)?).or(variables),
+            // Its certificate and its token must not go to another cluster.
+            None if typed.names_servers() || variables.names_servers() => typed.or(variables),
+            None => {
+                let mut default = profile::read_default(environment)?;
+                default
+                    .token_file
+                    .take_if(|_| variable("MINFS_TOKEN").or(variable("MINFS_TOKEN_FILE")).is_some());
+                default.tls.take_if(|_| environment.security.tls.is_some());
+                typed.or(variables).or(default)
+            }
+        })
+    }
+}
+
+impl Profile {
+    /// Connects to the cluster. Also returns where its servers are found.
+    pub(super) async fn connect(&self, environment: &Environment) -> Result<(Source, Client), Failure> {
+        let source = self.source()?;
+        let options = Options {
+            timeout: self.timeout()?,
+            token: self.token()?,
+            tls: self.tls(environment)?,
+            ..Options::default()
+        };
+        let mut servers = self.server.iter().flat_map(|list| split_list(list));
+        if options.tls.mode() == Mode::Off
+            && let Some(secured) = servers.find(|server| Typed::parse(server).is_ok_and(|it| it.is_https))
+        {
+            let message = format!("{secured} asks for TLS: name the directory with ca.pem in --security-dir");
+            return Err(Failure::Usage(message));
+        }
+        Ok((source.clone(), Client::connect(source, options).await?))
+    }
+
+    /// The servers to connect to. `server` has priority over `etcd`.
+    pub(super) fn source(&self) -> Result<Source, Failure> {
+        match (&self.server, &self.etcd) {
+            (None, Some(etcd)) => servers(etcd, addresses::ETCD).map(Source::Etcd),
+            (list, _) => servers(
+                list.as_deref().unwrap_or("localhost:9090"),
+                addresses::META_SERVER,
+            )
+            .map(Source::Servers),
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Result<Duration, Failure> {
+        let timeout = self.timeout.as_deref().map_or(Ok(TIMEOUT), duration);
+        timeout.map_err(|why| Failure::Usage(format!("timeout {why}")))
+    }
+
+    /// What proves who the user is, if it has no certificate.
+    pub(super) fn token(&self) -> Result<Option<Token>, Failure> {
+        let token = match &self.token_file {
+            Some(file) => Token::from_file(file).map(Some),
+            None => Token::from_environment(),
+        };
+        token.map_err(|error| Failure::Usage(error.to_string()))
+    }
+
+    /// How the connections are secured.
+    fn tls(&self, environment: &Environment) -> Result<Tls, Failure> {
+        let mode = self.tls.as_deref().map(str::parse).transpose();
+        let arguments = security::Arguments {
+            security_dir: self.security_dir.clone(),
+            tls: mode.map_err(|why| Failure::Usage(format!("tls {why}")))?,
+        };
+        let settings = arguments
+            .settings(&environment.security)
+            .map_err(Failure::Usage)?;
+        let tls = Tls::open(&settings);
+        let tls = tls.map_err(|error| Failure::Usage(format!("{error} (--security-dir)")))?;
+        // The servers would only close the connection.
+        match tls.expires().is_some_and(|end| end < SystemTime::now()) {
+            true => Err(Failure::Usage(format!(
+                "your certificate in {} has expired: ask for a new one",
+                settings.dir.display()
+            ))),
+            false => Ok(tls),
+        }
+    }
+}
+
+/// A list of addresses to connect to.
+pub(super) fn servers(list: &str, default_port: u16) -> Result<Vec<String>, Failure> {
+    let found = parse_servers(list, default_port).map_err(Failure::Usage)?;
+    // Any word could be a host, so a mistake would be tried until the time is up.
+    let has_no_ports = split_list(list).all(|server| Typed::parse(server).is_ok_and(|it| it.port.is_none()));
+    match has_no_ports && found.iter().all(|address| address.to_socket_addrs().is_err()) {
+        true => Err(Failure::Usage(format!(
+            "not an address such as host:port, and no known host: `{list}`"
+        ))),
+        false => Ok(found),
+    }
+}

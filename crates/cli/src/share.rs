@@ -1,0 +1,221 @@
+//! `share`: a presigned URL of the S3 gateway.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chrono::Utc;
+use clap::Args;
+use minfs_client::proto::object_keys::Meaning;
+use minfs_client::{Client, Error};
+use minfs_daemon::addresses::{self, Typed, parse_server};
+use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
+use minfs_s3::presign::{Link, MAX_LIFETIME};
+use serde_json::json;
+
+use super::arguments::duration;
+use super::connection::variable;
+use super::nodes::clean;
+use super::output::{Output, printable};
+use super::profile::Profile;
+use super::{Exit, Failure, ready, transfer};
+
+/// The arguments of `share`.
+#[derive(Debug, Args)]
+pub(super) struct Share {
+    /// How long the link works; at most 7 days
+    #[arg(long = "for", aliases = ["expire", "expires-in"], value_name = "TIME", default_value = "1day", value_parser = lifetime)]
+    lasts: Duration,
+    /// The URL at which others reach the S3 gateway [env: MINFS_ENDPOINT] [default: that of the profile or of the AWS CLI, or
+    /// port 9000 on the host of the MetaServer]
+    #[arg(long, alias = "endpoint-url", value_name = "URL")]
+    endpoint: Option<String>,
+    /// A file with an S3 key: `credentials` in the directory of `minfs server`, or what `minfs user key` prints
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// The --root of the gateway
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(super) root: String,
+    /// The --region of the gateway
+    #[arg(long, value_name = "NAME", default_value = "us-east-1")]
+    region: String,
+    /// Absolute path of a file in a bucket
+    pub(super) path: String,
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        lasts if (Duration::from_secs(1)..=MAX_LIFETIME).contains(&lasts) => Ok(lasts),
+        _ => Err("a link of S3 works for 1 second to 7 days".to_owned()),
+    }
+}
+
+/// Where an S3 gateway is.
+pub(super) struct Endpoint {
+    is_https: bool,
+    /// `host:port`.
+    address: String,
+}
+
+impl Endpoint {
+    /// Without a port, a URL has that of its scheme, and a host that of the gateway.
+    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
+        let is_https = Typed::parse(text).map_err(Failure::Usage)?.is_https;
+        let port = match (is_https, text.contains("://")) {
+            (true, _) => 443,
+            (false, true) => 80,
+            (false, false) => addresses::S3,
+        };
+        // Browsers send the host in lower case, and it is signed.
+        let address = parse_server(text, port)
+            .map_err(Failure::Usage)?
+            .to_ascii_lowercase();
+        Ok(Self { is_https, address })
+    }
+
+    /// The scheme, and the header `Host` of a browser.
+    fn parts(&self) -> (&str, &str) {
+        let (scheme, usual) = if self.is_https {
+            ("https", ":443")
+        } else {
+            ("http", ":80")
+        };
+        (scheme, self.address.strip_suffix(usual).unwrap_or(&self.address))
+    }
+}
+
+impl Share {
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        profile: &Profile,
+        out: &mut Output,
+    ) -> Result<Exit, Failure> {
+        let (path, root) = (clean(&self.path)?, clean(&self.root)?);
+        transfer::files(client, 1).stat_file(&path).await?;
+        let object = object_of(&path, &root)?;
+        let (endpoint, key) = self.gateway(client, profile)?;
+        let ((scheme, host), now) = (endpoint.parts(), Utc::now());
+        let link = Link {
+            host,
+            object: &object,
+            region: &self.region,
+            made: &now.format("%Y%m%dT%H%M%SZ").to_string(),
+            lifetime: self.lasts,
+        };
+        let target = link.sign(&key);
+        if !endpoint.is_https {
+            check(&endpoint, &target, out).await?;
+        }
+        let url = format!("{scheme}://{host}{target}");
+        let ends = out
+            .style()
+            .time((now.timestamp() + self.lasts.as_secs().cast_signed()) * 1000);
+        match out.json() {
+            true => out.document(&json!({"path": path, "url": url, "expires": ends})),
+            false => out.line(url),
+        }
+        out.note(format!("the link works until {ends}"));
+        Ok(Exit::Ok)
+    }
+
+    fn gateway(&self, client: &Client, profile: &Profile) -> Result<(Endpoint, AccessKey), Failure> {
+        let named = self
+            .endpoint
+            .clone()
+            .or(profile.endpoint.clone())
+            .or(variable("MINFS_ENDPOINT"));
+        let of_variables = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
+        let key = match self.key_file.as_ref().or(profile.key_file.as_ref()) {
+            Some(file) => Some(read_key(file)?),
+            None => of_variables(VARIABLES)?,
+        };
+        // Without an endpoint, the key of the AWS CLI is one for AWS.
+        let aws = (named.is_none() || key.is_none())
+            .then(minfs_backup::aws_cli)
+            .flatten();
+        let aws = aws.filter(|aws| named.is_some() || aws.endpoint.is_some());
+        let (of_aws, aws_key) = aws
+            .map(|aws| {
+                (
+                    aws.endpoint,
+                    AccessKey {
+                        id: aws.key,
+                        secret: aws.secret,
+                    },
+                )
+            })
+            .unzip();
+        let key = match key.or(aws_key) {
+            Some(key) => key,
+            None => of_variables(MINIO_VARIABLES)?.ok_or_else(|| Failure::Usage(NO_KEY.to_owned()))?,
+        };
+        let endpoint = named.or(of_aws.flatten()).unwrap_or_else(|| {
+            let server = client.addresses().into_iter().next().unwrap_or_default();
+            let scheme = client.options().tls.mode().http_scheme();
+            let host = server.rsplit_once(':').map_or("localhost", |(host, _)| host);
+            format!("{scheme}://{host}:{}", addresses::S3)
+        });
+        Ok((Endpoint::parse(&endpoint)?, key))
+    }
+}
+
+const NO_KEY: &str = "a link needs an S3 key: give --key-file, such as `credentials` in the directory of `minfs server`, or set \
+                      MINFS_ACCESS_KEY and MINFS_SECRET_KEY";
+
+fn read_key(file: &Path) -> Result<AccessKey, Failure> {
+    let text = minfs_proto::text_file::read(file).map_err(|error| transfer::local_failure(file, error))?;
+    AccessKey::from_text(&text).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+}
+
+/// `bucket/key` of the file at a clean path.
+fn object_of(path: &str, root: &str) -> Result<String, Error> {
+    let outside = |why: &str| Error::InvalidArgument(format!("S3 does not reach {path}: {why}"));
+    let below = path
+        .strip_prefix(root.trim_end_matches('/'))
+        .and_then(|rest| rest.strip_prefix('/'));
+    let parts = below.and_then(|below| below.split_once('/'));
+    let (bucket, rest) =
+        parts.ok_or_else(|| outside(&format!("only the directories in {root} are buckets")))?;
+    if !minfs_s3::is_bucket_name(bucket) {
+        return Err(outside(
+            "the name of a bucket has only letters, digits, `-`, `_` and `.`",
+        ));
+    }
+    let mut object = format!("{bucket}/");
+    for name in rest.split('/') {
+        match Meaning::of(name) {
+            Meaning::Part(part) => object.extend([part, "/"]),
+            Meaning::Beginning(piece) => object.push_str(piece),
+            Meaning::Itself => (),
+            Meaning::Uploads => return Err(outside("it belongs to an upload that is not complete")),
+        }
+    }
+    object.pop();
+    Ok(object)
+}
+
+/// Tries the link, so that nobody gets one that cannot work. The gateway may be reachable only from elsewhere.
+async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<(), Failure> {
+    let (address, host) = (&endpoint.address, endpoint.parts().1);
+    match ready::get(address, host, target, "Range: bytes=0-0\r\n", ready::WITHIN).await {
+        Ok((status @ (403 | 404), answer)) => {
+            let code = answer
+                .split_once("<Code>")
+                .and_then(|(_, rest)| rest.split_once('<'));
+            let code = code.map_or(status.to_string(), |(code, _)| code.to_owned());
+            Err(Failure::Client(match status {
+                403 => Error::Denied(format!(
+                    "{address} refuses the link with {code}: is the key one of this gateway?"
+                )),
+                _ => Error::NotFound(format!(
+                    "{address} answers the link with {code}: are --endpoint and --root right?"
+                )),
+            }))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => {
+            out.remark(printable(&format!("the link was not tried: {address}: {error}")));
+            Ok(())
+        }
+    }
+}

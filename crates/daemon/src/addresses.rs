@@ -1,0 +1,128 @@
+//! Addresses as people write them: `host`, `9000`, `:9000`, `host:9000`, `http://host:9000/`. Each becomes `host:port`, the only
+//! form in messages and in the state. `forms.rs` has the table.
+
+use std::net::Ipv6Addr;
+
+use minfs_proto::address::HostPort;
+
+/// The default port of a MetaServer for clients.
+pub const META_SERVER: u16 = 9090;
+/// The default port of a MetaServer for the other MetaServers.
+pub const RAFT: u16 = 10090;
+/// The default port of a DataServer.
+pub const DATA_SERVER: u16 = 8001;
+/// The default port of the S3 gateway.
+pub const S3: u16 = 9000;
+/// The default port of etcd.
+pub const ETCD: u16 = 2379;
+
+/// An address as it was typed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Typed {
+    /// Whether it begins with `https://`.
+    pub is_https: bool,
+    /// `None` for `9000`, and empty for `:9000`. An IPv6 address is in brackets.
+    pub host: Option<String>,
+    /// It may be 0.
+    pub port: Option<u16>,
+}
+
+impl Typed {
+    /// Splits an address.
+    ///
+    /// # Errors
+    /// The message says what is wrong.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let wrong = |why: &str| format!("not an address such as host:port: `{}`{why}", text.escape_debug());
+        let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
+        let scheme = scheme.to_ascii_lowercase();
+        if !["http", "https", "grpc", "minfs"].contains(&scheme.as_str()) {
+            return Err(wrong(" (it may begin with http:// or https://)"));
+        }
+        let rest = rest.trim_end_matches('/');
+        let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        let is_v6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+        let (host, port) = match rest.rsplit_once(':') {
+            _ if rest.contains('/') => return Err(wrong(" (it must have no path)")),
+            _ if is_number(rest) => (None, Some(rest)),
+            Some((host, port)) if is_v6(host) && is_number(port) => {
+                return Err(format!(
+                    "`{rest}` is ambiguous: write an IPv6 address in brackets, as in [{host}]:{port}"
+                ));
+            }
+            _ if is_v6(rest) => (Some(format!("[{rest}]")), None),
+            Some((host, port)) if !rest.ends_with(']') => (Some(host.to_owned()), Some(port)),
+            _ => (Some(rest.to_owned()), None),
+        };
+        let is_host = |host: &String| HostPort::parse(&format!("{host}:1")).is_ok();
+        if host
+            .as_ref()
+            .is_some_and(|host| !is_host(host) && !(host.is_empty() && port.is_some()))
+        {
+            return Err(wrong(""));
+        }
+        let number = |port: &str| port.parse().ok().filter(|_| is_number(port));
+        let port = port.map(|port| number(port).ok_or_else(|| wrong(" (a port is a number up to 65535)")));
+        Ok(Self {
+            is_https: scheme == "https",
+            host,
+            port: port.transpose()?,
+        })
+    }
+}
+
+/// An address to connect to. Without a host it is this machine.
+///
+/// # Errors
+/// The message says what is wrong.
+pub fn parse_server(text: &str, default_port: u16) -> Result<String, String> {
+    let Typed { host, port, .. } = Typed::parse(text)?;
+    let host = host.filter(|host| !host.is_empty());
+    match (
+        host.as_deref().unwrap_or("localhost"),
+        port.unwrap_or(default_port),
+    ) {
+        (_, 0) => Err(format!(
+            "not an address to connect to: `{text}` needs a port above 0"
+        )),
+        (host, port) => Ok(format!("{host}:{port}")),
+    }
+}
+
+/// The addresses in a list. Commas or spaces separate them.
+pub fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let parts = list.split(|c: char| c == ',' || c.is_whitespace());
+    parts.filter(|part| !part.is_empty())
+}
+
+/// A list of addresses to connect to, each one once.
+///
+/// # Errors
+/// The list is empty, or one address is wrong.
+pub fn parse_servers(list: &str, default_port: u16) -> Result<Vec<String>, String> {
+    let mut found = Vec::new();
+    for part in split_list(list) {
+        let address = parse_server(part, default_port)?;
+        if !found.contains(&address) {
+            found.push(address);
+        }
+    }
+    match found.is_empty() {
+        true => Err(format!("not an address such as host:port: `{list}`")),
+        false => Ok(found),
+    }
+}
+
+/// An address to listen on. `9000` is for this machine alone, and `:9000` for all networks, as in other servers.
+///
+/// # Errors
+/// The message says what is wrong.
+pub fn parse_listen(text: &str, default_port: u16) -> Result<String, String> {
+    let Typed { host, port, .. } = Typed::parse(text)?;
+    let host = match host.as_deref() {
+        None => "127.0.0.1",
+        Some("") => "[::]",
+        Some(host) => host,
+    };
+    Ok(format!("{host}:{}", port.unwrap_or(default_port)))
+}

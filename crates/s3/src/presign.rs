@@ -1,0 +1,67 @@
+//! Makes presigned URLs, with Signature Version 4.
+
+use std::time::Duration;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
+
+use crate::keys::AccessKey;
+
+/// The longest time for which S3 accepts a link.
+pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+
+/// A link that downloads one object.
+#[derive(Debug)]
+pub struct Link<'a> {
+    /// The header `Host` of the request.
+    pub host: &'a str,
+    /// `bucket/key`.
+    pub object: &'a str,
+    /// The region of the gateway.
+    pub region: &'a str,
+    /// The time in UTC, as `20261224T180000Z`.
+    pub made: &'a str,
+    /// How long it works from then on.
+    pub lifetime: Duration,
+}
+
+impl Link<'_> {
+    /// The path and the query of its URL.
+    pub fn sign(&self, key: &AccessKey) -> String {
+        let Link {
+            host, region, made, ..
+        } = self;
+        let day = made.split('T').next().unwrap_or_default();
+        let (scope, seconds) = ([day, region, "s3", "aws4_request"], self.lifetime.as_secs());
+        let credential = format!("{}/{}", key.id, scope.join("/"));
+        let credential = utf8_percent_encode(&credential, IN_QUERY);
+        let path = format!("/{}", utf8_percent_encode(self.object, IN_PATH));
+        let query = format!(
+            "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&X-Amz-Date={made}&X-Amz-Expires={seconds}\
+             &X-Amz-SignedHeaders=host"
+        );
+        let request = format!("GET\n{path}\n{query}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD");
+        let request = hex(digest(&SHA256, request.as_bytes()).as_ref());
+        let signed = format!("AWS4-HMAC-SHA256\n{made}\n{}\n{request}", scope.join("/"));
+        let sign = |key: Vec<u8>, text: &str| {
+            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
+            tag.as_ref().to_vec()
+        };
+        let key = scope
+            .into_iter()
+            .fold(format!("AWS4{}", key.secret).into_bytes(), sign);
+        format!("{path}?{query}&X-Amz-Signature={}", hex(&sign(key, &signed)))
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

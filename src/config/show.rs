@@ -1,0 +1,91 @@
+//! The settings in effect as the text of a `config.yaml`, for `--check-config`.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use minfs_daemon::values::exact_bytes;
+use minfs_proto::address::HostPort;
+use minfs_security::Mode;
+use serde_json::{Value, json};
+
+use super::{NodeSettings, Peer};
+
+/// The value of a setting. JSON is also YAML.
+pub(super) trait Shown {
+    fn shown(&self) -> Value;
+}
+
+macro_rules! shown {
+    ($($($type:ty),+ => |$it:ident| $value:expr;)*) => {
+        $($(impl Shown for $type {
+            fn shown(&self) -> Value {
+                let $it = self;
+                json!($value)
+            }
+        })+)*
+    };
+}
+
+shown! {
+    bool, u16, u32, u64, usize, f64, String, Option<String> => |it| it;
+    Mode, IpNet => |it| it.to_string();
+    Duration => |it| humantime::format_duration(*it).to_string();
+    PathBuf => |it| it.to_string_lossy();
+    Option<PathBuf> => |it| it.as_ref().map(Shown::shown);
+    Option<u16>, Option<usize> => |it| it.map_or(json!("auto"), Value::from);
+    Peer => |it| json!({"id": it.id, "raft_addr": it.raft_addr, "grpc_addr": it.grpc_addr});
+}
+
+impl<T: Shown> Shown for Vec<T> {
+    fn shown(&self) -> Value {
+        self.iter().map(Shown::shown).collect()
+    }
+}
+
+/// Adds one setting of a section.
+pub(super) fn setting(text: &mut String, key: &str, value: &dyn Shown, is_bytes: bool) {
+    let value = match value.shown() {
+        Value::Number(bytes) if is_bytes => format!(" {}", exact_bytes(bytes.as_u64().unwrap_or_default())),
+        // A duration needs no quotes.
+        Value::String(word)
+            if word.starts_with(|c: char| c.is_ascii_digit())
+                && humantime::parse_duration(&word).is_ok()
+                && word != "0" =>
+        {
+            format!(" {word}")
+        }
+        Value::Array(items) if !items.is_empty() => {
+            items.iter().map(|item| format!("\n    - {item}")).collect()
+        }
+        value => format!(" {value}"),
+    };
+    text.push_str(&format!("  {key}:{value}\n"));
+}
+
+impl fmt::Display for NodeSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut config = self.config.clone();
+        config.database.dir.clone_from(&self.data_dir);
+        config.security.dir = self.security().dir;
+        if let Some(address) = HostPort::split(&self.grpc_listen) {
+            config.server.grpc_port = address.port;
+        }
+        let (name, clients, raft) = (&self.name, &self.grpc_listen, &self.raft_listen);
+        let mut text =
+            format!("# The node {name} listens on {clients} for clients, and on {raft} for Raft.\n");
+        config.server.show(&mut text);
+        config.database.show(&mut text);
+        config.cluster.show(&mut text);
+        config.etcd.show(&mut text);
+        config.raft.show(&mut text);
+        config.scheduler.show(&mut text);
+        config.history.show(&mut text);
+        config.backup.show(&mut text);
+        config.security.show(&mut text);
+        config.logging.show(&mut text);
+        config.monitoring.show(&mut text);
+        write!(f, "{text}reads: {}", format!("{:?}", config.reads).to_lowercase())
+    }
+}
