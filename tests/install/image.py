@@ -29,7 +29,7 @@ cgroup_manager = "cgroupfs"
 events_logger = "file"
 lock_type = "file"
 """
-STORAGE = '[storage]\ndriver = "overlay"\ngraphroot = "{work}/store"\nrunroot = "/run/{work.name}"\n'
+STORAGE = '[storage]\ndriver = "overlay"\ngraphroot = "{work}/store"\nrunroot = "{work}/run"\n'
 
 
 def use_own_store(work):
