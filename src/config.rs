@@ -33,7 +33,7 @@ use minfs_security::old_clients::OldClients;
 use crate::domain::command::MAX_REPLICAS;
 
 pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
-use read::section;
+use read::{section, with_plain_spaces};
 use values::*;
 
 /// A setting that is shown with a unit.
@@ -467,7 +467,9 @@ impl Config {
 
     /// Validates the text of a file. `path` appears only in errors.
     pub(crate) fn parse(text: &str, path: &Path) -> Result<Loaded, ConfigError> {
-        read::config(text).map_err(|error| match error {
+        let read =
+            read::config(text).or_else(|error| read::config(&with_plain_spaces(text)).map_err(|_| error));
+        read.map_err(|error| match error {
             read::ParseError::Yaml(message) => ConfigError::Yaml {
                 path: path.to_owned(),
                 message,

@@ -148,6 +148,19 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
     Ok(Loaded { config, warnings })
 }
 
+/// The text with spaces where YAML wants them and editors or web pages put something else: for tabs and no-break spaces in the
+/// indentation, and for a no-break space behind a colon. If that puts a key into the wrong section, it is unknown there.
+pub(super) fn with_plain_spaces(text: &str) -> String {
+    let plain = |line: &str| {
+        let rest = line.trim_start_matches([' ', '\t', '\u{a0}']);
+        let indentation = line[..line.len() - rest.len()]
+            .replace('\t', "    ")
+            .replace('\u{a0}', " ");
+        format!("{indentation}{}\n", rest.replace(":\u{a0}", ": "))
+    };
+    text.lines().map(plain).collect()
+}
+
 fn root(table: Table, diagnostics: &mut Diagnostics) -> Config {
     let mut root = Section {
         name: String::new(),

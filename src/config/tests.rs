@@ -534,6 +534,10 @@ fn a_file_is_read_as_editors_save_it() {
         lines("\n"),
         lines("\r\n"),
         lines("\r"),
+        text.replace("\n  ", "\n\t").into_bytes(),
+        text.replace(": ", ":\u{a0}")
+            .replace("  ", "\u{a0}\u{a0}")
+            .into_bytes(),
         utf16(u16::to_le_bytes),
         utf16(u16::to_be_bytes),
     ] {

@@ -312,6 +312,8 @@ def the_past_is_a_directory(a, b):
     refused(EROFS, os.unlink, b / ".past/before/project/f")
     refused(EROFS, os.open, b / ".past/before/project/f", os.O_WRONLY)
     refused(ENOENT, os.stat, b / ".past/no-such-snapshot")
+    # A time that moves is a link to a fixed one.
+    assert re.fullmatch(r"[-\d]+T[:\d]+Z", os.readlink(b / ".past/yesterday"))
     refused(ENOENT, os.stat, b / ".past" / time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(time.time() + 3600)))
     run("rm", "-r", "project", cwd=a)
     run("cp", "-r", ".past/before/project", ".", cwd=a)

@@ -44,7 +44,7 @@ pub(super) const REMOTE: &str = "minfs:";
 /// Manage the files and servers of a MinFS cluster.
 #[derive(Debug, Parser)]
 #[command(name = "minfs", version, help_template = TEMPLATE, after_help = EXIT_CODES)]
-#[command(mut_args = accept_home, mut_subcommands = accept_any_names)]
+#[command(mut_args = global_option, mut_subcommands = accept_any_names)]
 pub struct Arguments {
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -67,6 +67,12 @@ pub(super) fn parse_words<T>(
     mut parse: impl FnMut(&[OsString]) -> Result<T, clap::Error>,
 ) -> Result<T, clap::Error> {
     parse(words).or_else(|error| find::with_two_dashes(words).map_or(Err(error), |words| parse(&words)))
+}
+
+/// In the help of a command, the options of all commands follow its own.
+fn global_option(option: clap::Arg) -> clap::Arg {
+    let order = option.get_display_order();
+    accept_home(option).display_order(order + 100)
 }
 
 /// Lets the cluster paths of a command have names that are not UTF-8. They are escaped as a copy escapes them.

@@ -166,6 +166,7 @@ fn dates_and_words_may_be_names_of_snapshots() {
         "20261224T180000Z",
         "1798135200",
         "12:30-run",
+        "2026-12-24T18:00:00+0100",
     ] {
         assert!(!is_never_a_name(name), "{name}");
     }

@@ -35,11 +35,14 @@ pub fn parse_time(typed: &str, now: DateTime<Local>) -> Parsed {
 pub fn is_never_a_name(typed: &str) -> bool {
     let typed = typed.trim();
     let distance = typed.strip_suffix(" ago").unwrap_or(typed);
-    let is_iso = NaiveDateTime::parse_and_remainder(&typed.replacen(' ', "T", 1), "%FT%R").is_ok();
+    let is_dated = |form| NaiveDateTime::parse_from_str(&typed.replacen(' ', "T", 1), form).is_ok();
     let clock = typed.strip_prefix("today ").or(typed.strip_prefix("yesterday "));
-    let is_clock = NaiveTime::parse_and_remainder(clock.unwrap_or(typed), "%H:%M").is_ok();
-    let is_time = || !matches!(parse_time(typed, Local::now()), Ok(None));
-    humantime::parse_duration(distance).is_ok() || (is_clock || is_iso) && is_time()
+    let is_clock = |form| NaiveTime::parse_from_str(clock.unwrap_or(typed).trim(), form).is_ok();
+    humantime::parse_duration(distance).is_ok()
+        || DateTime::parse_from_rfc3339(typed).is_ok()
+        || DateTime::parse_from_str(typed, "%FT%R%#z").is_ok()
+        || ["%FT%R", "%FT%T%.f"].into_iter().any(is_dated)
+        || ["%R", "%T%.f"].into_iter().any(is_clock)
 }
 
 /// `10m`, `10m ago`, `an hour ago`, `last week`. `None`: it has another form.

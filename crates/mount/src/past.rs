@@ -85,11 +85,16 @@ impl Fs {
             Some(snapshot) => Moment::of_change(snapshot.at),
             None => {
                 let distance = place.name.strip_suffix("-ago").unwrap_or(&place.name);
-                if let Ok(Some(distance)) = parse_distance(distance) {
+                let now = chrono::Local::now();
+                let meant_at = |now| parse_time(&place.name, now).ok().flatten();
+                let time = meant_at(now);
+                // `yesterday` is another time at each lookup, as a distance is.
+                let moving = time.filter(|_| time != meant_at(now - Duration::from_millis(1)));
+                let moving = moving.and_then(|time| (now - time).to_std().ok());
+                if let Some(distance) = parse_distance(distance).ok().flatten().or(moving) {
                     let time = locked(&self.links).time(&place.name, distance, now_ms);
                     return self.link_to(place, time);
                 }
-                let time = parse_time(&place.name, chrono::Local::now()).ok().flatten();
                 let time = time
                     .map(|time| time.timestamp_millis())
                     .filter(|time| *time <= now_ms);
