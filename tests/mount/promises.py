@@ -7,6 +7,7 @@ import json
 import mmap
 import os
 import random
+import re
 import socket
 import stat
 import struct

@@ -1,13 +1,12 @@
 //! How to reach the cluster. An option comes first, then a profile that is named, then the environment, then the profile
 //! `default`.
 
-use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use minfs_client::{Client, Options, Source, Token};
-use minfs_daemon::addresses::{self, Typed, parse_servers, split_list};
+use minfs_daemon::addresses::{self, Typed, find_servers, split_list};
 use minfs_proto::home;
 use minfs_security::{Mode, Tls, settings as security};
 
@@ -195,13 +194,5 @@ impl Profile {
 
 /// A list of addresses to connect to.
 pub(super) fn servers(list: &str, default_port: u16) -> Result<Vec<String>, Failure> {
-    let found = parse_servers(list, default_port).map_err(Failure::Usage)?;
-    // Any word could be a host, so a mistake would be tried until the time is up.
-    let has_no_ports = split_list(list).all(|server| Typed::parse(server).is_ok_and(|it| it.port.is_none()));
-    match has_no_ports && found.iter().all(|address| address.to_socket_addrs().is_err()) {
-        true => Err(Failure::Usage(format!(
-            "not an address such as host:port, and no known host: `{list}`"
-        ))),
-        false => Ok(found),
-    }
+    find_servers(list, default_port).map_err(Failure::Usage)
 }

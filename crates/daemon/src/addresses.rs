@@ -1,7 +1,7 @@
 //! Addresses as people write them: `host`, `9000`, `:9000`, `host:9000`, `http://host:9000/`. Each becomes `host:port`, the only
 //! form in messages and in the state. `forms.rs` has the table.
 
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, ToSocketAddrs};
 
 use minfs_proto::address::HostPort;
 
@@ -109,6 +109,22 @@ pub fn parse_servers(list: &str, default_port: u16) -> Result<Vec<String>, Strin
     }
     match found.is_empty() {
         true => Err(format!("not an address such as host:port: `{list}`")),
+        false => Ok(found),
+    }
+}
+
+/// The same for a command line. Any word could be a host, so a list without any port must have a host that is known. Otherwise a
+/// mistake would be tried for a long time.
+///
+/// # Errors
+/// Those of [`parse_servers`], or it has neither.
+pub fn find_servers(list: &str, default_port: u16) -> Result<Vec<String>, String> {
+    let found = parse_servers(list, default_port)?;
+    let has_no_ports = split_list(list).all(|server| Typed::parse(server).is_ok_and(|it| it.port.is_none()));
+    match has_no_ports && found.iter().all(|address| address.to_socket_addrs().is_err()) {
+        true => Err(format!(
+            "not an address such as host:port, and no known host: `{list}`"
+        )),
         false => Ok(found),
     }
 }

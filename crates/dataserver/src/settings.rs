@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Parser};
 use ipnet::IpNet;
 
-use minfs_daemon::addresses::{self, Typed, parse_listen, parse_server, parse_servers};
+use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_server};
 use minfs_daemon::logging::Logging;
 use minfs_daemon::values::{accept_home, months_warning, parse_bytes, parse_duration, parse_id, parse_rate};
 use minfs_proto::address::HostPort;
@@ -207,7 +207,7 @@ impl Arguments {
     pub fn settings(self) -> Result<(Settings, Logging), UsageError> {
         let wrong = |argument| move |what: String| UsageError { argument, what };
         let list = |argument, text: Option<&str>, port| match text {
-            Some(text) => parse_servers(text, port).map_err(wrong(argument)),
+            Some(text) => find_servers(text, port).map_err(wrong(argument)),
             None => Ok(Vec::new()),
         };
         if let Some(id) = &self.id {
@@ -356,11 +356,11 @@ mod tests {
 
     #[test]
     fn addresses_sizes_and_paths_have_the_common_forms() {
-        let line = "--data-dir=~/d --metaserver m1,http://m2:1/ --etcd e --advertise ds1 --listen :8002 --scrub-rate 1.5m/s";
+        let line = "--data-dir=~/d --metaserver m1,http://m2:1/ --etcd localhost --advertise ds1 --listen :8002 --scrub-rate 1.5m/s";
         let settings = parse(line).unwrap();
         assert_eq!(settings.data_dir, std::env::home_dir().unwrap().join("d"));
         assert_eq!(settings.metaservers, ["m1:9090", "m2:1"]);
-        assert_eq!(settings.etcd, ["e:2379"]);
+        assert_eq!(settings.etcd, ["localhost:2379"]);
         assert_eq!(settings.advertise.as_deref(), Some("ds1:8002"));
         assert_eq!(settings.listen, "[::]:8002".parse().unwrap());
         assert_eq!(settings.scrub_rate, 3 << 19);
