@@ -57,7 +57,7 @@ impl Typed {
         let is_host = |host: &String| HostPort::parse(&format!("{host}:1")).is_ok();
         if host
             .as_ref()
-            .is_some_and(|host| !is_host(host) && !(host.is_empty() && port.is_some()))
+            .is_some_and(|host| !(is_host(host) || host.is_empty() && port.is_some()))
         {
             return Err(wrong(""));
         }

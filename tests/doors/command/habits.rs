@@ -193,7 +193,6 @@ async fn stat_shows_extended_attributes_as_text() {
         .change(vec![minfs_client::Operation::SetAttributes(SetAttributes {
             target: Some("/f".into()),
             attributes: Some(attributes),
-            ..SetAttributes::default()
         })]);
     let (_, printed) = scene.minfs(&["stat", "/f"]).await;
     assert!(
