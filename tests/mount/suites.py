@@ -274,7 +274,7 @@ def postgres(a, b):
 
 @check
 def memory(a, b):
-    """A new mount lists many names, and gets the attributes of every tenth."""
+    """A new mount lists many names, and gets the attributes of one in 50: three times as many as it remembers."""
     top, names = remote(a), scaled(10_000_000, 10_000)
     minfs("mkdir", "-p", f"{top}/0/0")
     minfs("touch", *(f"{top}/0/0/file-{n}.txt" for n in range(1000)))
@@ -283,7 +283,7 @@ def memory(a, b):
     for n in range(1, names // 10_000):
         minfs("cp", "-r", f"minfs:{top}/0", f"minfs:{top}/{n}", limit=LONG)
     with Mount("--cache-size", "16M", top) as mount:
-        walk = 'cd "$0" && ls | xargs -P 8 -I {} find {} -type f \\( -name "*0.txt" -printf "%s\\n" -o -print \\) | wc -l'
+        walk = 'cd "$0" && ls | xargs -P 8 -I {} find {} -type f \\( -name "*[05]0.txt" -printf "%s\\n" -o -print \\) | wc -l'
         found = int(run("bash", "-o", "pipefail", "-c", walk, mount.path, limit=6 * LONG))
         peak = mount.memory("VmHWM")
     assert found == names // 10_000 * 10_000 and peak < (256 + 16) * MIB, (found, peak // MIB)

@@ -71,7 +71,7 @@ pub(super) struct Rm {
     #[arg(long)]
     forever: bool,
     /// Absolute paths
-    #[arg(required = true, value_name = "PATH")]
+    #[arg(required_unless_present = "force", value_name = "PATH")]
     pub(super) paths: Vec<String>,
 }
 

@@ -79,6 +79,7 @@ async fn rm_ignores_what_is_missing_with_force_and_deletes_nothing_in_a_dry_run(
         ("rm -n /missing /f", Exit::NotFound, "delete /f\n"),
         ("rm -f /missing /no/parent /f/below /d/*.zip", Exit::Ok, ""),
         ("rm -f /d", Exit::Mistake, ""),
+        ("rm -f", Exit::Ok, ""),
     ] {
         assert_eq!(
             scene.minfs(&words(line)).await,
