@@ -377,6 +377,15 @@ async fn a_new_data_server_gets_only_its_own_blocks(site: &mut Site) {
     site.data
         .start_secured(2, &site.cluster, Mode::Required, &ARGUMENTS);
     site.wait_for_keys(3).await;
+    // It gets blocks only after a later heartbeat than the one that brought the keys.
+    until("it gets blocks", EVENTUALLY, async || {
+        let (blocks, new) = (site.allocate(3 * BLOCK).await, site.data.addr(2));
+        blocks
+            .iter()
+            .find(|block| block.locations.contains(&new))
+            .map(drop)
+    })
+    .await;
     for block in site.allocate(3 * BLOCK).await {
         assert_eq!(site.stream(&block, b"x").await, Ok(Vec::new()));
     }
