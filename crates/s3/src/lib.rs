@@ -12,7 +12,8 @@
 //! 3. `store`: buckets and objects as directories and files, without a type of s3s
 //! 4. `handlers`: one function for each operation of S3, by subject
 //! 5. `http`: connections, monitoring, hosts, signatures and [`keys`]
-//! 6. `fuzzing`: the fuzz targets, which no server contains
+//! 6. [`presign`]: signs links, for `minfs share`
+//! 7. `fuzzing`: the fuzz targets, which no server contains
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
 
