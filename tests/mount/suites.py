@@ -19,6 +19,9 @@ EXERCISERS = Path.home() / ".cache/minfs/exercisers/bin"
 SCALE = int(os.environ.get("MINFS_MOUNT_SCALE", "1"))
 SEED = os.environ.get("MINFS_MOUNT_SEED", "1")
 
+# The operations of one fsx process. It never unmaps what it reads, so it gets slower with each mapped read.
+FSX_ROUND = 10_000
+
 # Linux refuses a posix_fallocate of 0 bytes.
 FSX = """
 flen = {length}
@@ -81,16 +84,22 @@ def pjdfstest(a, b):
 
 
 def exercise(a, b, operations):
-    """Four files at once: small ones, and ones of several blocks. Afterwards the other mount has the same bytes."""
+    """Four files at once: small ones, and ones of several blocks. After each round the other mount has the same bytes."""
     kinds = [(MIB // 4, 64 << 10), (MIB // 4, 4 << 10), (2 * MIB, 64 << 10), (10 * MIB, 256 << 10)]
-    artifacts, running = local(), []
-    for n, (length, most) in enumerate(kinds):
+    artifacts = local()
+
+    def rounds(n, length, most):
         (artifacts / f"{n}.toml").write_text(FSX.format(length=length, most=most))
-        options = ["-f", artifacts / f"{n}.toml", "-N", operations // len(kinds), "-S", int(SEED) + n, "-P", artifacts]
-        running.append(start(EXERCISERS / "fsx", *options, a / str(n)))
-    together(*(lambda process=process: ended(process, limit=6 * LONG) for process in running))
-    assert all((a / name).read_bytes() == (b / name).read_bytes() for name in os.listdir(a))
-    return f"{operations} operations, seed {SEED}"
+        each = operations // len(kinds)
+        for done in range(0, each, FSX_ROUND):
+            options = ["-f", artifacts / f"{n}.toml", "-N", min(FSX_ROUND, each - done), "-S", int(SEED) + done + n]
+            ended(start(EXERCISERS / "fsx", *options, "-P", artifacts, a / str(n)), limit=LONG)
+            assert (a / str(n)).read_bytes() == (b / str(n)).read_bytes()
+        return each
+
+    counts = []
+    together(*(lambda n=n, kind=kind: counts.append(rounds(n, *kind)) for n, kind in enumerate(kinds)))
+    return f"{sum(counts)} operations, seed {SEED}"
 
 
 @check
