@@ -57,7 +57,7 @@
 //! # Modules
 //!
 //! - `client`: [`Client`], its options and connections
-//! - `namespace`, `changes`: reads and changes of files and directories
+//! - `namespace`, `pages`, `changes`: reads and changes of files and directories
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
 //! - `session`: changes that happen exactly once, locks and pins: what a mount needs
 //! - `watch`: the changes below a directory, as they happen
@@ -91,6 +91,7 @@ mod legacy_server;
 mod moment;
 pub mod names;
 mod namespace;
+mod pages;
 mod retry;
 mod rpc;
 mod servers;
@@ -121,7 +122,7 @@ pub use self::cluster::{StateStream, host_port};
 pub use self::endpoints::Source;
 pub use self::error::Error;
 pub use self::moment::Moment;
-pub use self::namespace::Pages;
+pub use self::pages::Pages;
 pub use self::session::{ClusterSettings, Session};
 pub use self::users::NewKey;
 pub use self::watch::Watch;

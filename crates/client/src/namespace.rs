@@ -5,28 +5,23 @@
 
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
-    Block, ByteRange, Handle, HistoryPage, HistoryRequest, ListObjectsRequest, ListObjectsResponse, ListPage,
-    ListRequest, ListSnapshotsRequest, ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest,
-    LocateEachResponse, LocatePageRequest, LocatePageResponse, LocateRequest, LocateResponse, Node,
-    ObjectVersion, StatRequest, StatVersionRequest, Target, Version, locate_result,
+    Block, ByteRange, Handle, ListObjectsRequest, ListObjectsResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, ListVersionsResponse, LocateEachRequest, LocateEachResponse, LocatePageRequest,
+    LocatePageResponse, LocateRequest, LocateResponse, Node, ObjectVersion, StatRequest, StatVersionRequest,
+    Target, Version, locate_result,
 };
 use minfs_proto::{metadata, refusals};
-use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request};
 
 use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
 use super::rpc;
-use super::servers::Server;
 use super::{Error, MAX_OPERATIONS, Result, legacy_server};
 
 /// The name of the call among those that a MetaServer may not know.
 const LOCATE_EACH: &str = "LocateEach";
-
-/// How often a stream may break without progress.
-const MAX_BREAKS: u32 = 3;
 
 /// A file to locate.
 #[derive(Clone, Debug, Default)]
@@ -162,25 +157,6 @@ impl Client {
             nodes.extend(page);
         }
         Ok(nodes)
-    }
-
-    /// The names in a directory that begin with `prefix`, page by page. Sends nothing yet.
-    ///
-    /// # Errors
-    /// [`Error::InvalidArgument`] for a relative path.
-    pub fn pages(&self, target: impl Into<Target>, prefix: &str) -> Result<Pages> {
-        let request = ListRequest {
-            target: Some(checked(target)?),
-            at: self.moment().number(),
-            prefix: prefix.to_owned(),
-            ..ListRequest::default()
-        };
-        Ok(Pages {
-            answers: Answers::new(self, request, |server, request| {
-                Box::pin(async move { server.files().list(request).await })
-            }),
-            ended: false,
-        })
     }
 
     /// The blocks of a file in order, each with the addresses of its DataServers, or with its content if a MetaServer has it.
@@ -394,26 +370,6 @@ impl Client {
         self.versions(target, true).await
     }
 
-    async fn versions(&self, target: impl Into<Target>, deleted: bool) -> Result<Vec<Version>> {
-        let request = HistoryRequest {
-            target: Some(checked(target)?),
-            deleted,
-        };
-        let mut answers: Answers<HistoryRequest, HistoryPage> =
-            Answers::new(self, request, |server, request| {
-                Box::pin(async move { server.files().history(request).await })
-            });
-        let mut versions = Vec::new();
-        loop {
-            match answers.next().await? {
-                Answer::Page(page) => versions.extend(page.versions),
-                Answer::End => return Ok(versions),
-                // The request has no position to go on from.
-                Answer::Broken => versions.clear(),
-            }
-        }
-    }
-
     /// A page of what is below a directory, in the byte order of whole keys, as an object store lists it.
     ///
     /// # Errors
@@ -463,145 +419,5 @@ impl Client {
     /// [`Error::Unavailable`].
     pub async fn snapshots(&self) -> Result<ListSnapshotsResponse> {
         rpc::list_snapshots(self, ListSnapshotsRequest {}).await
-    }
-}
-
-/// A listing that arrives page by page, see [`Client::pages`]. If a server fails, another one goes on behind the
-/// last name.
-#[derive(Debug)]
-pub struct Pages {
-    answers: Answers<ListRequest, ListPage>,
-    ended: bool,
-}
-
-impl Pages {
-    /// Only the names behind `name`, and `limit` of them at most. 0: all. More may come if a server fails meanwhile.
-    pub fn after(mut self, name: &str, limit: u32) -> Self {
-        (self.answers.request.after, self.answers.request.limit) = (name.to_owned(), limit);
-        self
-    }
-
-    /// The next names. `None`: there are no more.
-    ///
-    /// # Errors
-    /// Those of [`Client::list`].
-    pub async fn next(&mut self) -> Result<Option<Vec<Node>>> {
-        self.next_page().await
-    }
-
-    fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Vec<Node>>>> {
-        Box::pin(async move {
-            while !self.ended {
-                let client = &self.answers.client;
-                if client.options().legacy_server {
-                    self.ended = true;
-                    let target = self.answers.request.target.clone().unwrap_or_default();
-                    return legacy_server::list(client, &target.path).await.map(Some);
-                }
-                match self.answers.next().await? {
-                    Answer::Page(ListPage { nodes }) => {
-                        // In the past, a page may have no names.
-                        if let Some(last) = nodes.last() {
-                            self.answers.breaks = 0;
-                            self.answers.request.after.clone_from(&last.name);
-                            self.check_for_stand_ins(&nodes);
-                            return Ok(Some(nodes));
-                        }
-                    }
-                    Answer::Broken => (),
-                    Answer::End => self.ended = true,
-                }
-            }
-            Ok(None)
-        })
-    }
-
-    fn check_for_stand_ins(&self, nodes: &[Node]) {
-        for node in nodes {
-            self.answers.client.check_for_stand_in(node, || {
-                let mut file = self.answers.request.target.clone().unwrap_or_default();
-                file.path = format!("{}/{}", file.path.trim_end_matches('/'), node.name);
-                file
-            });
-        }
-    }
-}
-
-/// The answer to a request that gets a stream of messages.
-enum Answer<A> {
-    Page(A),
-    /// The stream broke. The next call sends the request again, as it is then.
-    Broken,
-    End,
-}
-
-type Ask<Q, A> = fn(Server, Request<Q>) -> BoxFuture<'static, Result<Response<Streaming<A>>, Status>>;
-
-/// A request and its stream of answers.
-struct Answers<Q, A> {
-    client: Client,
-    request: Q,
-    send: Ask<Q, A>,
-    stream: Option<Streaming<A>>,
-    /// How often it broke without progress.
-    breaks: u32,
-}
-
-impl<Q: std::fmt::Debug, A> std::fmt::Debug for Answers<Q, A> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Answers").field(&self.request).finish()
-    }
-}
-
-impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
-    fn new(client: &Client, request: Q, send: Ask<Q, A>) -> Self {
-        Self {
-            client: client.clone(),
-            request,
-            send,
-            stream: None,
-            breaks: 0,
-        }
-    }
-
-    async fn next(&mut self) -> Result<Answer<A>> {
-        let Some(stream) = &mut self.stream else {
-            return self.first().await;
-        };
-        let limit = self.client.options().attempt_timeout;
-        let broken = match timeout(limit, stream.message()).await {
-            Ok(Ok(Some(page))) => return Ok(Answer::Page(page)),
-            Ok(Ok(None)) => return Ok(Answer::End),
-            Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => format!("no answer within {limit:?}"),
-        };
-        log::debug!("a listing was interrupted: {broken}");
-        self.stream = None;
-        self.breaks += 1;
-        match self.breaks {
-            0..=MAX_BREAKS => Ok(Answer::Broken),
-            _ => Err(Error::Unavailable(format!(
-                "the answer ended too early: {broken}"
-            ))),
-        }
-    }
-
-    /// Sends the request. Retries until the first message has arrived.
-    async fn first(&mut self) -> Result<Answer<A>> {
-        let send = self.send;
-        let answer = self.client.call(
-            OperationKind::Read,
-            self.request.clone(),
-            move |server, request| {
-                Box::pin(async move {
-                    let mut stream = send(server, request).await?.into_inner();
-                    let first = stream.message().await?;
-                    Ok(Response::new((first, stream)))
-                })
-            },
-        );
-        let (first, stream) = answer.await?;
-        self.stream = Some(stream);
-        Ok(first.map_or(Answer::End, Answer::Page))
     }
 }
