@@ -31,9 +31,10 @@ run_all() {
         sed -n 's|.*"executable":"\([^"]*/cluster-[^"]*\)".*|\1|p')"
     nice -n 19 "${cargo[@]}" "${others[@]}" --no-run --quiet &
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-    (set -x && "$cluster")
+    # Most tests wait for timers and disks, so more of them run at once than there are processors.
+    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 1))}" "$cluster")
     wait $!
-    (set -x && "${cargo[@]}" "${others[@]}")
+    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 2))}" "${cargo[@]}" "${others[@]}")
     (set -x && "${cargo[@]}" --doc)
 }
 
