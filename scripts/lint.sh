@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks shell scripts with shellcheck, and Python files with ruff (ruff.toml has the rules). Python files that are no tests
-# must also pass `mypy --strict`.
+# Checks shell scripts with shellcheck, JavaScript with ESLint, and Python files with ruff (ruff.toml has the rules). Python files
+# that are no tests must also pass `mypy --strict`.
 #
 #   scripts/lint.sh
 #
@@ -13,6 +13,7 @@ listed="$(git -c core.quotePath=false ls-files --cached --others --exclude-stand
 shell=()
 python=()
 typed=()
+scripts=()
 while IFS= read -r file; do
     [[ -f "$file" ]] || continue
     # A program without an extension is known by its first line.
@@ -22,6 +23,8 @@ while IFS= read -r file; do
     fi
     if [[ "$file" == *.sh || "$first" =~ ^#!.*[/\ ](ba)?sh($|\ ) ]]; then
         shell+=("$file")
+    elif [[ "$file" == *.js || "$file" == *.mjs ]]; then
+        scripts+=("$file")
     elif [[ "$file" == *.py || "$first" =~ ^#!.*python ]]; then
         python+=("$file")
         [[ "/$file" == */tests/* ]] || typed+=("$file")
@@ -33,5 +36,6 @@ status=0
 ((${#python[@]} == 0)) || "$HOME/.cache/minfs/ruff/bin/ruff" check --no-cache -- "${python[@]}" || status=1
 ((${#typed[@]} == 0)) ||
     PYTHONPATH="$HOME/.cache/minfs/mypy" python3 -m mypy --strict --cache-dir /dev/null -- "${typed[@]}" || status=1
-echo "lint.sh: checked ${#shell[@]} shell scripts and ${#python[@]} Python files"
+((${#scripts[@]} == 0)) || node_modules/.bin/eslint --max-warnings 0 -- "${scripts[@]}" || status=1
+echo "lint.sh: checked ${#shell[@]} shell scripts, ${#python[@]} Python files and ${#scripts[@]} JavaScript files"
 exit "$status"

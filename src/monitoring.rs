@@ -35,6 +35,7 @@ use crate::storage::{StateReader, StorageError};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the monitoring of a MetaServer asks.
+#[derive(Clone)]
 pub struct Monitor {
     /// Who leads, as the Raft node publishes it.
     pub leadership: watch::Receiver<LeadershipChanged>,

@@ -1,12 +1,12 @@
 //! All servers in one process: `minfs server --data DIR`.
 //!
-//! [`run`] is the whole program. The MetaServer has a thread of its own for its actors, as in `metaserver`. The DataServer
-//! and the S3 gateway share the threads of another runtime. The main thread only waits for signals, so they work at every moment.
+//! [`run`] is the whole program. The MetaServer has a thread of its own for its actors, as in `metaserver`. The DataServer,
+//! the S3 gateway and the console share the threads of another runtime. The main thread only waits for signals, so they work at every moment.
 //!
 //! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
 //!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
 //! - `ports`, `meta_server`, `ready`: the start.
-//! - `disk`: watches the directory, and keeps a reserve for a full disk. `mount`: the option `--mount`.
+//! - `disk`: watches the directory, and keeps a reserve for a full disk. `mount`, `console`: their options.
 //!
 //! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
 //! If one server cannot work, the process ends and says why.
@@ -18,10 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{OptionFuture, join};
 use minfs_cli::ServerArguments;
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
-use minfs_daemon::{monitoring, private};
+use minfs_daemon::{addresses, monitoring, private};
 use minfs_dataserver::DataServer;
 use minfs_s3::ClusterKeys;
 use minfs_security::accounts::Owner;
@@ -34,6 +36,7 @@ use tokio::time::{sleep, timeout};
 use crate::config::{Database, NodeSettings};
 use crate::domain::access::ADMIN;
 
+mod console;
 mod credentials;
 mod directory;
 mod disk;
@@ -155,11 +158,12 @@ async fn serve(
     let (settings, credentials) = open(&dir)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
-    let ports::S3Port {
+    let ports::HttpPort {
         listener,
         endpoint,
         reserved: _reserved,
-    } = ports::listen_for_s3(&arguments.s3).await?;
+    } = ports::listen_for_http("--s3", &arguments.s3, addresses::S3).await?;
+    let s3_address = listener.local_addr()?;
     let mut meta_server = MetaServer::start(settings.clone()).await?;
     let client = Client::connect(Source::servers(address)?, Options::default()).await?;
     let servers = Servers {
@@ -185,22 +189,39 @@ async fn serve(
     let mut s3_settings = minfs_s3::Settings::default();
     s3_settings.domains.extend_from_slice(&arguments.domain);
     let (stop_gateway, stopped) = oneshot::channel::<()>();
-    let stopped = Box::pin(async { drop(stopped.await) });
+    let stopped = stopped.map(drop).shared();
     // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
     let off = settings.config.monitoring.port.filter(|port| *port == 0);
-    let monitoring = monitoring::listen(off, listener.local_addr()?).await?;
+    let monitoring = monitoring::listen(off, s3_address).await?;
+    // It chooses its port last, so that it never takes that of another server.
+    let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;
+    let (link, console) = console
+        .map(|port| {
+            console::start(
+                port,
+                (&client, keys.clone()),
+                credentials.id(),
+                s3_address,
+                stopped.clone().boxed(),
+            )
+        })
+        .unzip();
     let mut gateway = tokio::spawn(minfs_s3::serve_monitored(
         listener,
         monitoring,
         client.clone(),
         keys,
         s3_settings,
-        stopped,
+        stopped.boxed(),
     ));
     is_ready.store(true, Ordering::SeqCst);
     let mut mount = Mount::start(&client, arguments.mount.as_deref(), &dir.path).await?;
     // A closed terminal does not end the servers.
-    let _ = io::stdout().write_all(credentials.instructions(&endpoint, address).as_bytes());
+    let _ = io::stdout().write_all(
+        credentials
+            .instructions(&endpoint, address, link.as_deref())
+            .as_bytes(),
+    );
     let failure = tokio::select! {
         biased;
         _ = stop => None,
@@ -217,7 +238,7 @@ async fn serve(
         return Err(why);
     }
     drop(stop_gateway);
-    let gateway = timeout(REQUESTS_END_WITHIN, gateway);
+    let gateway = timeout(REQUESTS_END_WITHIN, join(gateway, OptionFuture::from(console)));
     let (unmounted, _) = tokio::join!(mount.stop(REQUESTS_END_WITHIN), gateway);
     data_server.stop().await;
     meta_server.stop().await;

@@ -45,7 +45,7 @@ def _parse(text: str) -> Help:
     if not re.match("Commands:|Arguments:|Options:", rest):
         groups, options_begin, rest = rest.partition("Options:\n")
         rest = options_begin + rest
-        cells = [cell for line in groups.splitlines() if line.startswith(" ") for cell in (line[:42], line[42:])]
+        cells = [cell for line in groups.splitlines() if line.startswith(" ") for cell in (line[:42], line[42:]) if cell]
         sections["Commands"] = [(name, text.strip()) for name, _, text in (cell.strip().partition(" ") for cell in cells)]
     while section := re.match(r"(Commands|Arguments|Options):\n((?: .*\n|\n)*)", rest):
         sections[section[1]] = _entries(section[2])

@@ -231,6 +231,11 @@ pub struct Visible<'a> {
 }
 
 impl Visible<'_> {
+    /// Whether all children may be seen.
+    pub fn is_everything(&self) -> bool {
+        self.above.is_none()
+    }
+
     /// How much of a child may be seen.
     pub fn sight(&self, name: &str, is_directory: bool) -> Option<Sight> {
         let Some(above) = &self.above else {

@@ -89,6 +89,7 @@ impl Actors {
             registry: RegistryClient::new(&data_servers),
             scheduler: SchedulerClient::new(&scheduler),
             auditor: AuditorClient::new(&auditor),
+            monitor: std::sync::Arc::new(monitor.clone()),
         };
         let settings = gateway_settings(core);
         let gateway = gateway::start(

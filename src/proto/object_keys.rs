@@ -141,6 +141,29 @@ pub fn path_of(key: &str) -> String {
     path
 }
 
+/// Users also create directories that AWS would not take as buckets. Programs can use them if their names can be in a URL.
+pub fn is_bucket_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=255).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+}
+
+/// The key of a path below its bucket, without a slash at the beginning. `None`: the path belongs to an upload that is not complete.
+pub fn key_of(path: &str) -> Option<String> {
+    let mut key = String::new();
+    for name in path.split('/').filter(|name| !name.is_empty()) {
+        match Meaning::of(name) {
+            Meaning::Part(part) => key.extend([part, "/"]),
+            Meaning::Beginning(piece) => key.push_str(piece),
+            Meaning::Itself => (),
+            Meaning::Uploads => return None,
+        }
+    }
+    key.pop();
+    Some(key)
+}
+
 /// The names that a part of a key has in the path.
 pub fn names_of(part: &str) -> Vec<Cow<'_, str>> {
     if part.len() < MAX_NAME_BYTES && !matches!(part, "" | "." | "..") && !is_reserved(part) {

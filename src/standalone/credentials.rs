@@ -78,8 +78,16 @@ impl Credentials {
         keys.map(move |key| OneKey::new(&key.id, &key.secret, user))
     }
 
+    /// The id of the key that is shown.
+    pub(super) fn id(&self) -> &str {
+        &self.key.id
+    }
+
     /// What a new user tries first.
-    pub(super) fn instructions(&self, endpoint: &str, meta_server: &str) -> String {
+    pub(super) fn instructions(&self, endpoint: &str, meta_server: &str, console: Option<&str>) -> String {
+        let console = console
+            .map(|link| format!("console  {link}\n"))
+            .unwrap_or_default();
         let AccessKey { id, secret } = &self.key;
         let (key, export) = match &self.origin {
             Origin::File(file) => (
@@ -99,7 +107,7 @@ MinFS is ready.
 S3       {endpoint}
 key      {key}
 minfs    --server {meta_server}
-
+{console}
 Try it in another terminal:
 
   export AWS_ENDPOINT_URL={endpoint} {export}

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use minfs_daemon::addresses::{self, parse_listen};
+use minfs_daemon::addresses::parse_listen;
 use minfs_daemon::listener;
 use minfs_proto::address::HostPort;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
@@ -71,19 +71,38 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
     Ok(reserved)
 }
 
-/// The port of the S3 gateway.
-pub(super) struct S3Port {
+/// The port of the S3 gateway or of the console.
+pub(super) struct HttpPort {
     pub listener: TcpListener,
     /// The URL that reaches it from this machine.
     pub endpoint: String,
     pub reserved: Option<TcpSocket>,
 }
 
-/// Listens where `--s3` says.
-pub(super) async fn listen_for_s3(address: &str) -> Result<S3Port> {
-    let parsed = parse_listen(address, addresses::S3).map_err(|why| format!("{why} (--s3)"))?;
+/// Listens where `option` says.
+pub(super) async fn listen_for_http(option: &str, address: &str, default_port: u16) -> Result<HttpPort> {
+    let parsed = parse_listen(address, default_port).map_err(|why| format!("{why} ({option})"))?;
     let listener = listen(&parsed).await;
-    let listener = listener.map_err(|error| format!("cannot listen on {address} (--s3): {error}"))?;
+    http_port(listener.map_err(|error| format!("cannot listen on {address} ({option}): {error}"))?).await
+}
+
+/// Listens where `--console` says. `None`: it is off. Without the option, a port that is taken does not end the start.
+pub(super) async fn listen_for_console(option: Option<&str>, s3: SocketAddr) -> Result<Option<HttpPort>> {
+    let port = s3.port().checked_add(minfs_console::PORT_OFFSET).unwrap_or(0);
+    match option {
+        Some(off) if off.trim().eq_ignore_ascii_case("off") => Ok(None),
+        Some(address) => listen_for_http("--console", address, port).await.map(Some),
+        None => {
+            let listener = match listener::bind((s3.ip(), port).into()).await {
+                Ok(listener) => listener,
+                Err(_) => listener::bind((s3.ip(), 0).into()).await?,
+            };
+            http_port(listener).await.map(Some)
+        }
+    }
+}
+
+async fn http_port(listener: TcpListener) -> Result<HttpPort> {
     let mut reached = listener.local_addr()?;
     if reached.ip().is_unspecified() {
         // `::` takes IPv4, too, and a container may lack `::1`.
@@ -97,7 +116,7 @@ pub(super) async fn listen_for_s3(address: &str) -> Result<S3Port> {
         // With a name, programs can put the bucket into the host.
         (endpoint, reserved) = (format!("http://localhost:{}", reached.port()), socket);
     }
-    Ok(S3Port {
+    Ok(HttpPort {
         listener,
         endpoint,
         reserved,

@@ -384,6 +384,12 @@ pub(super) enum Command {
     ///
     /// It runs until SIGTERM or SIGINT, and lets running requests finish.
     S3(S3),
+    /// Run the web console
+    ///
+    /// People sign in with their S3 key, and can do what their user may. In a secured cluster the console needs the certificate
+    /// of a gateway, and serves HTTPS. In an open cluster, the key comes from MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The console is
+    /// stateless: run as many as you like, also behind a proxy and below any path.
+    Console(super::console::Console),
     /// Write a directory for each host of a secured cluster: settings, certificates and systemd units
     ///
     /// Each host gets DataServers and an S3 gateway, and the first ones also a MetaServer. Copy its directory to each host, and
@@ -443,6 +449,15 @@ pub struct ServerArguments {
     )]
     #[arg(env = "MINFS_S3", hide_env_values = true)]
     pub s3: String,
+    /// Where the web console listens, or off [default: 4,000 above the port of S3, on its address]
+    #[arg(
+        long,
+        alias = "console-address",
+        value_name = "[HOST:]PORT",
+        env = "MINFS_CONSOLE",
+        hide_env_values = true
+    )]
+    pub console: Option<String>,
     #[command(flatten)]
     buckets: Buckets,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated

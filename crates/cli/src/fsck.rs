@@ -48,7 +48,7 @@ pub(super) async fn fsck(
             .for_each(|content| document["deep"] = json!(content));
         out.document(&document);
     } else {
-        out.line(sentence(verdict));
+        out.line(verdict.to_string());
         print_files(out, &result);
         content.iter().for_each(|content| content.print(out));
         print_data_servers(out, &upkeep.data_servers);
@@ -62,18 +62,6 @@ pub(super) async fn fsck(
 }
 
 // --- Text ---
-
-fn sentence(verdict: Verdict) -> String {
-    match verdict {
-        Verdict::Healthy => "HEALTHY: every file has all its replicas".into(),
-        Verdict::Unreported => "HEALTHY: no replica is known to be missing".into(),
-        Verdict::Degraded => {
-            "NOT HEALTHY: every file can be read, but some replicas are missing or damaged".into()
-        }
-        Verdict::Missing(files) => format!("DATA MISSING: {files} files cannot be read completely"),
-        Verdict::Damaged(files) => format!("DATA DAMAGED: {files} files do not match their checksums"),
-    }
-}
 
 /// The path of a file, and what keeps it if it is not of the present.
 fn label(file: &FileReport) -> String {

@@ -34,7 +34,8 @@ Go back in time
   snapshot     name a point in time       backup       back up the metadata
 Serve
   server       everything in one process  s3           the S3 gateway
-  mount        mount as a file system     init-cluster set up a secured cluster
+  mount        mount as a file system     console      the web console
+  init-cluster set up a secured cluster
 Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication
@@ -112,7 +113,8 @@ mod tests {
         let help = command.render_help().to_string();
         let rows = TEMPLATE.lines().filter(|line| line.starts_with("  "));
         let mut listed: Vec<_> = rows
-            .flat_map(|row| [row[2..14].trim(), row[42..54].trim()])
+            .flat_map(|row| [row.get(2..14), row.get(42..54)])
+            .filter_map(|name| Some(name?.trim()))
             .collect();
         let shown = command.get_subcommands().filter(|command| !command.is_hide_set());
         let mut known: Vec<_> = shown.map(clap::Command::get_name).collect();

@@ -21,9 +21,11 @@ mod backup;
 mod batch;
 mod cluster;
 mod connection;
+mod console;
 mod copy;
 mod data_servers;
 mod diff;
+mod door;
 mod edit;
 mod find;
 mod fsck;
@@ -303,7 +305,7 @@ fn start_log(is_gateway: bool) {
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output, others: Programs) -> Exit {
-    let is_gateway = matches!(arguments.command, Command::S3(_));
+    let is_gateway = matches!(arguments.command, Command::S3(_) | Command::Console(_));
     start_log(is_gateway);
     let mut threads = match is_gateway {
         true => tokio::runtime::Builder::new_multi_thread(),
@@ -537,6 +539,7 @@ impl Session {
             Command::Token { command } => users::narrow(self.settings.token()?, out, command),
             Command::Leader => cluster::leader(client, out).await,
             Command::S3(s3) => s3.run(client, out).await,
+            Command::Console(console) => console.run(client, out).await,
         }
     }
 }

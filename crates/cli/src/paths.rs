@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::Failure;
 use super::arguments::{Command, REMOTE};
+use super::console::Console;
 use super::copy::{Cp, Sync, names_content};
 use super::edit::{Append, Join, Truncate};
 use super::find::Find;
@@ -135,6 +136,7 @@ impl Command {
             | Command::Truncate(Truncate { path, .. })
             | Command::Quota(QuotaOfDirectory { path, .. })
             | Command::S3(S3 { root: path, .. })
+            | Command::Console(Console { s3_root: path, .. })
             | Command::Migrate { path, .. }
             | Command::User {
                 command: UserCommand::Grant { path, .. } | UserCommand::Revoke { path, .. },

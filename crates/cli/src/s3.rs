@@ -1,23 +1,18 @@
 //! `s3`: a gateway for programs that speak S3.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::Args;
 use minfs_client::Client;
-use minfs_daemon::addresses::{self, parse_listen};
-use minfs_daemon::listener::bind_named;
-use minfs_daemon::monitoring;
-use minfs_daemon::record::{self, Recorder};
-use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
-use minfs_s3::{ClusterKeys, OneKey, Settings, serve_monitored};
+use minfs_daemon::{addresses, monitoring};
+use minfs_s3::{Settings, serve_monitored};
 use minfs_security::Mode;
 use serde_json::json;
 
 use super::arguments::Buckets;
 use super::output::Output;
 use super::security::ADMINISTRATOR;
-use super::{Exit, Failure, wait_for_signal};
+use super::{Exit, Failure, door};
 
 /// The arguments of `s3`.
 #[derive(Debug, Args)]
@@ -48,32 +43,8 @@ pub(super) struct S3 {
 impl S3 {
     pub(super) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let security = client.options().tls.mode();
-        let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
-        let key = match (security, of(VARIABLES)) {
-            (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
-            (Mode::Off, key) => key?,
-            // A secured cluster needs no key here. One that was meant for MinIO must not open it.
-            (Mode::Optional | Mode::Required, key) => key.unwrap_or_else(|why| {
-                log::warn!("{why}");
-                None
-            }),
-        };
-        let key = key.map(|key| OneKey::new(&key.id, &key.secret, &key.id));
-        // Only a secured cluster knows who is a gateway, and gives it the keys of users.
-        if key.is_none() && security == Mode::Off {
-            let [access_key, secret] = VARIABLES;
-            return Err(Failure::Usage(format!(
-                "the gateway of an open cluster needs a key: set {access_key} and {secret} in the environment"
-            )));
-        }
-        let unusable = |source| Failure::Local {
-            path: self.listen.clone().into(),
-            source,
-        };
-        let listen = parse_listen(&self.listen, addresses::S3)
-            .map_err(|why| Failure::Usage(format!("--listen: {why}")))?;
-        let listener = bind_named(&listen).await.map_err(unusable)?;
-        let address = listener.local_addr().map_err(unusable)?;
+        let keys = door::keys(client, "gateway")?;
+        let (listener, address) = door::listen(&self.listen, addresses::S3).await?;
         let monitoring = monitoring::listen(self.monitoring_port, address).await;
         let monitoring = monitoring.map_err(|error| Failure::Local {
             path: format!("{} (--monitoring-port)", error.addr).into(),
@@ -82,8 +53,7 @@ impl S3 {
         let monitored_at = monitoring
             .as_ref()
             .and_then(|listener| listener.local_addr().ok());
-        let record = Recorder::open(self.record.as_deref(), record::KEEP)
-            .map_err(|error| Failure::Usage(format!("{error} (--record)")))?;
+        let record = door::record(self.record.as_deref())?;
         if security != Mode::Required && !address.ip().is_loopback() {
             log::warn!(
                 "{address} takes requests without encryption: others on the network can read the objects"
@@ -103,19 +73,12 @@ impl S3 {
             ..Settings::default()
         };
         settings.domains.extend(self.domain);
-        // A script that has started the gateway waits for this line.
-        match out.json() {
-            true => out.document(&json!({"address": address.to_string(), "monitoring": monitored_at})),
-            false => out.line(format!("serving S3 on {}://{address}", security.http_scheme())),
-        }
-        out.finish().map_err(|source| Failure::Local {
-            path: "the output".into(),
-            source,
-        })?;
-        let stop = Box::pin(async {
-            wait_for_signal(false).await;
-        });
-        let keys = Arc::new(ClusterKeys::new(client, key));
+        let document = json!({"address": address.to_string(), "monitoring": monitored_at});
+        let stop = door::announce(
+            out,
+            &document,
+            format!("serving S3 on {}://{address}", security.http_scheme()),
+        )?;
         serve_monitored(listener, monitoring, client.clone(), keys, settings, stop).await;
         record.flush();
         Ok(Exit::Ok)

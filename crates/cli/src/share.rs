@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chrono::Utc;
 use clap::Args;
-use minfs_client::proto::object_keys::Meaning;
+use minfs_client::proto::object_keys::key_of;
 use minfs_client::{Client, Error};
 use minfs_daemon::addresses::{self, Typed, parse_server};
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
@@ -70,6 +70,11 @@ impl Endpoint {
             .map_err(Failure::Usage)?
             .to_ascii_lowercase();
         Ok(Self { is_https, address })
+    }
+
+    pub(super) fn url(&self) -> String {
+        let (scheme, host) = self.parts();
+        format!("{scheme}://{host}")
     }
 
     /// The scheme, and the header `Host` of a browser.
@@ -181,17 +186,8 @@ fn object_of(path: &str, root: &str) -> Result<String, Error> {
             "the name of a bucket has only letters, digits, `-`, `_` and `.`",
         ));
     }
-    let mut object = format!("{bucket}/");
-    for name in rest.split('/') {
-        match Meaning::of(name) {
-            Meaning::Part(part) => object.extend([part, "/"]),
-            Meaning::Beginning(piece) => object.push_str(piece),
-            Meaning::Itself => (),
-            Meaning::Uploads => return Err(outside("it belongs to an upload that is not complete")),
-        }
-    }
-    object.pop();
-    Ok(object)
+    let key = key_of(rest).ok_or_else(|| outside("it belongs to an upload that is not complete"))?;
+    Ok(format!("{bucket}/{key}"))
 }
 
 /// Tries the link, so that nobody gets one that cannot work. The gateway may be reachable only from elsewhere.

@@ -123,6 +123,18 @@ impl Client {
         })
     }
 
+    /// The metrics of the MetaServer at `addr`, in the text format of OpenMetrics. One attempt, at most `limit`.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] when the server does not answer.
+    pub fn metrics<'a>(&'a self, addr: &'a str, limit: Duration) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let mut admin = self.node(addr)?.admin();
+            let request = self.request(minfs_proto::admin::GetMetricsRequest {});
+            Ok(single_attempt(limit, admin.get_metrics(request)).await?.text)
+        })
+    }
+
     /// The progress of the state verification of the MetaServer at `addr`. With `begin`, a verification
     /// starts unless one is running. One attempt, at most `limit`.
     ///

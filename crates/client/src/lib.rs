@@ -65,6 +65,7 @@
 //! - `cluster`: operations on the servers
 //! - [`view`]: the servers, their health and what `fsck` advises, as plain data
 //! - `users`: users, their rights and keys
+//! - [`keys`]: finds the user of an access key, for programs that act for users
 //! - [`files`]: reading and writing the content of files
 //! - `endpoints`: the addresses of the MetaServers, given or read from etcd
 //! - `servers`: one connection per MetaServer
@@ -87,6 +88,7 @@ pub mod fuzzing;
 mod gather;
 #[doc(hidden)]
 pub mod hangs;
+pub mod keys;
 mod legacy_server;
 mod moment;
 pub mod names;

@@ -75,27 +75,39 @@ impl Pages {
     /// # Errors
     /// Those of [`Client::list`].
     pub async fn next(&mut self) -> Result<Option<Vec<Node>>> {
-        self.next_page().await
+        while let Some(page) = self.next_page().await? {
+            if !page.nodes.is_empty() {
+                return Ok(Some(page.nodes));
+            }
+        }
+        Ok(None)
     }
 
-    fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Vec<Node>>>> {
+    /// The same, but each page as it comes. In the past, a page may have no names: then [`ListPage::next`] shows the progress.
+    ///
+    /// # Errors
+    /// Those of [`Client::list`].
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<ListPage>>> {
         Box::pin(async move {
             while !self.ended {
                 let client = &self.answers.client;
                 if client.options().legacy_server {
                     self.ended = true;
                     let target = self.answers.request.target.clone().unwrap_or_default();
-                    return legacy_server::list(client, &target.path).await.map(Some);
+                    let nodes = legacy_server::list(client, &target.path).await?;
+                    return Ok(Some(ListPage {
+                        nodes,
+                        ..ListPage::default()
+                    }));
                 }
                 match self.answers.next().await? {
-                    Answer::Page(ListPage { nodes }) => {
-                        // In the past, a page may have no names.
-                        if let Some(last) = nodes.last() {
+                    Answer::Page(page) => {
+                        if let Some(last) = page.nodes.last() {
                             self.answers.breaks = 0;
                             self.answers.request.after.clone_from(&last.name);
-                            self.check_for_stand_ins(&nodes);
-                            return Ok(Some(nodes));
+                            self.check_for_stand_ins(&page.nodes);
                         }
+                        return Ok(Some(page));
                     }
                     Answer::Broken => (),
                     Answer::End => self.ended = true,

@@ -87,6 +87,14 @@ impl EncodeMetric for Durations {
     }
 }
 
+/// The metrics in the text format of OpenMetrics.
+pub fn text(registry: &Registry) -> String {
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = prometheus_client::encoding::text::encode(&mut text, registry);
+    text
+}
+
 /// The names and values of labels.
 pub type Labels = Vec<(&'static str, String)>;
 

@@ -12,7 +12,6 @@ use futures::future::BoxFuture;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Response, StatusCode};
 use minfs_security::Stream;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -141,16 +140,9 @@ async fn answer(Pages { server, connections }: &Pages, path: &str) -> Response<h
             ),
         },
         "/metrics" => {
-            let (mut text, mut registry) = (String::new(), server.metrics().await);
+            let mut registry = server.metrics().await;
             connections.register(&mut registry);
-            match encode(&mut text, &registry) {
-                Ok(()) => (StatusCode::OK, OPEN_METRICS, text),
-                Err(error) => (
-                    StatusCode::INTERNAL_SERVER_ERROR,
-                    PLAIN_TEXT,
-                    format!("{error}\n"),
-                ),
-            }
+            (StatusCode::OK, OPEN_METRICS, crate::metrics::text(&registry))
         }
         _ => (
             StatusCode::NOT_FOUND,

@@ -243,6 +243,10 @@ impl AdminService for Handler {
         }))
     }
 
+    async fn get_metrics(&self, _: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {
+        unsupported()
+    }
+
     async fn verify_state(&self, _: Request<VerifyStateRequest>) -> Answer<VerifyStateResponse> {
         unsupported()
     }

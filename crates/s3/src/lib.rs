@@ -11,7 +11,7 @@
 //! 2. `memory`: the budgets for the memory of requests
 //! 3. `store`: buckets and objects as directories and files, without a type of s3s
 //! 4. `handlers`: one function for each operation of S3, by subject
-//! 5. `http`: connections, monitoring, hosts, signatures and [`keys`]
+//! 5. `http`: connections, monitoring, hosts and signatures
 //! 6. [`presign`]: signs links, for `minfs share`
 //! 7. `fuzzing`: the fuzz targets, which no server contains
 //!
@@ -34,15 +34,14 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
+pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
+pub use minfs_client::proto::object_keys::is_bucket_name;
 use tokio::net::TcpListener;
 
 use self::http::gateway::Gateway;
 use self::http::guard::Guard;
-pub use self::http::keys;
-pub use self::keys::{ClusterKeys, Key, Keys, OneKey};
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
-pub use self::store::buckets::is_bucket_name;
 use self::store::session::Store;
 
 /// The unit in which the memory for content is counted, in bytes.

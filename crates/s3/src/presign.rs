@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 
-use crate::keys::AccessKey;
+use minfs_client::keys::AccessKey;
 
 /// The longest time for which S3 accepts a link.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -12,20 +12,32 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// Addresses that are counted at once.
 const MAX_GUESSERS: usize = 65_536;
 
+/// How long a request waits for its turn.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
 /// Wrong tokens or signatures by address.
 #[derive(Debug)]
-pub struct Guesses(Mutex<(Instant, HashMap<IpAddr, u32>)>);
+pub struct Guesses {
+    counts: Mutex<(Instant, HashMap<IpAddr, u32>)>,
+    turn: tokio::sync::Mutex<()>,
+}
 
 impl Default for Guesses {
     fn default() -> Self {
-        Guesses(Mutex::new((Instant::now(), HashMap::new())))
+        Guesses {
+            counts: Mutex::new((Instant::now(), HashMap::new())),
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 }
 
 impl Guesses {
+    /// The time of one turn: at most ten guesses a second are looked at.
+    pub const TURN: Duration = Duration::from_millis(100);
+
     fn with<T>(&self, look: impl FnOnce(&mut HashMap<IpAddr, u32>) -> T) -> T {
         // A panic cannot leave an invalid value here, so a poisoned lock is usable.
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let (since, wrong) = &mut *counts;
         if since.elapsed() >= PERIOD {
             *since = Instant::now();
@@ -37,6 +49,19 @@ impl Guesses {
     /// Whether ten wrong ones came from this address in the present period of ten seconds.
     pub fn are_too_many(&self, address: IpAddr) -> bool {
         self.with(|wrong| wrong.get(&address).is_some_and(|count| *count >= MAX_WRONG))
+    }
+
+    /// Waits until a request from this address may be looked at. False: too many wait.
+    ///
+    /// Many clients may share the address of a load balancer. So an address that guesses is not locked out: its requests take turns.
+    pub async fn take_turn(&self, address: IpAddr) -> bool {
+        if self.are_too_many(address) {
+            let Ok(_turn) = tokio::time::timeout(MAX_WAIT, self.turn.lock()).await else {
+                return false;
+            };
+            tokio::time::sleep(Self::TURN).await;
+        }
+        true
     }
 
     /// Counts a wrong one.

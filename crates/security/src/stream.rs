@@ -24,6 +24,16 @@ pub enum Stream {
     Tls(Box<Encrypted>),
 }
 
+impl Stream {
+    /// When the certificate of the other end expires. `None`: it has shown none.
+    pub fn peer_expires(&self) -> Option<std::time::SystemTime> {
+        match self {
+            Stream::Plain(_) => None,
+            Stream::Tls(encrypted) => crate::certificates::expiry(encrypted.peer()?),
+        }
+    }
+}
+
 /// Does the same with both kinds, if the other end may still be there.
 macro_rules! either {
     ($stream:expr, $inner:ident => $call:expr) => {

@@ -59,6 +59,7 @@ about! {
     admin::VerifyStateRequest: _it => String::new();
     admin::ReadStateRequest: _it => String::new();
     admin::CheckFilesRequest: it => it.path.clone();
+    admin::GetMetricsRequest: _it => String::new();
     admin::GetUpkeepRequest: _it => String::new();
     admin::AllowMassDeleteRequest: _it => String::new();
     admin::AdmitDataServerRequest: it => it.data_server.clone();

@@ -126,6 +126,8 @@ enum Claim {
     User(String),
     /// The same, of a gateway.
     UserOfGateway(String),
+    /// The certificate of this gateway, which names no user.
+    Gateway(String),
     /// It comes over the port for old clients, which count as this user. Old DataServers use that port, too.
     Old(String),
     /// The certificate of a MetaServer that asks for itself, or for a client that showed nothing.
@@ -141,10 +143,10 @@ enum Claim {
 impl Claim {
     fn may_lack_rights(&self) -> bool {
         match self {
-            Claim::Old(_) | Claim::User(_) | Claim::Token(..) => true,
+            Claim::Old(_) | Claim::User(_) | Claim::UserOfGateway(_) | Claim::Token(..) => true,
             Claim::Nothing
             | Claim::OtherAccount
-            | Claim::UserOfGateway(_)
+            | Claim::Gateway(_)
             | Claim::MetaServer
             | Claim::DataServer(_)
             | Claim::ThisProcess => false,
@@ -184,8 +186,7 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
         Role::User if is_old => Claim::Old(name),
         Role::User => Claim::User(name),
         Role::DataServer => Claim::DataServer(name),
-        // A gateway without a user is a user itself, if there is one of its name.
-        Role::Gateway => Claim::UserOfGateway(acts_for.unwrap_or(name)),
+        Role::Gateway => acts_for.map_or(Claim::Gateway(name), Claim::UserOfGateway),
         Role::MetaServer => match acts_for.filter(|_| headers.contains_key(metadata::FORWARDED)) {
             Some(user) => Claim::User(user),
             None => Claim::MetaServer,
@@ -279,7 +280,10 @@ impl Backend {
                     return Err(denied("this call is not for DataServers"));
                 }
             },
-            Claim::UserOfGateway(user) => match rule {
+            // This gives a gateway no more rights: for an administrator, it could also make a key, and a token with that.
+            Claim::UserOfGateway(user) if needs_root(rule) => asker.subject = by_certificate(user),
+            // A gateway without a user is a user itself, if there is one of its name.
+            Claim::UserOfGateway(user) | Claim::Gateway(user) => match rule {
                 Rule::Gateway | Rule::Status => {}
                 // This gives a gateway no more rights: it can act for any user.
                 Rule::User | Rule::See | Rule::Read | Rule::Change if user == metadata::GATEWAY_ITSELF => {}

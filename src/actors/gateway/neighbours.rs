@@ -48,6 +48,8 @@ pub struct GatewayNeighbours {
     pub scheduler: SchedulerClient,
     /// Verifies the state.
     pub auditor: AuditorClient,
+    /// Gathers the metrics.
+    pub monitor: std::sync::Arc<dyn minfs_daemon::monitoring::Monitored>,
 }
 
 /// Asks the Raft node.

@@ -144,7 +144,12 @@ impl Handler {
         nodes.retain(|node| node.name.starts_with(&asked.prefix) && node.name > asked.after);
         // The past has pages without names.
         let mut pages = vec![Ok(ListPage::default())];
-        pages.extend(nodes.chunks(PAGE).map(|it| Ok(ListPage { nodes: it.to_vec() })));
+        pages.extend(nodes.chunks(PAGE).map(|it| {
+            Ok(ListPage {
+                nodes: it.to_vec(),
+                ..ListPage::default()
+            })
+        }));
         if self.behaviour().breaks_listings && pages.len() > 2 {
             pages.splice(2.., [Err(Status::unavailable("stopped"))]);
         }

@@ -150,6 +150,20 @@ impl Verdict {
     }
 }
 
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Verdict::Healthy => f.write_str("HEALTHY: every file has all its replicas"),
+            Verdict::Unreported => f.write_str("HEALTHY: no replica is known to be missing"),
+            Verdict::Degraded => {
+                f.write_str("NOT HEALTHY: every file can be read, but some replicas are missing or damaged")
+            }
+            Verdict::Missing(files) => write!(f, "DATA MISSING: {files} files cannot be read completely"),
+            Verdict::Damaged(files) => write!(f, "DATA DAMAGED: {files} files do not match their checksums"),
+        }
+    }
+}
+
 impl From<&FileProblem> for FileReport {
     fn from(file: &FileProblem) -> Self {
         let (version, snapshot) = match &file.kept {

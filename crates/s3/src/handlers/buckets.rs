@@ -1,12 +1,13 @@
 //! Creates, lists and deletes buckets, and switches their versioning.
 
+use minfs_client::proto::object_keys::is_bucket_name;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
 use crate::handlers::fields::{owner, time_of_change};
 use crate::settings::DEFAULT_REGION;
-use crate::store::buckets::{self, is_bucket_name};
+use crate::store::buckets;
 use crate::store::settings::Versioning;
 
 /// The most buckets of one answer, as in AWS.

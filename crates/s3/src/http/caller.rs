@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
-use crate::http::keys::Keys;
 use crate::store::error::StoreError;
+use minfs_client::keys::Keys;
 
 /// The sender of one request. Clones share what is known.
 #[derive(Clone)]
@@ -88,7 +88,7 @@ mod tests {
     use futures::future::BoxFuture;
 
     use super::*;
-    use crate::http::keys::Key;
+    use minfs_client::keys::Key;
 
     /// A key id that belongs to another user at each lookup.
     struct Changing(Mutex<Vec<&'static str>>);

@@ -169,7 +169,7 @@ impl Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::keys::OneKey;
+    use minfs_client::keys::OneKey;
 
     /// What s3s gets of a body that arrives in these pieces, and the code of the refusal.
     async fn passed(pieces: &[&str]) -> (String, String) {

@@ -8,10 +8,10 @@ use s3s::service::S3ServiceBuilder;
 
 use crate::http::guard::Guard;
 use crate::http::host::{BucketNames, Domains};
-use crate::http::keys::Keys;
 use crate::memory::Memory;
 use crate::settings::Settings;
 use crate::store::session::Store;
+use minfs_client::keys::Keys;
 
 /// The largest object that a browser can send with a form, in bytes. It is in memory until it is complete.
 pub(crate) const MAX_FORM: usize = 64 << 20;

@@ -1,7 +1,7 @@
 //! Requests with a wrong key or signature: they are recorded, and whoever guesses is slowed down.
 //!
-//! Many clients may share the address of a load balancer. So an address with too many wrong signatures is not locked out. Its
-//! requests take turns, except on connections that have signed correctly and never wrongly.
+//! The requests of an address with too many wrong signatures take turns,
+//! except on connections that have signed correctly and never wrongly.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -9,16 +9,9 @@ use std::time::Duration;
 use minfs_daemon::record::{Author, Recorder};
 use minfs_security::Guesses;
 use s3s::{S3Result, s3_error};
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::http::caller::Caller;
-
-/// The time of one turn: at most ten guesses a second are looked at.
-pub(crate) const TURN: Duration = Duration::from_millis(100);
-
-/// How long a request waits for its turn.
-const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// A wrong signature is answered so long after its request came. s3s compares signatures of version 2 byte by byte, and the time
 /// of the answer must not show how many were right.
@@ -28,7 +21,6 @@ const ANSWER_AFTER: Duration = Duration::from_millis(50);
 pub(crate) struct Guard {
     record: Recorder,
     guesses: Guesses,
-    turn: Mutex<()>,
 }
 
 impl Guard {
@@ -36,7 +28,6 @@ impl Guard {
         Guard {
             record,
             guesses: Guesses::default(),
-            turn: Mutex::default(),
         }
     }
 
@@ -45,12 +36,13 @@ impl Guard {
     /// # Errors
     /// `SlowDown`: too many wait.
     pub(crate) async fn admit(&self, address: IpAddr) -> S3Result<()> {
-        if self.guesses.are_too_many(address) {
-            let late = |_| s3_error!(SlowDown, "too many wrong signatures came from {address}");
-            let _turn = timeout(MAX_WAIT, self.turn.lock()).await.map_err(late)?;
-            sleep(TURN).await;
+        match self.guesses.take_turn(address).await {
+            true => Ok(()),
+            false => Err(s3_error!(
+                SlowDown,
+                "too many wrong signatures came from {address}"
+            )),
         }
-        Ok(())
     }
 
     /// Records a request that was answered with 403 and this `code`. Returns whether it was a guess.

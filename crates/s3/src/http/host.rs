@@ -2,6 +2,7 @@
 //! tells programs the region, if they have signed for one that cannot be.
 
 use http::{HeaderMap, Request, StatusCode, Uri, header};
+use minfs_client::proto::object_keys::is_bucket_name;
 use percent_encoding::percent_decode_str;
 use s3s::host::{S3Host, VirtualHost};
 use s3s::validation::NameValidation;
@@ -9,7 +10,6 @@ use s3s::{Body, HttpResponse, S3Result};
 
 use crate::http::operations::Level;
 use crate::settings::Settings;
-use crate::store::buckets::is_bucket_name;
 
 /// The names of this gateway below which each bucket has a name of its own.
 pub(crate) struct Domains(pub(crate) Vec<String>);

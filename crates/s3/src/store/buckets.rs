@@ -19,14 +19,6 @@ const REMOVED_AT_ONCE: usize = 500;
 /// The most memory for the paths of the empty directories that go with a bucket, in bytes: about 100,000 usual ones.
 const MAX_REMOVED_BYTES: usize = 8 << 20;
 
-/// Users also create directories that AWS would not take as buckets. Programs can use them if their names can be in a URL.
-pub fn is_bucket_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    (1..=255).contains(&name.len())
-        && name.bytes().all(is_allowed)
-        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-}
-
 /// The first `most` directories below the root that are wanted: their names and versions.
 pub(crate) async fn buckets(
     session: &Session,

@@ -124,5 +124,5 @@ async fn whoever_guesses_secrets_gains_nothing_by_more_connections() {
     guesses().await;
     let begun = std::time::Instant::now();
     guesses().await;
-    assert!(begun.elapsed() >= 10 * crate::http::guard::TURN);
+    assert!(begun.elapsed() >= 10 * minfs_security::Guesses::TURN);
 }

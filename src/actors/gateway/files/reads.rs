@@ -250,7 +250,11 @@ pub(super) async fn list(
         }
         let left = left - nodes.len();
         let next = next.filter(|next| !ended && left > 0 && next.starts_with(&prefix));
-        Ok((v1::ListPage { nodes }, next.map(|next| (next, left))))
+        let told = next
+            .clone()
+            .filter(|_| visible.is_everything())
+            .unwrap_or_default();
+        Ok((v1::ListPage { nodes, next: told }, next.map(|next| (next, left))))
     };
     Ok(pages(backend.clone(), call, (from, left), read))
 }

@@ -49,6 +49,15 @@ impl AdminService for OperatorService {
         self.0.respond(&call, node_status(&self.0, &call).await)
     }
 
+    async fn get_metrics(
+        &self,
+        request: Request<admin::GetMetricsRequest>,
+    ) -> Result<Response<admin::GetMetricsResponse>, Status> {
+        let (call, _) = self.0.accept(request);
+        let text = minfs_daemon::metrics::text(&self.0.neighbours.monitor.metrics().await);
+        self.0.respond(&call, Ok(admin::GetMetricsResponse { text }))
+    }
+
     async fn verify_state(
         &self,
         request: Request<VerifyStateRequest>,

@@ -493,6 +493,20 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
     }
 }
 
+struct NoMetrics;
+
+impl minfs_daemon::monitoring::Monitored for NoMetrics {
+    fn check_ready(&self) -> futures::future::BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn metrics(
+        &self,
+    ) -> futures::future::BoxFuture<'_, minfs_daemon::metrics::prometheus_client::registry::Registry> {
+        Box::pin(async { minfs_daemon::metrics::registry() })
+    }
+}
+
 fn neighbours(
     neighbour: &Addr<Neighbour>,
     leadership: watch::Receiver<LeadershipChanged>,
@@ -506,6 +520,7 @@ fn neighbours(
         registry: RegistryClient::new(neighbour),
         scheduler: SchedulerClient::new(neighbour),
         auditor: AuditorClient::new(neighbour),
+        monitor: std::sync::Arc::new(NoMetrics),
     }
 }
 

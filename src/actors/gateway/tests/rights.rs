@@ -37,6 +37,8 @@ enum Shown {
     Nothing,
     /// A certificate: `user anna`.
     Identity(&'static str),
+    /// The certificate of a gateway, and the user for whom it acts.
+    ActingFor(&'static str),
     Token(String),
 }
 
@@ -75,6 +77,10 @@ impl Secured {
         match shown {
             Shown::Nothing => {}
             Shown::Identity(identity) => drop(headers.insert("test-identity", identity.parse().unwrap())),
+            Shown::ActingFor(user) => {
+                headers.insert("test-identity", "gateway console".parse().unwrap());
+                headers.insert(metadata::USER, user.parse().unwrap());
+            }
             Shown::Token(token) => drop(headers.insert(metadata::TOKEN, token.parse().unwrap())),
         }
         request
@@ -258,6 +264,7 @@ impl Secured {
                 path,
                 ..Default::default()
             })),
+            Rpc::GetMetrics => ask!(admin.get_metrics(minfs_proto::admin::GetMetricsRequest {})),
             Rpc::GetUpkeep => ask!(admin.get_upkeep(GetUpkeepRequest {})),
             Rpc::AllowMassDelete => ask!(admin.allow_mass_delete(AllowMassDeleteRequest {})),
             Rpc::AdmitDataServer => {
@@ -390,6 +397,54 @@ async fn no_call_gets_anything_with_a_wrong_identity() {
     let record = secured.record(refused).await;
     assert_eq!(record.len(), refused, "each refusal is one line");
     assert!(record[1..].iter().all(|line| line["outcome"] != "done"));
+}
+
+#[actix::test]
+async fn a_gateway_operates_the_cluster_only_for_an_administrator() {
+    let secured = Secured::start().await;
+    let of_operators = |rpc: &Rpc| matches!(rule_of(*rpc), Rule::Status | Rule::Inspect | Rule::Command);
+    for rpc in Rpc::ALL.into_iter().filter(of_operators) {
+        for user in ["anna", "nobody"] {
+            let code = secured.code(&Shown::ActingFor(user), rpc, "/").await;
+            assert_eq!(code, Code::PermissionDenied, "{rpc:?} for {user}");
+        }
+    }
+    for rpc in [
+        Rpc::GetNodeStatus,
+        Rpc::GetMetrics,
+        Rpc::GetUpkeep,
+        Rpc::ChangeDataServer,
+    ] {
+        let code = secured.code(&Shown::ActingFor(ADMIN), rpc, "/").await;
+        assert_eq!(
+            code,
+            secured.code(&Shown::Identity("user admin"), rpc, "/").await,
+            "{rpc:?}"
+        );
+        assert_ne!(code, Code::PermissionDenied, "{rpc:?}");
+    }
+}
+
+#[actix::test]
+async fn a_page_tells_where_the_next_begins_only_to_who_may_see_that_name() {
+    let secured = Secured::start().await;
+    for number in 0..100 {
+        secured
+            .apply(crate::actors::testing::mkdir(&format!("/a/{number:03}")))
+            .await;
+    }
+    for (user, next) in [("user anna", "064"), ("user bert", "")] {
+        let list = v1::ListRequest {
+            target: Some("/a".into()),
+            ..Default::default()
+        };
+        let pages = secured
+            .files()
+            .list(secured.request(&Shown::Identity(user), list))
+            .await;
+        let first = pages.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(first.next, next, "{user}");
+    }
 }
 
 #[actix::test]

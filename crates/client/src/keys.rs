@@ -1,4 +1,4 @@
-//! Who may use the gateway. Requests are signed with the secret of an access key.
+//! Access keys, for the programs that act for users: the S3 gateway and the console.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use minfs_client::proto::admin::GetKeyResponse;
-use minfs_client::proto::{home, text_file};
-use minfs_client::{Client, Error};
+use minfs_proto::admin::GetKeyResponse;
+use minfs_proto::{home, text_file};
+
+use crate::{Client, Error};
 
 /// An access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,7 +31,7 @@ impl std::fmt::Debug for Key {
 /// All access keys. Each request asks for its key, so an implementation remembers what is expensive to find.
 pub trait Keys: Send + Sync {
     /// Finds a key. `None`: there is no such key.
-    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>>;
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>>;
 }
 
 /// A single access key.
@@ -132,7 +133,7 @@ impl OneKey {
 }
 
 impl Keys for OneKey {
-    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>> {
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>> {
         let found = (access_key == self.access_key).then(|| self.key.clone());
         async { Ok(found) }.boxed()
     }
@@ -173,7 +174,7 @@ impl ClusterKeys {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn ask(&self, access_key: &str) -> minfs_client::Result<Option<Key>> {
+    async fn ask(&self, access_key: &str) -> crate::Result<Option<Key>> {
         let found = self.known().get(access_key).cloned();
         if let Some((_, key)) = found.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
             return Ok(Some(key));
@@ -195,7 +196,7 @@ impl ClusterKeys {
 }
 
 impl Keys for ClusterKeys {
-    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, minfs_client::Result<Option<Key>>> {
+    fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>> {
         match self.own.iter().find(|own| own.access_key == access_key) {
             Some(own) => own.find(access_key),
             None => self.ask(access_key).boxed(),

@@ -1,0 +1,102 @@
+// The slider above a folder. Between two stops nothing changed, so a position shows the stop at its left.
+
+import { $, all, localTime, request, show, showView, viewWith } from "./page.js";
+
+const SUBFOLDERS_AT_ONCE = 3;
+const STEPS = { ArrowLeft: -1, ArrowDown: -1, ArrowRight: 1, ArrowUp: 1, PageDown: -10, PageUp: 10 };
+
+let stops = [];
+let slider;
+/** The moment that was asked for last. Moments are too large for a number. */
+let wanted;
+
+const shownMoment = () => BigInt($("#listing").dataset.at);
+
+function describe(at) {
+  const stop = stops.find((one) => one.at === at);
+  const hint = $("#partial") ? "Drag back in time. Not all changes of this folder have marks." : "Drag back in time";
+  const text = at === 0n ? hint : [localTime(Number(at >> 16n)), stop?.what].filter(Boolean).join(" · ");
+  $("#moment").textContent = text;
+  $("#time").classList.toggle("past", at !== 0n);
+  slider.ariaValueText = at === 0n ? "now" : text;
+  $("#axis").style.setProperty("--position", slider.value / slider.max);
+}
+
+function indexOf(at) {
+  return at === 0n ? stops.length - 1 : Math.max(stops.findLastIndex((stop) => stop.at !== 0n && stop.at <= at), 0);
+}
+
+function placeThumb() {
+  wanted = shownMoment();
+  const [stop, next] = stops.slice(indexOf(wanted));
+  slider.value = wanted > stop.at && next ? (stop.position + next.position) / 2 : stop.position;
+  describe(wanted);
+}
+
+function go(at) {
+  describe(at);
+  if (at === wanted) return;
+  // The browser's Back button leads out of the past, and not through each stop.
+  if (wanted === 0n) history.pushState(null, "", location.href);
+  wanted = at;
+  showView(viewWith({ at: at === 0n ? "" : String(at) })).catch(show);
+}
+
+function label(ms, span) {
+  const time = { hour: "numeric", minute: "2-digit", second: span < 600_000 ? "2-digit" : undefined };
+  const isToday = new Date(ms).toDateString() === new Date().toDateString();
+  return new Date(ms).toLocaleString(undefined, isToday ? time : { month: "short", day: "numeric", ...time, second: undefined });
+}
+
+export async function loadAxis() {
+  const { page } = await request($("#time").dataset.axis, { quiet: true });
+  $("#axis").replaceChildren(...page.body.children);
+  slider = $("#axis input");
+  stops = all("#axis [data-at]").map(({ dataset }) => ({ ...dataset, at: BigInt(dataset.at), position: Number(dataset.position) }));
+  all("#axis .label").forEach((text, index) => {
+    text.textContent = label(Number(text.parentNode.dataset.ms), stops.at(-1).ms - stops[0].ms);
+    text.classList.toggle("wide", index % 3 !== 0 || text.parentNode.dataset.position > 650);
+  });
+  slider.disabled = stops.length === 1;
+  slider.addEventListener("input", () => go(stops.findLast((stop) => stop.position <= slider.value).at));
+  slider.addEventListener("keydown", (event) => {
+    if (!(event.key in STEPS) || event.altKey) return;
+    event.preventDefault();
+    const stop = stops[Math.min(Math.max(indexOf(wanted) + STEPS[event.key], 0), stops.length - 1)];
+    slider.value = stop.position;
+    go(stop.at);
+  });
+  placeThumb();
+}
+
+let comparing;
+
+/** Fills in what the subfolders held, and whether something in them has changed. */
+function compareSubfolders() {
+  comparing?.abort();
+  const { signal } = (comparing = new AbortController());
+  const rows = all("[data-inside]");
+  const work = async () => {
+    for (let row = rows.shift(); row && !signal.aborted; row = rows.shift()) {
+      // The folder's own page says why it cannot be read.
+      const answer = await request(row.dataset.inside, { signal, quiet: true }).catch(() => null);
+      if (!answer) continue;
+      $(".size", row).replaceChildren(...$(".size", answer.page).childNodes);
+      if (!row.className) $(".since", row).replaceChildren(...$(".since", answer.page).childNodes);
+    }
+  };
+  for (let worker = 0; worker < SUBFOLDERS_AT_ONCE; worker++) work();
+}
+
+export function startAxis() {
+  document.addEventListener("view", compareSubfolders);
+  addEventListener("popstate", () => location.hash || location.reload());
+  $("#jump").addEventListener("submit", (event) => {
+    event.preventDefault();
+    // The whole second counts, as it does where times are shown.
+    const time = new Date(new Date(event.target.elements.at.value).getTime() + 999);
+    location.assign(viewWith({ at: time.toISOString() }));
+  });
+  compareSubfolders();
+  loadAxis().catch(show);
+}

@@ -1,0 +1,248 @@
+//! Lists a folder at two moments side by side, and says how each name differs.
+//!
+//! Invariant: it holds one page of each moment, however many names the folder has.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use minfs_client::{Client, Error, Kind, Node, Pages};
+
+use crate::place::Place;
+
+/// What happened to a name between a moment of the past and the present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Since {
+    Same,
+    Added,
+    Changed,
+    Deleted,
+}
+
+impl Since {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Since::Same => "",
+            Since::Added => "added",
+            Since::Changed => "changed",
+            Since::Deleted => "deleted",
+        }
+    }
+}
+
+/// What a name stood for, and what it stands for.
+#[derive(Debug)]
+pub(crate) enum Pair {
+    Then(Node),
+    Now(Node),
+    Both(Node, Node),
+}
+
+impl Pair {
+    pub(crate) fn of(then: Option<Node>, now: Option<Node>) -> Option<Pair> {
+        match (then, now) {
+            (Some(then), Some(now)) => Some(Pair::Both(then, now)),
+            (then, now) => then.map(Pair::Then).or(now.map(Pair::Now)),
+        }
+    }
+
+    pub(crate) fn then(&self) -> Option<&Node> {
+        match self {
+            Pair::Then(then) | Pair::Both(then, _) => Some(then),
+            Pair::Now(_) => None,
+        }
+    }
+
+    pub(crate) fn now(&self) -> Option<&Node> {
+        match self {
+            Pair::Now(now) | Pair::Both(_, now) => Some(now),
+            Pair::Then(_) => None,
+        }
+    }
+
+    /// The earlier one.
+    pub(crate) fn node(&self) -> &Node {
+        let (Pair::Then(node) | Pair::Now(node) | Pair::Both(node, _)) = self;
+        node
+    }
+
+    /// A folder counts without its content.
+    pub(crate) fn since(&self) -> Since {
+        match self {
+            Pair::Then(_) => Since::Deleted,
+            Pair::Now(_) => Since::Added,
+            Pair::Both(then, now) if is_same(then, now) => Since::Same,
+            Pair::Both(..) => Since::Changed,
+        }
+    }
+}
+
+pub(crate) fn is_folder(node: &Node) -> bool {
+    node.kind() == Kind::Directory
+}
+
+fn is_same(then: &Node, now: &Node) -> bool {
+    let access = |node: &Node| (node.kind, node.mode, node.uid, node.gid);
+    if access(then) != access(now) {
+        return false;
+    }
+    if is_folder(then) || (then.inode, then.version) == (now.inode, now.version) {
+        return true;
+    }
+    // What a mount has written has no checksum. An equal size and time do not prove equal bytes.
+    let has_same_bytes = then.size == 0 || !then.md5.is_empty() && then.md5 == now.md5;
+    let rest = |node: &Node| (node.size, node.mtime_ms, node.special, node.device);
+    has_same_bytes && rest(then) == rest(now) && then.link_to == now.link_to && then.extended == now.extended
+}
+
+/// The names of a folder at one moment.
+struct Side {
+    /// `None`: all names are read.
+    folder: Option<(Client, Place)>,
+    /// An open request, and how many names it has given.
+    request: Option<(Pages, usize)>,
+    after: String,
+    nodes: VecDeque<Node>,
+    /// All names before this one are read. Empty: the server did not say.
+    next: String,
+}
+
+impl Side {
+    fn is_ready(&self) -> bool {
+        !self.nodes.is_empty() || self.folder.is_none()
+    }
+
+    /// Whether it is known if this side has `name`.
+    fn has_reached(&self, name: &str) -> bool {
+        self.is_ready() || name < self.next.as_str()
+    }
+
+    async fn read(&mut self, batch: u32) -> Result<(), Error> {
+        let Some((client, place)) = self.folder.as_ref().filter(|_| self.nodes.is_empty()) else {
+            return Ok(());
+        };
+        let (mut pages, count) = match self.request.take() {
+            Some(request) => request,
+            None => (
+                client
+                    .at(place.at)
+                    .pages(place.path.as_str(), "")?
+                    .after(&self.after, batch),
+                0,
+            ),
+        };
+        match pages.next_page().await? {
+            Some(page) => {
+                if let Some(last) = page.nodes.last() {
+                    self.after.clone_from(&last.name);
+                }
+                self.request = Some((pages, count + page.nodes.len()));
+                (self.nodes, self.next) = (page.nodes.into(), page.next);
+            }
+            None if count < batch as usize => self.folder = None,
+            None => (),
+        }
+        Ok(())
+    }
+}
+
+/// The next name of a [`Listing`].
+pub(crate) enum Next {
+    Pair(Box<Pair>),
+    /// The time is up. Another listing can go on behind this name.
+    Late(String),
+    End,
+}
+
+pub(crate) struct Listing {
+    then: Side,
+    now: Side,
+    /// The names that one request asks for.
+    batch: u32,
+}
+
+impl Listing {
+    /// The names behind `after` in two folders. `None` is a folder that does not exist.
+    pub(crate) fn new(client: &Client, [then, now]: [Option<Place>; 2], after: &str, batch: u32) -> Self {
+        let side = |place: Option<Place>| Side {
+            folder: place.map(|place| (client.clone(), place)),
+            request: None,
+            after: after.to_owned(),
+            nodes: VecDeque::new(),
+            next: String::new(),
+        };
+        let (then, now) = (side(then), side(now));
+        Listing { then, now, batch }
+    }
+
+    /// Ends its requests until they are needed again. A deep walk would have more of them than a connection allows.
+    pub(crate) fn pause(&mut self) {
+        (self.then.request, self.now.request) = (None, None);
+    }
+
+    /// The past of a folder may have a million names, none of which stood at the moment. So this ends at `deadline`.
+    pub(crate) async fn next(&mut self, deadline: Option<Instant>) -> Result<Next, Error> {
+        loop {
+            let Listing { then, now, batch } = self;
+            let order = match (then.nodes.front(), now.nodes.front()) {
+                (Some(old), Some(new)) => Some(old.name.cmp(&new.name)),
+                (Some(old), None) => now.has_reached(&old.name).then_some(Ordering::Less),
+                (None, Some(new)) => then.has_reached(&new.name).then_some(Ordering::Greater),
+                (None, None) if then.is_ready() && now.is_ready() => return Ok(Next::End),
+                (None, None) => None,
+            };
+            if let Some(order) = order {
+                let old = order.is_le().then(|| then.nodes.pop_front()).flatten();
+                let new = order.is_ge().then(|| now.nodes.pop_front()).flatten();
+                return Ok(Pair::of(old, new).map_or(Next::End, |pair| Next::Pair(Box::new(pair))));
+            }
+            let waiting = [&*then, &*now].into_iter().filter(|side| !side.is_ready());
+            let reached = waiting.map(|side| side.next.as_str()).min().unwrap_or_default();
+            if !reached.is_empty() && deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                return Ok(Next::Late(just_before(reached)));
+            }
+            tokio::try_join!(then.read(*batch), now.read(*batch))?;
+        }
+    }
+}
+
+/// A text that sorts directly before `name`.
+fn just_before(name: &str) -> String {
+    let mut before = name.to_owned();
+    if let Some(smaller) = before.pop().and_then(|last| ('\u{1}'..last).next_back()) {
+        before.extend([smaller, char::MAX]);
+    }
+    before
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_is_lost_between_two_pages() {
+        for (earlier, name) in [
+            ("a1zzz", "a2"),
+            ("a", "a\u{1}"),
+            ("\u{d7ff}é", "\u{e000}"),
+            ("a", "a0"),
+        ] {
+            let before = just_before(name);
+            assert!(earlier <= before.as_str() && before.as_str() < name, "{name:?}");
+        }
+    }
+
+    #[test]
+    fn files_are_the_same_only_with_proof() {
+        let file = |version, md5: &str| Node {
+            version,
+            size: 5,
+            md5: md5.to_owned(),
+            ..Node::default()
+        };
+        assert_eq!(Pair::Both(file(1, ""), file(1, "")).since(), Since::Same);
+        assert_eq!(Pair::Both(file(1, "aa"), file(2, "aa")).since(), Since::Same);
+        assert_eq!(Pair::Both(file(1, "aa"), file(2, "bb")).since(), Since::Changed);
+        assert_eq!(Pair::Both(file(1, ""), file(2, "")).since(), Since::Changed);
+    }
+}

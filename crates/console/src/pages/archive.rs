@@ -1,0 +1,103 @@
+//! A folder as a tar archive. Unlike ZIP, it has no index at its end: so its memory does not grow with the folder.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::{SinkExt, Stream, TryStreamExt};
+use minfs_client::files::{Files, TransferError};
+use minfs_client::names::unescape;
+use minfs_client::proto::v1::Special;
+use minfs_client::{Error, Kind, Node};
+use tar::{Builder, EntryType, Header};
+
+use crate::place::Place;
+use crate::tree::Walk;
+
+const BLOCK: u64 = 512;
+static ZEROS: [u8; 2 * BLOCK as usize] = [0; 2 * BLOCK as usize];
+
+type Sender = mpsc::Sender<io::Result<Bytes>>;
+
+/// The archive has one folder, `top`.
+pub(crate) async fn tar(
+    files: &Files,
+    place: &Place,
+    top: &str,
+) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>, Error> {
+    let walk = Walk::new(files.client(), place.clone(), None).await?;
+    let files = files.with_client(files.client().at(place.at));
+    let (depth, top) = (place.path.names().count(), top.to_owned());
+    let (mut sender, pieces) = mpsc::channel(4);
+    tokio::spawn(async move {
+        if let Err(error) = write(&files, walk, (depth, &top), &mut sender).await {
+            log::info!(
+                "the download of a folder ended early: {}",
+                crate::text::shown(&error.to_string())
+            );
+            let _ = sender.send(Err(error)).await;
+        }
+    });
+    Ok(pieces)
+}
+
+async fn write(
+    files: &Files,
+    mut walk: Walk,
+    (depth, top): (usize, &str),
+    sender: &mut Sender,
+) -> io::Result<()> {
+    let mut send = async |piece: Bytes| sender.send(Ok(piece)).await.map_err(io::Error::other);
+    while let Some(step) = walk.next().await.map_err(io::Error::other)? {
+        let names: Vec<_> = [top]
+            .into_iter()
+            .chain(step.from.path.names().skip(depth))
+            .collect();
+        let (name, listed) = (names.join("/"), step.pair.node());
+        if listed.special() != Special::None {
+            continue;
+        }
+        if listed.kind() != Kind::File || listed.size == 0 {
+            send(header(&name, listed)?).await?;
+            continue;
+        }
+        let opened = match files.open_paged(step.from.path.as_str()).await {
+            // It was deleted after the listing.
+            Err(TransferError::Meta(Error::NotFound(_))) => continue,
+            opened => opened?,
+        };
+        let size = opened.node().size;
+        send(header(&name, opened.node())?).await?;
+        let mut pieces = files.stream(&opened, 0..size);
+        while let Some(piece) = pieces.try_next().await? {
+            send(piece).await?;
+        }
+        send(Bytes::from_static(
+            &ZEROS[..(size.next_multiple_of(BLOCK) - size) as usize],
+        ))
+        .await?;
+    }
+    send(Bytes::from_static(&ZEROS)).await
+}
+
+/// The blocks before the content of an entry. A long name takes several.
+fn header(name: &str, node: &Node) -> io::Result<Bytes> {
+    let (mut header, mut builder, name) = (Header::new_gnu(), Builder::new(Vec::new()), unescape(name));
+    let (kind, size) = match node.kind() {
+        Kind::File => (EntryType::Regular, node.size),
+        Kind::Directory => (EntryType::Directory, 0),
+        Kind::Symlink => (EntryType::Symlink, 0),
+    };
+    header.set_entry_type(kind);
+    header.set_size(size);
+    // Root would unpack a user's program with the set-user-ID bit.
+    header.set_mode(node.mode & 0o777);
+    header.set_uid(node.uid.into());
+    header.set_gid(node.gid.into());
+    header.set_mtime(u64::try_from(node.mtime_ms / 1000).unwrap_or(0));
+    match kind {
+        EntryType::Symlink => builder.append_link(&mut header, name, unescape(&node.link_to))?,
+        _ => builder.append_data(&mut header, name, io::empty())?,
+    }
+    Ok(std::mem::take(builder.get_mut()).into())
+}

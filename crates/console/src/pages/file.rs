@@ -1,0 +1,290 @@
+//! A file: its preview, its versions, and the difference between two of them.
+
+use std::time::Duration;
+
+use askama::Template;
+use minfs_client::proto::v1::Change;
+use minfs_client::{Error, Kind, Moment, Node, Target, Version};
+use similar::{ChangeTag, TextDiff};
+
+use super::content::Media;
+use super::folder::icon_of;
+use super::notice::Notice;
+use crate::failure::{Failure, Result};
+use crate::listing::Pair;
+use crate::place::{Place, encode};
+use crate::response::Response;
+use crate::text::{Icon, Time, decode, shown, size};
+use crate::visit::Visit;
+
+/// The bytes of a text that are shown, and that are compared.
+const PREVIEW: usize = 256 << 10;
+const COMPARED: usize = 1 << 20;
+
+/// The newest versions that are listed.
+const VERSIONS: usize = 200;
+
+/// The lines of a difference that are shown, and the unchanged ones around a change.
+const LINES: usize = 5000;
+const CONTEXT: usize = 3;
+
+struct Event {
+    time: Time,
+    what: &'static str,
+    who: String,
+    size: String,
+    /// Where the version is read. `None`: this event made none.
+    place: Option<Place>,
+    /// The URL of its difference to the version before.
+    diff: Option<String>,
+    is_shown: bool,
+}
+
+#[derive(Template)]
+#[template(path = "file.html")]
+struct File<'a> {
+    place: &'a Place,
+    token: &'a str,
+    notice: Option<Notice>,
+    icon: Icon,
+    item: String,
+    existed: bool,
+    is_stand_in: bool,
+    size: String,
+    modified: Time,
+    /// `text`, the word of a [`Media`], or empty.
+    preview: &'static str,
+    text: String,
+    is_cut: bool,
+    problem: Option<Failure>,
+    attributes: Vec<(String, String)>,
+    events: Vec<Event>,
+    has_older: bool,
+}
+
+pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Response> {
+    let (node, existed) = (pair.node(), pair.then().is_some() || !asked.is_past());
+    let place = &if existed { asked.clone() } else { asked.present() };
+    let media = Media::of(&node.name);
+    let text = async {
+        match media {
+            None if node.size > 0 => Ok(decode(&read(visit, place, PREVIEW).await?.0)),
+            _ => Ok::<_, Failure>(None),
+        }
+    };
+    let (text, versions) = tokio::join!(text, history(visit, place));
+    let mut events = events(place, node, &versions?, &users(visit).await);
+    let has_older = events.len() > VERSIONS;
+    events.truncate(VERSIONS);
+    // The versions are needed most when the content cannot be read.
+    let (text, problem) = (text.clone().ok().flatten(), text.err());
+    let page = File {
+        place,
+        token: visit.token(),
+        notice: Notice::of(visit.params(), place),
+        icon: icon_of(node),
+        item: encode(&encode(&node.name)),
+        existed,
+        is_stand_in: place.at.stand_in(node).is_some(),
+        size: size(node.size),
+        modified: Time(node.mtime_ms),
+        preview: match (media, &text) {
+            (Some((media, _)), _) if node.size > 0 => media.word(),
+            (_, Some(_)) => "text",
+            _ => "",
+        },
+        text: text.unwrap_or_default(),
+        is_cut: node.size > PREVIEW as u64,
+        problem,
+        attributes: attributes(node),
+        events,
+        has_older,
+    };
+    visit.page("files", &place.title(), &page)
+}
+
+/// The first bytes of a file, and its node.
+async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes, Node)> {
+    let files = visit.files.with_client(visit.client().at(place.at));
+    let opened = files.open_paged(place.path.as_str()).await?;
+    Ok((opened.read_at(0, most).await?, opened.node().clone()))
+}
+
+async fn history(visit: &Visit, place: &Place) -> Result<Vec<Version>> {
+    let client = visit.client();
+    // The folder may have another name by now.
+    let directory = client
+        .at(place.at)
+        .stat(place.parent().path.as_str())
+        .await?
+        .inode;
+    let path = place.name().to_owned();
+    match client.history(Target { directory, path }).await {
+        // A deleted folder has no history.
+        Err(Error::NotFound(_) | Error::Denied(_)) => Ok(Vec::new()),
+        versions => Ok(versions?),
+    }
+}
+
+/// The users by their uids, as far as this user may know them.
+async fn users(visit: &Visit) -> Vec<(u32, String)> {
+    let users = visit.client().users().await.unwrap_or_default();
+    users.into_iter().map(|user| (user.uid, user.name)).collect()
+}
+
+/// What happened to a name, the newest first. The servers note who ended a version: that is who made the next one.
+fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32, String)]) -> Vec<Event> {
+    let (mut events, mut before) = (Vec::new(), None::<(&Version, Place)>);
+    for (number, version) in versions.iter().enumerate() {
+        let Some(node) = &version.node else { continue };
+        // The last moment of a version is the one that stays readable longest.
+        let last = place.at(Moment::of_change(version.until).before());
+        let ended = before
+            .as_ref()
+            .filter(|(before, _)| before.until <= node.version && !is_gone(before));
+        let owner = users.iter().find(|(uid, _)| *uid == node.uid);
+        let is_file = node.kind() == Kind::File;
+        events.push(Event {
+            time: Time::of_change(node.version),
+            what: match ended.map(|(before, _)| before.ended_by()) {
+                None => "Created",
+                Some(Change::Modified) => "Attributes changed",
+                Some(_) => "Changed",
+            },
+            // Between two versions there may have been others, which are not kept.
+            who: match (ended, owner) {
+                (Some((before, _)), _) if before.until == node.version => shown(&before.caller).into_owned(),
+                (None, Some((_, name))) => format!("owner {name}"),
+                _ => String::new(),
+            },
+            size: if is_file { size(node.size) } else { String::new() },
+            diff: before
+                .as_ref()
+                .filter(|_| is_file)
+                .map(|(_, from)| format!("{}&from={}", last.url("diff"), from.at.number())),
+            place: Some(last.clone()),
+            is_shown: node.version == shown_node.version,
+        });
+        if version.until != 0 && (is_gone(version) || number + 1 == versions.len()) {
+            events.push(Event {
+                time: Time::of_change(version.until),
+                what: if version.ended_by() == Change::Renamed {
+                    "Moved away"
+                } else {
+                    "Deleted"
+                },
+                who: shown(&version.caller).into_owned(),
+                size: String::new(),
+                place: None,
+                diff: None,
+                is_shown: false,
+            });
+        }
+        before = Some((version, last));
+    }
+    events.reverse();
+    events
+}
+
+fn is_gone(version: &Version) -> bool {
+    matches!(version.ended_by(), Change::Deleted | Change::Renamed)
+}
+
+fn attributes(node: &Node) -> Vec<(String, String)> {
+    let mut all = vec![
+        ("Bytes".to_owned(), crate::text::number(node.size)),
+        ("Mode".to_owned(), format!("{:04o}", node.mode)),
+        ("Owner".to_owned(), format!("{}:{}", node.uid, node.gid)),
+    ];
+    all.extend((!node.md5.is_empty()).then(|| ("MD5".to_owned(), shown(&node.md5).into_owned())));
+    for (name, value) in &node.extended {
+        let value = match str::from_utf8(value) {
+            Ok(text) => shown(text).into_owned(),
+            Err(_) => value.escape_ascii().to_string(),
+        };
+        all.push((shown(name).into_owned(), value));
+    }
+    all
+}
+
+struct Line {
+    kind: &'static str,
+    sign: &'static str,
+    /// Its numbers in both versions; empty where it is missing.
+    old: String,
+    new: String,
+    text: String,
+}
+
+#[derive(Template)]
+#[template(path = "diff.html")]
+struct Difference<'a> {
+    place: &'a Place,
+    times: [Time; 2],
+    hunks: Vec<Vec<Line>>,
+    is_cut: bool,
+}
+
+/// From the version at the moment `from` to that at `at`.
+pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
+    let place = visit.params().place(visit.client()).await?;
+    let from = place.at(visit.params().moment("from", visit.client()).await?);
+    let text = async |place: &Place| {
+        let (bytes, node) = read(visit, place, COMPARED).await?;
+        let text = decode(&bytes).filter(|_| node.size <= COMPARED as u64);
+        let status = http::StatusCode::UNPROCESSABLE_ENTITY;
+        let refused = || {
+            Failure::new(
+                status,
+                "only texts of up to 1 MiB are compared",
+                "Download both versions.",
+            )
+        };
+        Ok::<_, Failure>((text.ok_or_else(refused)?, Time::of_change(node.version)))
+    };
+    let ((old, old_time), (new, new_time)) = (text(&from).await?, text(&place).await?);
+    let compared = tokio::task::spawn_blocking(move || hunks(&old, &new)).await;
+    let (hunks, is_cut) = compared.map_err(|error| Failure::invalid(error.to_string()))?;
+    let page = Difference {
+        place: &place,
+        times: [old_time, new_time],
+        hunks,
+        is_cut,
+    };
+    visit.page("files", &format!("Changes of {}", place.title()), &page)
+}
+
+/// Also returns whether lines are left out.
+fn hunks(old: &str, new: &str) -> (Vec<Vec<Line>>, bool) {
+    let diff = TextDiff::configure()
+        .timeout(Duration::from_secs(1))
+        .diff_lines(old, new);
+    let number = |index: Option<usize>| index.map_or(String::new(), |index| (index + 1).to_string());
+    let (mut hunks, mut left) = (Vec::new(), LINES);
+    for group in diff.grouped_ops(CONTEXT) {
+        let changes = group.iter().flat_map(|op| diff.iter_changes(op));
+        let lines = changes.take(left).map(|change| {
+            let (kind, sign) = match change.tag() {
+                ChangeTag::Equal => ("same", ""),
+                ChangeTag::Delete => ("deleted", "−"),
+                ChangeTag::Insert => ("added", "+"),
+            };
+            let (old, new) = (number(change.old_index()), number(change.new_index()));
+            let text = change.value().trim_end_matches(['\n', '\r']).to_owned();
+            Line {
+                kind,
+                sign,
+                old,
+                new,
+                text,
+            }
+        });
+        let lines: Vec<_> = lines.collect();
+        left -= lines.len();
+        hunks.push(lines);
+        if left == 0 {
+            break;
+        }
+    }
+    (hunks, left == 0)
+}

@@ -1,0 +1,266 @@
+//! A folder, at present or as it was.
+
+use std::time::{Duration, Instant};
+
+use askama::Template;
+use minfs_client::proto::path::CleanPath;
+use minfs_client::{Kind, Node};
+
+use super::content::Media;
+use super::file;
+use super::notice::Notice;
+use crate::failure::Result;
+use crate::listing::{Listing, Next, Pair, Since, is_folder};
+use crate::place::{Place, encode};
+use crate::response::{self, Response, redirect};
+use crate::text::{Icon, Time, count, shown, size};
+use crate::tree::Walk;
+use crate::visit::Visit;
+
+/// The rows of a page.
+const ROWS: usize = 200;
+
+/// How long a page looks for its rows: without a filter, and with one. Then it shows where to go on.
+const SEARCH: (Duration, Duration) = (Duration::from_millis(80), Duration::from_secs(2));
+
+/// How many names a filter asks for at once.
+const FILTERED: u32 = 20_000;
+
+/// How long a subfolder is compared with the present.
+const COMPARISON: Duration = Duration::from_secs(1);
+
+struct Row {
+    name: String,
+    /// See [`crate::params::Params::items`].
+    item: String,
+    place: Place,
+    icon: Icon,
+    is_folder: bool,
+    link_to: String,
+    size: String,
+    items: String,
+    modified: Option<Time>,
+    since: &'static str,
+    /// The version of that moment is not kept.
+    is_stand_in: bool,
+}
+
+impl Row {
+    fn new(folder: &Place, pair: &Pair) -> Row {
+        let node = pair.node();
+        let place = match pair.then() {
+            Some(_) => folder.child(&node.name),
+            None => folder.present().child(&node.name),
+        };
+        // Only a present folder has totals, and only for who may read it.
+        let has_totals = node.quota.is_some();
+        Row {
+            name: shown(&node.name).into_owned(),
+            item: encode(&node.name),
+            icon: icon_of(node),
+            is_folder: is_folder(node),
+            link_to: shown(&node.link_to).into_owned(),
+            size: match node.kind() == Kind::File || has_totals {
+                true => size(node.size),
+                false => String::new(),
+            },
+            items: if has_totals {
+                count(node.files, "item")
+            } else {
+                String::new()
+            },
+            modified: (node.version != 0).then_some(Time(node.mtime_ms)),
+            since: if folder.is_past() { pair.since().word() } else { "" },
+            is_stand_in: place.at.stand_in(node).is_some(),
+            place,
+        }
+    }
+}
+
+pub(crate) fn icon_of(node: &Node) -> Icon {
+    Icon(match (node.kind(), Media::of(&node.name)) {
+        (Kind::Directory, _) => "folder",
+        (Kind::Symlink, _) => "link",
+        (Kind::File, Some((media, _))) => media.word(),
+        (Kind::File, None) => "file",
+    })
+}
+
+#[derive(Template)]
+#[template(path = "folder.html")]
+struct Folder<'a> {
+    place: &'a Place,
+    token: &'a str,
+    notice: Option<Notice>,
+    existed: bool,
+    exists: bool,
+    summary: String,
+    filter: &'a str,
+    only_changes: bool,
+    rows: Vec<Row>,
+    /// The URLs of other pages.
+    first: Option<String>,
+    next: Option<String>,
+}
+
+/// Whatever is at a path.
+pub(crate) async fn files(visit: &Visit) -> Result<Response> {
+    let (client, place) = (visit.client(), visit.params().place(visit.client()).await?);
+    let pair = match place.is_past() {
+        true => {
+            let present = place.present();
+            let (then, now) = tokio::try_join!(place.find(client), present.find(client))?;
+            Pair::of(then, now)
+        }
+        false => None,
+    };
+    let pair = match pair {
+        Some(pair) => pair,
+        None => Pair::Now(place.stat(client).await?),
+    };
+    match pair.node().kind() {
+        Kind::Directory => folder(visit, &place, &pair).await,
+        Kind::File => file::file(visit, &place, &pair).await,
+        Kind::Symlink => {
+            // A link that leads nowhere, or in a circle, gets its error here.
+            client.at(place.at).stat(place.path.as_str()).await?;
+            let (to, at) = (&pair.node().link_to, place.at);
+            let path = match to.starts_with('/') {
+                true => CleanPath::parse(to)?,
+                false => CleanPath::parse(&format!("{}/{to}", place.parent().path.as_str()))?,
+            };
+            Ok(redirect(&Place { path, at }.url("files")))
+        }
+    }
+}
+
+async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
+    let params = visit.params();
+    let (filter, after) = (params.get("filter").trim(), params.get("after"));
+    let only_changes = place.is_past() && params.has("changes");
+    let (existed, exists) = (
+        pair.then().is_some_and(is_folder),
+        pair.now().is_some_and(is_folder),
+    );
+    let sides = [existed.then(|| place.clone()), exists.then(|| place.present())];
+    let (search, batch) = match filter.is_empty() && !only_changes {
+        true => (SEARCH.0, ROWS as u32 + 1),
+        false => (SEARCH.1, FILTERED),
+    };
+    let (mut listing, deadline) = (
+        Listing::new(visit.client(), sides, after, batch),
+        Instant::now() + search,
+    );
+    let (mut rows, wanted) = (Vec::<Row>::new(), filter.to_lowercase());
+    let next = loop {
+        match listing.next(Some(deadline)).await? {
+            Next::Pair(_) if rows.len() == ROWS => break rows.last().map(|row| row.place.name().to_owned()),
+            Next::Pair(pair) => {
+                let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
+                if pair.node().name.to_lowercase().contains(&wanted) && !(only_changes && is_unchanged) {
+                    rows.push(Row::new(place, &pair));
+                }
+            }
+            Next::Late(behind) => break Some(behind),
+            Next::End => break None,
+        }
+    };
+    // Several pages keep the order of the servers.
+    if after.is_empty() && next.is_none() {
+        rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
+    }
+    let mut first = place.url("files");
+    if !filter.is_empty() {
+        first += &format!("&filter={}", encode(filter));
+    }
+    if only_changes {
+        first += "&changes=1";
+    }
+    let page = Folder {
+        place,
+        token: visit.token(),
+        notice: Notice::of(params, place),
+        existed,
+        exists,
+        summary: pair.now().map(summary).unwrap_or_default(),
+        filter,
+        only_changes,
+        rows,
+        next: next.map(|behind| format!("{first}&after={}", encode(&behind))),
+        first: (!after.is_empty()).then_some(first),
+    };
+    visit.page("files", &place.title(), &page)
+}
+
+/// The totals of a present folder, with its quota.
+fn summary(folder: &Node) -> String {
+    let Some(quota) = folder.quota else {
+        return String::new();
+    };
+    let of = |limit: Option<u64>, show: fn(u64) -> String| {
+        limit.map_or(String::new(), |limit| format!(" of {}", show(limit)))
+    };
+    let (bytes, files) = (of(quota.bytes, size), of(quota.files, crate::text::number));
+    format!(
+        "{}{bytes} in {}{files}",
+        size(folder.size),
+        count(folder.files, "item")
+    )
+}
+
+/// A path that was typed.
+pub(crate) async fn go(visit: &Visit) -> Result<Response> {
+    let params = visit.params();
+    let path = if params.has("to") {
+        params.typed_path("to")?
+    } else {
+        CleanPath::root()
+    };
+    let at = params.moment("at", visit.client()).await?;
+    Ok(redirect(&Place { path, at }.url("files")))
+}
+
+#[derive(Template)]
+#[template(path = "inside.html")]
+struct Inside {
+    size: String,
+    items: String,
+    changes: String,
+    is_complete: bool,
+}
+
+/// The size that a subfolder had, and how much has changed in it. The servers keep neither, so this walks it.
+pub(crate) async fn inside(visit: &Visit) -> Result<Response> {
+    let place = visit.params().place(visit.client()).await?;
+    let mut walk = Walk::new(visit.client(), place.clone(), Some(place.present())).await?;
+    let (mut bytes, mut items, mut changes) = (0_u64, 0, 0);
+    let is_there = walk
+        .next()
+        .await?
+        .is_some_and(|top| top.pair.now().is_some_and(is_folder));
+    let all = async {
+        while let Some(step) = walk.next().await? {
+            if let Some(then) = step.pair.then() {
+                (bytes, items) = (bytes.saturating_add(then.size), items + 1);
+            }
+            changes += u64::from(is_there && step.pair.since() != Since::Same);
+        }
+        Ok::<_, minfs_client::Error>(())
+    };
+    let is_complete = tokio::time::timeout(COMPARISON, all)
+        .await
+        .ok()
+        .transpose()?
+        .is_some();
+    let inside = Inside {
+        size: size(bytes),
+        items: count(items, "item"),
+        changes: if changes == 0 {
+            String::new()
+        } else {
+            count(changes, "change")
+        },
+        is_complete,
+    };
+    Ok(response::whole(response::HTML, inside.render()?))
+}

@@ -1,0 +1,137 @@
+//! Signing in and out.
+
+use askama::Template;
+use http::{StatusCode, header};
+use minfs_client::keys::Key;
+
+use super::users::is_administrator;
+use crate::failure::Result;
+use crate::place::encode;
+use crate::response::{self, Response, redirect};
+use crate::signature::{self, Session, Signer};
+use crate::text::Time;
+use crate::visit::{COOKIE, Request};
+
+/// How long a sign-in lasts, in seconds.
+const LIFETIME: i64 = 12 * 3600;
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct Login<'a> {
+    next: String,
+    key: &'a str,
+    problem: Option<&'a str>,
+}
+
+/// The form. `returns`: the request is repeated after the sign-in.
+pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> Result<Response> {
+    let next = match returns {
+        true => format!("{}?{}", request.view, request.query),
+        false => request.params.get("next").to_owned(),
+    };
+    let (next, key) = (encode(&next), request.params.get("key"));
+    let mut response = response::page(None, "", "Sign in", &Login { next, key, problem }.render()?)?;
+    // A health check asks for the form itself.
+    if problem.is_some() || request.view != "login" {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+    }
+    Ok(response)
+}
+
+pub(crate) async fn by_key(request: &Request) -> Result<Response> {
+    let (id, secret) = (request.params.get("key").trim(), request.params.get("secret"));
+    request.take_turn().await?;
+    // A secret that is pasted often has a space or a line break at its end.
+    let is_right = |key: &Key| {
+        [secret, secret.trim()]
+            .iter()
+            .any(|typed| signature::is_same(&key.secret, typed))
+    };
+    match request.judge(request.console.key(id).await?, is_right) {
+        Some(key) => sign_in(request, id, &key).await,
+        None => form(
+            request,
+            false,
+            Some("The access key or the secret is wrong. Check both, or ask an administrator for a key."),
+        ),
+    }
+}
+
+pub(crate) async fn by_link(request: &Request) -> Result<Response> {
+    if !request.params.has("once") {
+        return form(request, false, None);
+    }
+    if let Some(id) = request.console.use_link(request.params.get("once"))
+        && let Some(key) = request.console.key(&id).await?
+    {
+        return sign_in(request, &id, &key).await;
+    }
+    match request.authenticate().await? {
+        Some(_) => Ok(redirect("files")),
+        None => form(
+            request,
+            false,
+            Some("This link was used already, or is older than an hour. Sign in with the key."),
+        ),
+    }
+}
+
+async fn sign_in(request: &Request, id: &str, key: &Key) -> Result<Response> {
+    let users = request.console.files_of(&key.user).client().users().await?;
+    let session = Session {
+        key: id.to_owned(),
+        until_ms: Time::now().0 + LIFETIME * 1000,
+        is_administrator: is_administrator(&users, &key.user),
+    };
+    let mut response = redirect(own_view(request.params.get("next")));
+    set_cookie(
+        request,
+        &mut response,
+        &session.cookie(&Signer::new(&key.secret)),
+        LIFETIME,
+    );
+    Ok(response)
+}
+
+pub(crate) fn sign_out(request: &Request) -> Response {
+    let mut response = redirect("login");
+    set_cookie(request, &mut response, "", 0);
+    response
+}
+
+/// Without `Path`, the cookie belongs to the path that the browser sees. With `Lax`, a link from elsewhere opens its view.
+fn set_cookie(request: &Request, response: &mut Response, value: &str, seconds: i64) {
+    let secure = if request.is_https() { "; Secure" } else { "" };
+    let cookie = format!("{COOKIE}={value}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
+    response::set(response, header::SET_COOKIE, &cookie);
+}
+
+/// `next` if it stays in this console.
+fn own_view(next: &str) -> &str {
+    let view = next.split('?').next().unwrap_or_default();
+    let is_view = !view.is_empty() && view.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    match is_view && next.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => next.trim_end_matches('?'),
+        false => "files",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_sign_in_leads_to_no_other_site() {
+        for next in [
+            "//example.com",
+            "https://example.com",
+            "/\\example.com",
+            "javascript:x",
+            " files",
+            "../x",
+            "",
+            "files?\n",
+        ] {
+            assert_eq!(super::own_view(next), "files", "{next}");
+        }
+        assert_eq!(super::own_view("restore?path=/a&at=1"), "restore?path=/a&at=1");
+    }
+}

@@ -1,0 +1,19 @@
+//! The pages, by subject. A module has the data of its templates, and the changes that their forms ask for.
+
+pub(crate) mod archive;
+pub(crate) mod assets;
+pub(crate) mod axis;
+pub(crate) mod cluster;
+pub(crate) mod content;
+pub(crate) mod edit;
+pub(crate) mod file;
+pub(crate) mod folder;
+pub(crate) mod login;
+pub(crate) mod metrics;
+pub(crate) mod notice;
+pub(crate) mod restore;
+pub(crate) mod servers;
+pub(crate) mod share;
+pub(crate) mod storage;
+pub(crate) mod upload;
+pub(crate) mod users;

@@ -1,0 +1,165 @@
+//! How others reach a file or a folder: a link that ends, and the commands of other programs.
+
+use askama::Template;
+use http::StatusCode;
+use minfs_client::Moment;
+use minfs_client::proto::address::HostPort;
+use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+
+use super::content;
+use crate::failure::{Failure, Result};
+use crate::place::{Place, encode};
+use crate::response::Response;
+use crate::signature::{Purpose, Signer};
+use crate::text::{Time, quoted};
+use crate::visit::{Request, Visit};
+
+const MAX_LIFETIME_MS: i64 = 30 * 24 * 3_600_000;
+
+#[derive(Template)]
+#[template(path = "share.html")]
+struct Share<'a> {
+    place: &'a Place,
+    token: &'a str,
+    link: Option<(String, Time)>,
+}
+
+fn page(visit: &Visit, place: &Place, link: Option<(String, Time)>) -> Result<Response> {
+    let token = visit.token();
+    visit.page(
+        "files",
+        &format!("Share {}", place.title()),
+        &Share { place, token, link },
+    )
+}
+
+pub(crate) async fn form(visit: &Visit) -> Result<Response> {
+    page(visit, &visit.params().place(visit.client()).await?, None)
+}
+
+/// What a link's signature covers.
+fn signed(place: &Place, key: &str, until_ms: i64) -> String {
+    format!("{}&key={}&until={until_ms}", place.url("shared"), encode(key))
+}
+
+pub(crate) async fn link(visit: &Visit) -> Result<Response> {
+    let place = visit.params().place(visit.client()).await?;
+    place.stat(visit.client()).await?;
+    let lifetime = i64::try_from(visit.params().duration("for")?.as_millis()).ok();
+    let lifetime = lifetime.filter(|ms| *ms <= MAX_LIFETIME_MS);
+    let until =
+        Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
+    let url = signed(&place, &visit.identity.key, until);
+    let url = format!(
+        "{url}&signature={}",
+        visit.identity.signer.sign(Purpose::Share, &url)
+    );
+    page(visit, &place, Some((url, Time(until))))
+}
+
+/// Reads with the rights that the link's user has now.
+pub(crate) async fn download(request: &Request) -> Result<Response> {
+    let params = &request.params;
+    let ended = |what| Failure::new(StatusCode::FORBIDDEN, what, "Ask the sender for a new link.");
+    let place = params
+        .present_place()?
+        .at(Moment::of_change(params.number("at").unwrap_or(0)));
+    let until = params.get("until").parse().unwrap_or(0);
+    let url = signed(&place, params.get("key"), until);
+    request.take_turn().await?;
+    let key = request.console.key(params.get("key")).await?;
+    let key = request.judge(key, |key| {
+        Signer::new(&key.secret).verify(Purpose::Share, &url, params.get("signature"))
+    });
+    let key = key.ok_or_else(|| ended("this link is not complete, or its key was deleted"))?;
+    if until < Time::now().0 {
+        return Err(ended("this link has expired"));
+    }
+    content::attachment(request, &request.console.files_of(&key.user), &place).await
+}
+
+#[derive(Template)]
+#[template(path = "connect.html")]
+struct Connect<'a> {
+    place: &'a Place,
+    /// By program.
+    commands: Vec<(&'static str, String)>,
+    has_s3: bool,
+}
+
+pub(crate) fn commands(visit: &Visit) -> Result<Response> {
+    let (place, settings) = (visit.params().present_place()?, &visit.request.console.settings);
+    let endpoint = settings.s3_endpoint.clone().unwrap_or_else(|| {
+        let host = visit.request.host();
+        let host = HostPort::split(host).map_or(host, |address| address.host);
+        format!(
+            "{}://{host}:{}",
+            visit.client().options().tls.mode().http_scheme(),
+            settings.s3_port
+        )
+    });
+    let mut commands = Vec::new();
+    let prefix = prefix_of(place.path.as_str(), &settings.s3_root);
+    if let Some(prefix) = &prefix {
+        let key = format!(
+            "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY=YOUR_SECRET",
+            quoted(&visit.identity.key)
+        );
+        let aws = format!(
+            "aws --endpoint-url {} s3 ls {}",
+            quoted(&endpoint),
+            quoted(&format!("s3://{prefix}"))
+        );
+        let remote = quoted(&format!(":s3,provider=Other,env_auth:{prefix}"));
+        let rclone = format!("rclone lsf --s3-endpoint {} {remote}", quoted(&endpoint));
+        commands.extend([
+            ("Your key, for both S3 clients", key),
+            ("AWS CLI", aws),
+            ("rclone", rclone),
+        ]);
+    }
+    let (servers, path) = (
+        quoted(&visit.client().addresses().join(",")),
+        quoted(place.path.as_str()),
+    );
+    commands.push((
+        "Mount",
+        format!("mkdir -p ~/minfs && minfs --server {servers} mount --daemon {path} ~/minfs"),
+    ));
+    let page = Connect {
+        place: &place,
+        commands,
+        has_s3: prefix.is_some(),
+    };
+    visit.page("files", &format!("Connect to {}", place.title()), &page)
+}
+
+/// `bucket/key/` of a folder. `None`: S3 does not reach it.
+fn prefix_of(path: &str, root: &str) -> Option<String> {
+    let below = format!("{}/", path.trim_end_matches('/'));
+    let below = below
+        .strip_prefix(root.trim_end_matches('/'))?
+        .strip_prefix('/')?;
+    match below.split_once('/') {
+        None => Some(String::new()),
+        Some((bucket, _)) if !is_bucket_name(bucket) => None,
+        Some((bucket, "")) => Some(format!("{bucket}/")),
+        Some((bucket, rest)) => Some(format!("{bucket}/{}/", key_of(rest)?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn s3_reaches_the_folders_in_buckets() {
+        for (path, root, prefix) in [
+            ("/", "/", Some("")),
+            ("/photos", "/", Some("photos/")),
+            ("/s3/photos/a b/%..", "/s3", Some("photos/a b/../")),
+            ("/my photos/a", "/", None),
+            ("/s3x/photos", "/s3", None),
+        ] {
+            assert_eq!(super::prefix_of(path, root).as_deref(), prefix, "{path}");
+        }
+    }
+}

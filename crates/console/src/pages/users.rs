@@ -1,0 +1,148 @@
+//! Users, their rights and their keys. The MetaServers decide who may change which.
+
+use askama::Template;
+use minfs_client::NewKey;
+use minfs_client::proto::admin::user_change::Change;
+use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+
+use crate::failure::{Failure, Result};
+use crate::place::encode;
+use crate::response::{Response, redirect};
+use crate::text::{Icon, Time, shown};
+use crate::visit::Visit;
+
+/// An open cluster does not know the user of a key, and lets it do everything.
+pub(crate) fn is_administrator(users: &[User], name: &str) -> bool {
+    let has_root = |user: &User| {
+        user.grants
+            .iter()
+            .any(|grant| grant.path == "/" && grant.right() == Right::Administer)
+    };
+    users.len() > 1 || users.iter().all(|user| user.name != name || has_root(user))
+}
+
+struct Account {
+    name: String,
+    uid: u32,
+    /// The URL of its page, and of its forms.
+    url: String,
+    /// A right, its path, and the query that names the path.
+    grants: Vec<(String, String, String)>,
+    keys: Vec<(String, Time)>,
+}
+
+impl Account {
+    fn new(user: User, view: &str) -> Self {
+        let grant = |grant: &Grant| {
+            let right = grant.right().as_str_name().to_lowercase();
+            (
+                right,
+                shown(&grant.path).into_owned(),
+                format!("&path={}", encode(&grant.path)),
+            )
+        };
+        Account {
+            url: format!("{view}?user={}", encode(&user.name)),
+            grants: user.grants.iter().map(grant).collect(),
+            keys: user
+                .keys
+                .into_iter()
+                .map(|key| (key.id, Time(key.since_ms)))
+                .collect(),
+            name: user.name,
+            uid: user.uid,
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "users.html")]
+struct Users<'a> {
+    token: &'a str,
+    accounts: Vec<Account>,
+}
+
+#[derive(Template)]
+#[template(path = "user.html")]
+struct OneUser<'a> {
+    token: &'a str,
+    account: Account,
+    /// The page of one's own keys.
+    is_own: bool,
+    key_in_use: &'a str,
+}
+
+#[derive(Template)]
+#[template(path = "secret.html")]
+struct Secret<'a> {
+    account: &'a str,
+    key: NewKey,
+    back: &'a str,
+}
+
+pub(crate) async fn users(visit: &Visit) -> Result<Response> {
+    if visit.params().has("user") {
+        return user(visit, visit.params().get("user")).await;
+    }
+    let users = visit.client().users().await?;
+    let accounts = users
+        .into_iter()
+        .map(|user| Account::new(user, "users"))
+        .collect();
+    let token = visit.token();
+    visit.page("users", "Users", &Users { token, accounts })
+}
+
+pub(crate) async fn keys(visit: &Visit) -> Result<Response> {
+    user(visit, &visit.identity.viewer.user).await
+}
+
+async fn user(visit: &Visit, name: &str) -> Result<Response> {
+    let (view, users) = (visit.request.view.as_str(), visit.client().users().await?);
+    let Some(user) = users.into_iter().find(|user| user.name == name) else {
+        let advice = "Only administrators see other users. The key of an open cluster belongs to no user.";
+        return Err(Failure::new(
+            http::StatusCode::NOT_FOUND,
+            format!("there is no user {name}"),
+            advice,
+        ));
+    };
+    let page = OneUser {
+        token: visit.token(),
+        account: Account::new(user, view),
+        is_own: view == "keys",
+        key_in_use: &visit.identity.key,
+    };
+    visit.page(view, if page.is_own { "Your keys" } else { name }, &page)
+}
+
+pub(crate) async fn change(visit: &Visit) -> Result<Response> {
+    let (client, params, view) = (visit.client(), visit.params(), &visit.request.view);
+    let account = params.typed("user", "the name of the user")?;
+    let mut back = format!("{view}?user={}", encode(account));
+    let change = match params.get("change") {
+        "add" => Change::Add(NewUser::default()),
+        "delete" => {
+            back.clone_from(view);
+            Change::Delete(true)
+        }
+        "grant" => {
+            let right = Right::from_str_name(&params.get("right").to_uppercase());
+            Change::Grant(Grant {
+                path: params.typed_path("folder")?.as_str().to_owned(),
+                right: right
+                    .ok_or_else(|| Failure::invalid("a right is read, write or administer"))?
+                    .into(),
+            })
+        }
+        "revoke" => Change::Revoke(params.path()?.as_str().to_owned()),
+        "delete-key" => Change::DeleteKey(params.get("key").to_owned()),
+        "add-key" => {
+            let (key, back) = (client.add_key(account).await?, &back);
+            return visit.page(view, "New key", &Secret { account, key, back });
+        }
+        other => return Err(Failure::invalid(format!("'{other}' is no change of a user"))),
+    };
+    client.change_user(account, change).await?;
+    Ok(redirect(&back))
+}

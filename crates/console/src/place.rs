@@ -1,0 +1,103 @@
+//! A path at a moment, and the URLs of its views.
+//!
+//! Invariant: every URL is relative and has no slash before its query. So the console works below any path of a proxy, and no
+//! browser or proxy changes a name such as `a%2Fb`.
+
+use minfs_client::proto::path::CleanPath;
+use minfs_client::{Client, Error, Moment, Node, Reason};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::text::{Time, shown};
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'.')
+    .remove(b'-')
+    .remove(b'_');
+
+/// A value in a query.
+pub(crate) fn encode(value: &str) -> String {
+    utf8_percent_encode(value, ESCAPED).to_string()
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub path: CleanPath,
+    pub at: Moment,
+}
+
+impl Place {
+    pub(crate) fn at(&self, at: Moment) -> Place {
+        let path = self.path.clone();
+        Place { path, at }
+    }
+
+    pub(crate) fn present(&self) -> Place {
+        self.at(Moment::PRESENT)
+    }
+
+    pub(crate) fn is_past(&self) -> bool {
+        self.at != Moment::PRESENT
+    }
+
+    pub(crate) fn time(&self) -> Time {
+        Time(self.at.unix_ms())
+    }
+
+    pub(crate) fn child(&self, name: &str) -> Place {
+        let path = self.path.child(name);
+        Place { path, at: self.at }
+    }
+
+    /// The root is its own parent.
+    pub(crate) fn parent(&self) -> Place {
+        let path = self
+            .path
+            .split_last()
+            .map_or_else(CleanPath::root, |(parent, _)| parent);
+        Place { path, at: self.at }
+    }
+
+    /// Empty for the root.
+    pub(crate) fn name(&self) -> &str {
+        self.path.names().last().unwrap_or_default()
+    }
+
+    pub(crate) fn title(&self) -> String {
+        match self.path.is_root() {
+            true => "All files".to_owned(),
+            false => shown(self.name()).into_owned(),
+        }
+    }
+
+    /// The folders above it, from the root on.
+    pub(crate) fn ancestors(&self) -> Vec<Place> {
+        let above = |place: &Place| (!place.path.is_root()).then(|| place.parent());
+        let mut ancestors: Vec<_> = std::iter::successors(above(self), above).collect();
+        ancestors.reverse();
+        ancestors
+    }
+
+    pub(crate) fn url(&self, view: &str) -> String {
+        let path = encode(self.path.as_str());
+        match self.is_past() {
+            true => format!("{view}?path={path}&at={}", self.at.number()),
+            false => format!("{view}?path={path}"),
+        }
+    }
+
+    /// What is there. A link is not followed.
+    pub(crate) async fn find(&self, client: &Client) -> Result<Option<Node>, Error> {
+        match client.at(self.at).stat_link(self.path.as_str()).await {
+            Ok(node) => Ok(Some(node)),
+            Err(Error::NotFound(_)) => Ok(None),
+            Err(error) if error.reason() == Some(Reason::NotADirectory) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The same, if it must exist.
+    pub(crate) async fn stat(&self, client: &Client) -> Result<Node, Error> {
+        client.at(self.at).stat_link(self.path.as_str()).await
+    }
+}

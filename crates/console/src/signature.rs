@@ -1,0 +1,117 @@
+//! Cookies, tokens of forms, and links to share. Each is signed with the secret of the user's key.
+//!
+//! So any console of the cluster can verify them without a state, and all of them end when the key is deleted.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use ring::hmac;
+
+/// A signature for one purpose is worth nothing for another one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    Cookie = 1,
+    Form = 2,
+    Share = 3,
+}
+
+/// Signs with one secret.
+pub(crate) struct Signer(hmac::Key);
+
+impl Signer {
+    pub(crate) fn new(secret: &str) -> Self {
+        // S3 and tokens sign with the same secret.
+        let own = hmac::sign(
+            &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+            b"minfs console 1",
+        );
+        Signer(hmac::Key::new(hmac::HMAC_SHA256, own.as_ref()))
+    }
+
+    pub(crate) fn sign(&self, purpose: Purpose, text: &str) -> String {
+        BASE64.encode(hmac::sign(&self.0, &[&[purpose as u8], text.as_bytes()].concat()))
+    }
+
+    /// Compares in constant time.
+    pub(crate) fn verify(&self, purpose: Purpose, text: &str, signature: &str) -> bool {
+        let signed = [&[purpose as u8], text.as_bytes()].concat();
+        BASE64
+            .decode(signature)
+            .is_ok_and(|tag| hmac::verify(&self.0, &signed, &tag).is_ok())
+    }
+}
+
+/// Compares two secrets in constant time.
+pub(crate) fn is_same(secret: &str, guess: &str) -> bool {
+    Signer::new(secret).verify(Purpose::Form, "", &Signer::new(guess).sign(Purpose::Form, ""))
+}
+
+/// A text that nobody can guess.
+pub(crate) fn random() -> String {
+    BASE64.encode(rand::random::<[u8; 18]>())
+}
+
+/// What a cookie says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Session {
+    /// The id of the key.
+    pub key: String,
+    /// Unix milliseconds.
+    pub until_ms: i64,
+    /// Only decides which links a page shows. The MetaServers decide what is allowed.
+    pub is_administrator: bool,
+}
+
+impl Session {
+    pub(crate) fn cookie(&self, signer: &Signer) -> String {
+        let text = format!(
+            "{}.{}.{}.{}",
+            BASE64.encode(&self.key),
+            self.until_ms,
+            self.is_administrator,
+            random()
+        );
+        format!("{text}.{}", signer.sign(Purpose::Cookie, &text))
+    }
+
+    /// What a cookie claims. [`Self::is_signed`] verifies it.
+    pub(crate) fn claimed_by(cookie: &str) -> Option<Session> {
+        let mut parts = cookie.split('.');
+        Some(Session {
+            key: String::from_utf8(BASE64.decode(parts.next()?).ok()?).ok()?,
+            until_ms: parts.next()?.parse().ok()?,
+            is_administrator: parts.next()?.parse().ok()?,
+        })
+    }
+
+    pub(crate) fn is_signed(cookie: &str, signer: &Signer) -> bool {
+        let parts = cookie.rsplit_once('.');
+        parts.is_some_and(|(text, signature)| signer.verify(Purpose::Cookie, text, signature))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_holds_only_whole_and_with_its_secret() {
+        let session = Session {
+            key: "a.key; of=anna".to_owned(),
+            until_ms: 1234,
+            is_administrator: false,
+        };
+        let signer = Signer::new("secret");
+        let cookie = session.cookie(&signer);
+        assert_eq!(Session::claimed_by(&cookie), Some(session));
+        assert!(Session::is_signed(&cookie, &signer));
+        assert!(!Session::is_signed(&cookie, &Signer::new("secret2")));
+        for changed in [
+            cookie.replace(".1234.", ".9234."),
+            cookie.replace("false", "true"),
+        ] {
+            assert!(!Session::is_signed(&changed, &signer));
+        }
+        let as_link = signer.sign(Purpose::Share, "text");
+        assert!(!Session::is_signed(&format!("text.{as_link}"), &signer));
+    }
+}

@@ -1,0 +1,158 @@
+//! Sizes, times and names as pages show them. Templates escape all of it, except [`Time`] and [`Icon`].
+
+use std::borrow::Cow;
+use std::fmt;
+
+use askama::filters::HtmlSafe;
+use chrono::{DateTime, Utc};
+use minfs_client::Moment;
+
+/// A size such as `1.5 MiB`.
+pub(crate) fn size(bytes: u64) -> String {
+    let mut value = bytes as f64;
+    for unit in ["B", "KiB", "MiB", "GiB", "TiB", "PiB"] {
+        if value < 1023.5 {
+            let decimals = usize::from(unit != "B" && value < 99.95);
+            return format!("{value:.decimals$} {unit}");
+        }
+        value /= 1024.0;
+    }
+    format!("{value:.1} EiB")
+}
+
+/// A number such as `1,000`.
+pub(crate) fn number(number: u64) -> String {
+    let mut digits = number.to_string();
+    for position in (1..digits.len()).rev().skip(2).step_by(3) {
+        digits.insert(position, ',');
+    }
+    digits
+}
+
+/// `1 item`, `2 items`.
+pub(crate) fn count(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
+}
+
+/// A name with escapes for the characters that are invisible, or that reorder the text around them.
+pub(crate) fn shown(name: &str) -> Cow<'_, str> {
+    let is_hidden =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if !name.contains(is_hidden) {
+        return name.into();
+    }
+    let escape = |c: char| match is_hidden(c) {
+        true => c.escape_default().to_string(),
+        false => c.to_string(),
+    };
+    name.chars().map(escape).collect()
+}
+
+/// A word for a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    match word
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/:._-,".contains(&byte))
+    {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+/// The content of a file as text. `None`: it is binary.
+pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => match str::from_utf8(rest) {
+            // A preview may end within a character. Other errors mean a single-byte encoding.
+            Err(error) if error.error_len().is_some() => rest.iter().copied().map(char::from).collect(),
+            _ => String::from_utf8_lossy(rest).into_owned(),
+        },
+    };
+    let is_binary = |c: char| c.is_ascii_control() && !"\t\n\r\x0c\x1b\x08".contains(c);
+    (!text.contains(is_binary)).then_some(text)
+}
+
+/// A time in Unix milliseconds. It is shown in UTC, and the page's script turns it into the browser's zone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Time(pub i64);
+
+impl Time {
+    pub(crate) fn now() -> Time {
+        Time(Utc::now().timestamp_millis())
+    }
+
+    pub(crate) fn of_change(stamp: u64) -> Time {
+        Time(Moment::of_change(stamp).unix_ms())
+    }
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = DateTime::from_timestamp_millis(self.0).unwrap_or_default();
+        let (exact, shown) = (time.format("%FT%T%.3fZ"), time.format("%F %T UTC"));
+        write!(f, r#"<time datetime="{exact}">{shown}</time>"#)
+    }
+}
+
+impl HtmlSafe for Time {}
+
+/// A symbol of `icons.html`.
+pub(crate) struct Icon(pub &'static str);
+
+impl fmt::Display for Icon {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.0;
+        write!(
+            f,
+            r##"<svg class="icon i-{name}" aria-hidden="true"><use href="#i-{name}"/></svg>"##
+        )
+    }
+}
+
+impl HtmlSafe for Icon {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_numbers() {
+        let sizes = [0, 1023, 1024, 1536, (1 << 20) - 1, 150 << 30, u64::MAX].map(size);
+        assert_eq!(
+            sizes,
+            [
+                "0 B", "1023 B", "1.0 KiB", "1.5 KiB", "1.0 MiB", "150 GiB", "16.0 EiB"
+            ]
+        );
+        assert_eq!(
+            [0, 999, 1000, 123_456, 1_234_567].map(number),
+            ["0", "999", "1,000", "123,456", "1,234,567"]
+        );
+    }
+
+    #[test]
+    fn a_name_cannot_hide_its_end() {
+        assert_eq!(shown("photo\u{202e}gpj.exe\n"), r"photo\u{202e}gpj.exe\n");
+        assert_eq!(shown("Café 'a'"), "Café 'a'");
+    }
+
+    #[test]
+    fn text_is_read_as_people_save_it() {
+        for saved in [
+            &b"caf\xc3\xa9!"[..],
+            b"\xef\xbb\xbfcaf\xc3\xa9!",
+            b"caf\xe9!",
+            b"\xff\xfec\0a\0f\0\xe9\0!\0",
+            b"\xfe\xff\0c\0a\0f\0\xe9\0!",
+        ] {
+            assert_eq!(decode(saved).as_deref(), Some("café!"), "{saved:?}");
+        }
+        assert_eq!(decode(b"\x7fELF\0"), None);
+    }
+}

@@ -1,0 +1,196 @@
+//! A request, and who makes it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use askama::DynTemplate;
+use http::{HeaderMap, header};
+use minfs_client::Client;
+use minfs_client::files::Files;
+use minfs_client::keys::Key;
+use minfs_daemon::connections::Connection;
+use minfs_daemon::record::Author;
+
+use crate::console::Console;
+use crate::failure::{Failure, Result};
+use crate::params::Params;
+use crate::response::{self, Response, Viewer};
+use crate::signature::{Purpose, Session, Signer};
+use crate::text::{Time, shown};
+
+pub(crate) const COOKIE: &str = "minfs_session";
+
+/// The other end of a connection.
+pub(crate) struct Peer {
+    pub connection: Arc<Connection>,
+    pub is_encrypted: bool,
+    pub has_guessed: AtomicBool,
+}
+
+/// A request of anybody.
+pub(crate) struct Request {
+    pub console: Arc<Console>,
+    pub peer: Arc<Peer>,
+    /// The last part of the URL's path.
+    pub view: String,
+    pub query: String,
+    pub headers: HeaderMap,
+    pub params: Params,
+}
+
+impl Request {
+    /// Empty if it is missing.
+    pub(crate) fn header(&self, name: &str) -> &str {
+        self.headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    }
+
+    /// The host and port that the browser uses.
+    pub(crate) fn host(&self) -> &str {
+        let forwarded = self.header("x-forwarded-host").split(',').next();
+        forwarded
+            .filter(|host| !host.is_empty())
+            .unwrap_or(self.header("host"))
+    }
+
+    /// Whether the browser uses TLS, here or at a proxy.
+    pub(crate) fn is_https(&self) -> bool {
+        self.peer.is_encrypted
+            || self.header("x-forwarded-proto") == "https"
+            || self.header("origin").starts_with("https:")
+    }
+
+    /// Whether a page of another origin has sent it. Browsers say so directly only over TLS and to `localhost`.
+    pub(crate) fn is_foreign(&self) -> bool {
+        match (self.header("sec-fetch-site"), self.header("origin")) {
+            ("", "") => false,
+            ("", origin) => origin
+                .split_once("://")
+                .is_none_or(|(_, host)| host != self.host()),
+            (site, _) => !["same-origin", "none"].contains(&site),
+        }
+    }
+
+    fn address(&self) -> IpAddr {
+        self.peer.connection.address()
+    }
+
+    /// Every check of a secret or a signature comes after this, and ends with [`Self::judge`].
+    pub(crate) async fn take_turn(&self) -> Result<()> {
+        match self.peer.connection.is_verified() || self.console.guesses.take_turn(self.address()).await {
+            true => Ok(()),
+            false => Err(Failure::busy(format!(
+                "too many wrong keys came from {}",
+                self.address()
+            ))),
+        }
+    }
+
+    /// Returns the key if it exists and `is_proven`. Otherwise the request counts as a guess.
+    pub(crate) fn judge(&self, key: Option<Key>, is_proven: impl FnOnce(&Key) -> bool) -> Option<Key> {
+        let user = key.as_ref().map(|key| key.user.clone());
+        let (key, peer) = (key.filter(is_proven), &self.peer);
+        if key.is_none() {
+            self.console.guesses.add(self.address());
+            peer.has_guessed.store(true, Ordering::Relaxed);
+            peer.connection.mark_unverified();
+            let author = Author {
+                proven: false,
+                ..Author::of(user.as_deref(), Some(self.address()))
+            };
+            let record = &self.console.settings.record;
+            record.turned_away(&author, "console", &shown(&self.view), "a wrong key or signature");
+        } else if !peer.has_guessed.load(Ordering::Relaxed) {
+            peer.connection.mark_verified();
+        }
+        key
+    }
+
+    fn cookie(&self) -> Option<&str> {
+        let lines = self.headers.get_all(header::COOKIE).into_iter();
+        // Other programs on this host may have cookies that are not ASCII.
+        let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        cookies.find_map(|cookie| {
+            str::from_utf8(cookie)
+                .ok()?
+                .trim()
+                .strip_prefix(COOKIE)?
+                .strip_prefix('=')
+        })
+    }
+
+    /// Who is signed in. `None`: nobody, or the sign-in has ended.
+    pub(crate) async fn authenticate(&self) -> Result<Option<Identity>> {
+        let cookie = self.cookie().unwrap_or_default();
+        let Some(session) = Session::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
+            return Ok(None);
+        };
+        self.take_turn().await?;
+        let key = match self.view.as_str() {
+            "cluster" | "logout" => self.console.key_in_outage(&session.key).await?,
+            _ => self.console.key(&session.key).await?,
+        };
+        let key = self.judge(key, |key| Session::is_signed(cookie, &Signer::new(&key.secret)));
+        Ok(key.map(|key| {
+            let signer = Signer::new(&key.secret);
+            let sent = [self.header("x-minfs-token"), self.params.get("token")];
+            Identity {
+                has_token: sent
+                    .iter()
+                    .any(|token| signer.verify(Purpose::Form, cookie, token)),
+                viewer: Viewer {
+                    user: key.user,
+                    is_administrator: session.is_administrator,
+                    token: signer.sign(Purpose::Form, cookie),
+                },
+                key: session.key,
+                signer,
+            }
+        }))
+    }
+}
+
+/// What a cookie proves.
+pub(crate) struct Identity {
+    pub viewer: Viewer,
+    /// The id of the key.
+    pub key: String,
+    pub signer: Signer,
+    /// Whether the request comes from a page of this sign-in.
+    pub has_token: bool,
+}
+
+/// A request of a user.
+pub(crate) struct Visit {
+    pub request: Request,
+    pub identity: Identity,
+    /// It acts for the user.
+    pub files: Files,
+}
+
+impl Visit {
+    pub(crate) fn client(&self) -> &Client {
+        self.files.client()
+    }
+
+    pub(crate) fn params(&self) -> &Params {
+        &self.request.params
+    }
+
+    pub(crate) fn token(&self) -> &str {
+        &self.identity.viewer.token
+    }
+
+    /// A page in a `section` of the navigation.
+    pub(crate) fn page(&self, section: &str, title: &str, content: &dyn DynTemplate) -> Result<Response> {
+        response::page(
+            Some(&self.identity.viewer),
+            section,
+            title,
+            &content.dyn_render()?,
+        )
+    }
+}
