@@ -37,6 +37,7 @@
 //!   settings, for all servers.
 //! - `minfs-backup` (`crates/backup`): writes, reads and verifies backups.
 //! - `minfs-s3` (`crates/s3`): the gateway for programs that speak S3.
+//! - `minfs-console` (`crates/console`): the web console.
 //! - `minfs-client`, `minfs-cli`, `minfs-dataserver` (`crates/`): the Rust client, the command `minfs`, and the
 //!   DataServer. They do not import this crate.
 

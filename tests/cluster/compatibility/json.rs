@@ -136,8 +136,9 @@ impl Script {
         }
     }
 
-    fn start_gateway(&mut self) {
-        let mut command = self.command("s3 --listen 127.0.0.1:0");
+    /// `s3` or `console`.
+    fn start_gateway(&mut self, name: &str) {
+        let mut command = self.command(&format!("{name} --listen 127.0.0.1:0"));
         command
             .env("MINFS_ACCESS_KEY", "anna")
             .env("MINFS_SECRET_KEY", "a-secret-of-anna");
@@ -146,7 +147,7 @@ impl Script {
         gateway.kill().unwrap();
         gateway.wait().unwrap();
         let document = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
-        self.documents.insert("s3".to_owned(), (0, document));
+        self.documents.insert(name.to_owned(), (0, document));
     }
 }
 
@@ -182,7 +183,8 @@ async fn documents() -> Documents {
     };
     script.run_all(FILES);
     script.run("migrate --from $ /tree", &cluster.servers());
-    script.start_gateway();
+    script.start_gateway("s3");
+    script.start_gateway("console");
 
     // Until then some fields are null, and some lists are empty.
     let client = cluster.any_client().await;

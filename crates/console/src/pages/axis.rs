@@ -1,6 +1,7 @@
 //! The time axis of a folder: the stops of its slider.
 //!
-//! A stop is the moment after a burst of changes below the folder, or a snapshot. The distance between two stops grows with the
+//! A stop is a snapshot, the moment after a burst of changes, or that before a burst that harms files.
+//! The distance between two stops grows with the
 //! logarithm of the time between them. So each stop can be reached, and a long pause still looks long.
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Snapshot};
 use minfs_client::{Client, Error, Moment};
 
 use crate::failure::Result;
+use crate::listing::is_folder;
 use crate::place::Place;
 use crate::response::{self, Response};
 use crate::text::{Time, number};
@@ -100,12 +102,17 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
     let now = Time::now().0;
     let mut stops = BTreeMap::<u64, Stop>::new();
     let bursts = bursts(changes.range(past.horizon + 1..));
-    let before_all = bursts.first().map(|burst| burst.first - 1);
+    // Symbolic links have no marks. So only a stop directly before the harm is sure to have all of them.
+    let begins = bursts
+        .iter()
+        .enumerate()
+        .filter(|(index, burst)| *index == 0 || !burst.only_adds());
+    let before = begins.map(|(_, burst)| burst.first - 1);
     let grid = GRID
         .iter()
         .filter(|_| !is_complete)
         .map(|minutes| Moment::time(now - minutes * 60_000).number());
-    for at in before_all.into_iter().chain(grid.filter(|at| *at > past.horizon)) {
+    for at in before.chain(grid.filter(|at| *at > past.horizon)) {
         stops.entry(at).or_default();
     }
     for burst in bursts {
@@ -169,12 +176,18 @@ async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts
 fn count(changes: &mut BTreeMap<u64, Counts>, version: &FoundObject, newer: Option<&FoundObject>) {
     changes.entry(version.since).or_default()[0] += 1;
     // It stands in for versions that are not kept.
-    if let Some(node) = version.node.as_ref().filter(|node| node.version > version.since) {
+    if let Some(node) = version
+        .node
+        .as_ref()
+        .filter(|node| node.version > version.since && !is_folder(node))
+    {
         changes.entry(node.version).or_default()[1] += 1;
     }
     if version.until != 0 {
         let counts = changes.entry(version.until).or_default();
         match newer.is_some_and(|newer| newer.key == version.key && newer.since == version.until) {
+            // Each `sync` sets the times of folders.
+            true if version.node.as_ref().is_some_and(is_folder) => counts[0] -= 1,
             true => *counts = [counts[0] - 1, counts[1] + 1, counts[2]],
             false => counts[2] += 1,
         }
@@ -185,7 +198,7 @@ fn bursts<'a>(changes: impl Iterator<Item = (&'a u64, &'a Counts)>) -> Vec<Burst
     let pause =
         |earlier: &Burst, later: &Burst| Time::of_change(later.first).0 - Time::of_change(earlier.last).0;
     let mut bursts: Vec<Burst> = Vec::new();
-    for (&at, &counts) in changes {
+    for (&at, &counts) in changes.filter(|(_, counts)| **counts != [0; 3]) {
         let change = Burst {
             first: at,
             last: at,
