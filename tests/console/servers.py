@@ -126,6 +126,7 @@ class Cluster(Servers):
         network = f"127.{random.randrange(200, 250)}.{random.randrange(256)}"
         self.hosts = [f"{network}.{number}" for number in range(1, 5)]
         self.dir, self.running = local_tree({}), {}
+        (self.dir / "backups").mkdir()
         security = self.dir / "security"
         self.minfs("security", "init", "--dir", security)
         for role, names in [("metaserver", "m1 m2 m3"), ("dataserver", "ds1 ds2 ds3 ds4"), ("gateway", "console")]:

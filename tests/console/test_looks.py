@@ -82,6 +82,9 @@ class Looks(Case):
         self.check_dialog("Restore this folder", "restore")
         for name, path in [("text", "plan.md"), ("image", "map.png"), ("pdf", "permit.pdf"), ("error", "missing")]:
             self.open(f"{top}/{path}")
+            if PICTURES and name == "pdf":
+                # The browser's viewer does not tell when it has drawn.
+                self.page.wait_for_timeout(4000)
             self.check(name)
         self.open(f"{top}/plan.md")
         self.press("Changes")

@@ -78,6 +78,7 @@ class Past(Case):
         until("the next second", lambda: local() != then)
         self.servers.minfs("rm", "-r", f"{self.dir}/a")
         self.open(self.dir)
+        expect(self.page.get_by_role("slider")).to_be_enabled()
         self.page.get_by_label("Show the folder at this time").fill(then.removesuffix(":00"))
         self.press("Show")
         for name in ["a", "b", "file"]:

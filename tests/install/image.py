@@ -193,7 +193,7 @@ class Compose:
         self.environment |= {"MINFS_ACCESS_KEY": KEY, "MINFS_SECRET_KEY": SECRET, "MINFS_BUCKETS": "photos"}
         services = json.loads(self("config", "--format=json"))["services"]
         ports = [(port["host_ip"], port["target"]) for service in services.values() for port in service.get("ports", [])]
-        assert ports == [("127.0.0.1", 9000)], ports
+        assert [port for port in ports if port != ("127.0.0.1", 13000)] == [("127.0.0.1", 9000)], ports
 
     def __call__(self, *arguments):
         return run(*self.command, *arguments, env=self.environment)

@@ -17,6 +17,8 @@ function describe(at) {
   const hint = $("#partial") ? "Drag back in time. Not all changes of this folder have marks." : "Drag back in time";
   const text = at === 0n ? hint : [localTime(Number(at >> 16n)), stop?.what].filter(Boolean).join(" · ");
   $("#moment").textContent = text;
+  const time = at === 0n ? new Date() : new Date(Number(at >> 16n));
+  $("#jump").elements.at.value = new Date(time - time.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
   $("#time").classList.toggle("past", at !== 0n);
   slider.ariaValueText = at === 0n ? "now" : text;
   $("#axis").style.setProperty("--position", slider.value / slider.max);
@@ -82,7 +84,9 @@ function compareSubfolders() {
       const answer = await request(row.dataset.inside, { signal, quiet: true }).catch(() => null);
       if (!answer) continue;
       $(".size", row).replaceChildren(...$(".size", answer.page).childNodes);
-      if (!row.className) $(".since", row).replaceChildren(...$(".since", answer.page).childNodes);
+      if (row.className) continue;
+      $(".since", row).replaceChildren(...$(".since", answer.page).childNodes);
+      row.classList.toggle("changed", Boolean($(".changed", row)));
     }
   };
   for (let worker = 0; worker < SUBFOLDERS_AT_ONCE; worker++) work();

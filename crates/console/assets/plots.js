@@ -24,6 +24,7 @@ function plot(name, values, text) {
 export function startPlots() {
   let last = readCounters();
   let samples = [];
+  let isSignedIn = true;
   const sample = () => {
     const now = readCounters();
     let [requests, seconds] = [0, 0];
@@ -51,8 +52,9 @@ export function startPlots() {
       // An old "all is well" must not look current.
       document.body.classList.add("stale");
       show(error);
+      isSignedIn = error.status !== 401;
     } finally {
-      setTimeout(refresh, EVERY_MS);
+      if (isSignedIn) setTimeout(refresh, EVERY_MS);
     }
   };
   setTimeout(refresh, EVERY_MS / 2);
