@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs every test: unit tests, tests with clusters of real processes, and the examples in the documentation.
+# Runs every test: unit tests, tests with clusters of real processes, the console in a browser, and the examples in the documentation.
 #
 #   scripts/test.sh [ARGUMENT...]                 passes the arguments to cargo test
 #   scripts/test.sh --test cluster disk_full      runs the tests in tests/cluster/disk_full.rs
@@ -14,6 +14,14 @@ banner() {
     printf '%s\n' "" "############################################################"
     for line in "$@"; do printf '#  %s\n' "$line"; done
     printf '%s\n' "############################################################" ""
+}
+
+test_console() {
+    if scripts/setup.sh browser || [[ "${CI:-}" == true ]]; then
+        scripts/test-console.sh
+    else
+        banner "THE TESTS OF THE CONSOLE ARE SKIPPED: THEY NEED CHROMIUM."
+    fi
 }
 
 # The cluster tests leave the processors idle for a part of their time. The other tests are built meanwhile, with low priority.
@@ -34,8 +42,14 @@ run_all() {
     # Most tests wait for timers and disks, so more of them run at once than there are processors.
     (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 1))}" "$cluster")
     wait $!
-    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 2))}" "${cargo[@]}" "${others[@]}")
+    local log status=0
+    log="$(dirname "$cluster")/console-tests.log"
+    MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(dirname "$cluster")/..}" test_console >"$log" 2>&1 &
+    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 1))}" "${cargo[@]}" "${others[@]}")
     (set -x && "${cargo[@]}" --doc)
+    wait $! || status=$?
+    cat "$log"
+    return "$status"
 }
 
 scripts/setup.sh build

@@ -106,6 +106,8 @@ class Files(Case):
         self.expect_names(names[10:20])
         self.assertEqual(self.open(f"{self.dir}/missing").status, 404)
         self.expect_text(".problem", "Check the name")
+        self.press("Open the folder above")
+        self.expect_names(names[:200])
 
     def test_odd_names_and_content_are_text(self):
         self.servers.fill(self.dir, {f"{name}/{name}": f"</pre>{name}" for name in ODD_NAMES})

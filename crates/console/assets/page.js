@@ -36,7 +36,8 @@ const full = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle
 export const localTime = (time) => full.format(new Date(time));
 
 export function localize(within) {
-  for (const time of all("time", within)) time.textContent = localTime(time.dateTime);
+  // A file can have a time that browsers cannot read.
+  for (const time of all("time", within)) if (Date.parse(time.dateTime)) time.textContent = localTime(time.dateTime);
   for (const option of all("[data-time]", within)) option.textContent = localTime(Number(option.dataset.time));
   for (const end of all("[data-until]", within)) end.textContent = `until ${new Date(Number(end.dataset.until)).toLocaleTimeString()}`;
 }

@@ -32,6 +32,7 @@ impl Since {
 
 /// What a name stood for, and what it stands for.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most names are on both sides")]
 pub(crate) enum Pair {
     Then(Node),
     Now(Node),

@@ -10,6 +10,7 @@ use http_body_util::{Full, StreamBody};
 use minfs_daemon::connections::http1;
 
 use crate::failure::{Failure, Result};
+use crate::place::Place;
 use crate::text::{Icon, shown};
 
 pub(crate) type Response = http::Response<http1::Body>;
@@ -43,6 +44,7 @@ struct Layout<'a> {
 struct FailurePage<'a> {
     failure: &'a Failure,
     what: &'a str,
+    folder: Option<Place>,
 }
 
 /// A whole page. `content` is what a template has made.
@@ -56,9 +58,16 @@ pub(crate) fn page(viewer: Option<&Viewer>, section: &str, title: &str, content:
     Ok(whole(HTML, layout.render()?))
 }
 
-pub(crate) fn failed(viewer: Option<&Viewer>, failure: &Failure) -> Response {
+/// `folder`: where the user can go on.
+pub(crate) fn failed(viewer: Option<&Viewer>, failure: &Failure, folder: Option<Place>) -> Response {
     let what = &shown(&failure.what);
-    let content = FailurePage { failure, what }.render().unwrap_or_default();
+    let content = FailurePage {
+        failure,
+        what,
+        folder,
+    }
+    .render()
+    .unwrap_or_default();
     let mut response = page(viewer, "", failure.title(), &content).unwrap_or_else(|_| empty(failure.status));
     *response.status_mut() = failure.status;
     response

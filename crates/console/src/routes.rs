@@ -24,7 +24,7 @@ const FORM: (usize, Duration) = (1 << 20, Duration::from_secs(30));
 pub(crate) async fn answer(method: Method, request: Request, body: Incoming) -> Response {
     let is_scripted = request.headers.contains_key("x-minfs-token");
     let answered = of_anybody(method, request, body).await;
-    let mut response = answered.unwrap_or_else(|failure| response::failed(None, &failure));
+    let mut response = answered.unwrap_or_else(|failure| response::failed(None, &failure, None));
     // The script goes there itself. Otherwise the page would be made twice.
     if is_scripted && response.status() == StatusCode::SEE_OTHER {
         *response.status_mut() = StatusCode::NO_CONTENT;
@@ -67,6 +67,10 @@ async fn of_anybody(method: Method, mut request: Request, body: Incoming) -> Res
         return login::form(&request, method == Method::GET, None);
     };
     let viewer = identity.viewer.clone();
+    let place = request.params.present_place().ok();
+    let folder = place
+        .filter(|place| !place.path.is_root())
+        .map(|place| place.parent());
     let visit = Visit {
         files: request.console.files_of(&viewer.user),
         request,
@@ -86,7 +90,7 @@ async fn of_anybody(method: Method, mut request: Request, body: Incoming) -> Res
         (Method::POST, _) => to_its_end(visit).await,
         _ => Ok(wrong_method()),
     };
-    Ok(answered.unwrap_or_else(|failure| response::failed(Some(&viewer), &failure)))
+    Ok(answered.unwrap_or_else(|failure| response::failed(Some(&viewer), &failure, folder)))
 }
 
 async fn read(visit: &Visit) -> Result<Response> {

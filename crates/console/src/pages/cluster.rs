@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// The unhealthy files that are named.
-const PROBLEMS: u32 = 10;
+const PROBLEMS: u32 = 5;
 
 /// A certificate is renewed so early, as its alert says.
 const RENEWAL_MS: i64 = 14 * 24 * 3_600_000;

@@ -520,7 +520,7 @@ fn neighbours(
         registry: RegistryClient::new(neighbour),
         scheduler: SchedulerClient::new(neighbour),
         auditor: AuditorClient::new(neighbour),
-        monitor: std::sync::Arc::new(NoMetrics),
+        monitor: Arc::new(NoMetrics),
     }
 }
 
