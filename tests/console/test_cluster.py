@@ -29,10 +29,12 @@ class Cluster(Case):
         self.servers.kill("ds2")
         self.expect_answer("bad")
         self.expect_text("#answer", "DataServer ds2")
+        # With two left, no repair makes a further stop safe.
+        self.servers.kill("ds1")
         self.press("Drain: ds3")
         self.expect_text("dialog", "Do not stop ds3")
         self.press("Cancel", "dialog")
-        self.servers.start("ds2")
+        self.servers.wait_until_whole()
         self.expect_answer("good")
         self.expect_text("#requests", "a second")
 

@@ -259,6 +259,7 @@ mod tests {
                     "chown ",
                     "cluster ",
                     "completions ",
+                    "console ",
                     "cp "
                 ])
             )
