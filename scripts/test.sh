@@ -18,7 +18,7 @@ banner() {
 
 test_console() {
     if scripts/setup.sh browser || [[ "${CI:-}" == true ]]; then
-        scripts/test-console.sh
+        scripts/test-console.sh quick
     else
         banner "THE TESTS OF THE CONSOLE ARE SKIPPED: THEY NEED CHROMIUM."
     fi
