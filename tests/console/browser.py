@@ -90,8 +90,18 @@ class Case(unittest.TestCase):
         """Drops local files and folders on the page, as a file manager does."""
         session = self.page.context.new_cdp_session(self.page)
         data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
-        for kind in ("dragEnter", "dragOver", "drop"):
+
+        def send(kind):
             session.send("Input.dispatchDragEvent", {"type": kind, "x": 300, "y": 300, "data": data})
+
+        def is_welcome():
+            send("dragEnter")
+            send("dragOver")
+            return self.page.locator("body.dropping").count()
+
+        # Chromium ignores input until it has drawn a new page.
+        servers.until("the page offers to take the files", is_welcome)
+        send("drop")
 
     def drag_back_to(self, mark):
         """Drags the slider from its end to a little behind a mark."""

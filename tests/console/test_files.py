@@ -169,6 +169,12 @@ class Files(Case):
         self.assertEqual(stranger.get(link).body(), b"shared")
         for changed in [link.replace("/a&", "/b&"), link.replace("/a&", "&"), link.replace("until=", "until=9"), f"{link}&at=1"]:
             self.assertEqual(stranger.get(changed).status, 403, changed)
+        self.servers.minfs("rm", f"{self.dir}/a")
+        self.servers.minfs("ln", "-s", "b", f"{self.dir}/a")
+        self.assertIn("symbolic link", stranger.get(link).text())
+        self.servers.minfs("rm", f"{self.dir}/a")
+        self.servers.put(f"{self.dir}/a", "later")
+        self.assertEqual(stranger.get(link).body(), b"later")
         self.press("Done", "dialog")
         self.press("Share a")
         self.page.get_by_role("option", name="1 day").evaluate("option => option.value = '1ms'")

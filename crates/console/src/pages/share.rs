@@ -2,9 +2,9 @@
 
 use askama::Template;
 use http::StatusCode;
-use minfs_client::Moment;
 use minfs_client::proto::address::HostPort;
 use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+use minfs_client::{Client, Kind, Moment};
 
 use super::content;
 use crate::failure::{Failure, Result};
@@ -12,6 +12,7 @@ use crate::place::{Place, encode};
 use crate::response::Response;
 use crate::signature::{Purpose, Signer};
 use crate::text::{Time, quoted};
+use crate::tree::present_moment;
 use crate::visit::{Request, Visit};
 
 const MAX_LIFETIME_MS: i64 = 30 * 24 * 3_600_000;
@@ -42,9 +43,29 @@ fn signed(place: &Place, key: &str, until_ms: i64) -> String {
     format!("{}&key={}&until={until_ms}", place.url("shared"), encode(key))
 }
 
+/// The place at one moment, if no symbolic link is on its way then. Otherwise whoever may write there could lead a shared link to all
+/// that its user may read.
+async fn without_links(client: &Client, place: &Place) -> Result<Place> {
+    let place = match place.is_past() {
+        true => place.clone(),
+        false => place.at(present_moment(client, place).await?),
+    };
+    for part in place.ancestors().iter().chain([&place]) {
+        if part.stat(client).await?.kind() == Kind::Symlink {
+            let what = format!("{} is a symbolic link, and those are not shared", part.path);
+            return Err(Failure::new(
+                StatusCode::FORBIDDEN,
+                what,
+                "Share the file or folder that it leads to.",
+            ));
+        }
+    }
+    Ok(place)
+}
+
 pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let place = visit.params().place(visit.client()).await?;
-    place.stat(visit.client()).await?;
+    without_links(visit.client(), &place).await?;
     let lifetime = i64::try_from(visit.params().duration("for")?.as_millis()).ok();
     let lifetime = lifetime.filter(|ms| *ms <= MAX_LIFETIME_MS);
     let until =
@@ -75,7 +96,8 @@ pub(crate) async fn download(request: &Request) -> Result<Response> {
     if until < Time::now().0 {
         return Err(ended("this link has expired"));
     }
-    content::attachment(request, &request.console.files_of(&key.user), &place).await
+    let files = request.console.files_of(&key.user);
+    content::attachment(request, &files, &without_links(files.client(), &place).await?).await
 }
 
 #[derive(Template)]
