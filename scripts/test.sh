@@ -39,13 +39,12 @@ run_all() {
         sed -n 's|.*"executable":"\([^"]*/cluster-[^"]*\)".*|\1|p')"
     nice -n 19 "${cargo[@]}" "${others[@]}" --no-run --quiet &
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-    # Most tests wait for timers and disks, so more of them run at once than there are processors.
-    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 1))}" "$cluster")
+    (set -x && "$cluster")
     wait $!
     local log status=0
     log="$(dirname "$cluster")/console-tests.log"
     MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(dirname "$cluster")/..}" test_console >"$log" 2>&1 &
-    (set -x && RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(nproc) + 1))}" "${cargo[@]}" "${others[@]}")
+    (set -x && "${cargo[@]}" "${others[@]}")
     (set -x && "${cargo[@]}" --doc)
     wait $! || status=$?
     cat "$log"
