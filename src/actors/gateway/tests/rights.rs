@@ -762,7 +762,7 @@ fn the_documented_rights_are_those_of_the_code() {
             Rule::Change => "see below",
             Rule::DataServer => "to be this DataServer",
             Rule::Gateway => "to be a gateway",
-            Rule::Status => "administer `/`, or to be a server",
+            Rule::Status => "administer `/`, or to be a server that acts for no user",
             Rule::Inspect | Rule::Command => "administer `/`",
         };
         let name = format!("{rpc:?}");
