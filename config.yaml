@@ -88,11 +88,18 @@ history:
   keep: 7d                         # the retention time; 0 turns it off, and blocks of deleted files are freed at once
   min_free: 0.15                   # with a smaller share of the DataServers' space free, the oldest history expires early
 
-# Scheduled backups of the MetaServers' state, made by the leader: docs/guides/backup.md.
+# Scheduled backups, made by the leader: docs/guides/backup.md.
 backup:
   to: ""                           # a directory (on all MetaServers) or s3://bucket/path; empty: no schedule
   every: 6h                        # time between two backups
   keep: 7d                         # older backups are deleted, but never the newest one
+  keep_last: 0                     # so many of the newest backups stay, however old they are
+  keep_daily: 0                    # the newest backup of so many days stays
+  keep_weekly: 0                   # the newest backup of so many weeks stays
+  keep_monthly: 0                  # the newest backup of so many months stays
+  with_content: false              # true: backups hold the content of files; false: only the metadata
+  bwlimit: 0                       # the most bytes of content in a second, such as 50MiB; 0: no limit
+  key_file: ""                     # the file with the key that encrypts backups; empty: they are not encrypted
 
 # TLS and authentication: docs/guides/security.md.
 security:

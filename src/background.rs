@@ -52,6 +52,23 @@ pub(crate) async fn run<T: Send + 'static>(
         .map_err(|_| io::Error::other(format!("the thread {name} failed")))
 }
 
+/// The same for asynchronous work. It gets a runtime of its own.
+///
+/// # Errors
+/// Those of [`run`], or the runtime cannot be started.
+pub(crate) async fn block_on<T: Send + 'static, F: Future<Output = T>>(
+    name: &'static str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<T> {
+    let work = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(runtime.block_on(work()))
+    };
+    run(name, work).await.flatten()
+}
+
 /// Lowers the priority of the current thread. Linux keeps a priority per thread; new threads inherit it.
 fn lower_priority() {
     let lowered = rustix::process::getpriority_process(None)

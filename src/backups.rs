@@ -5,17 +5,20 @@
 //!
 //! Invariant: whatever the clocks say, a leader waits for at most `backup.every` after a backup.
 
-use std::io;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use chrono::Utc;
-use minfs_backup::{Error, NO_CONTENT, Place, time_of};
+use minfs_backup::{Error, Job, Keep, Manifest, NO_CONTENT, Place, time_of};
+use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Options, Source};
 use minfs_security::Tls;
 use tokio::sync::watch;
 
 use crate::actors::raft_node::messages::LeadershipChanged;
-use crate::background;
+use crate::config::Backup;
+use crate::{background, catalog};
 
 /// The bounds of the pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
@@ -28,10 +31,10 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Schedule {
     /// `backup.to`.
     pub to: String,
-    /// `backup.every`.
-    pub every: Duration,
-    /// `backup.keep`.
-    pub keep: Duration,
+    /// The other settings.
+    pub settings: Backup,
+    /// A directory with room for a copy of the state.
+    pub scratch: PathBuf,
     /// How connections are secured.
     pub tls: Tls,
     /// Where this node serves clients, `host:port`.
@@ -45,7 +48,7 @@ pub struct BackupStatus {
     pub every: Duration,
     /// When the newest backup began; `None`: no backup is known.
     pub newest: Option<Instant>,
-    /// Whether the last try failed.
+    /// Whether the last try failed, or the newest backup lacks files.
     pub failed: bool,
 }
 
@@ -55,9 +58,9 @@ pub async fn make_backups(
     mut leadership: watch::Receiver<LeadershipChanged>,
     status: watch::Sender<Option<BackupStatus>>,
 ) {
+    let every = schedule.settings.every;
     while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
         let publish = |newest, failed| {
-            let every = schedule.every;
             status.send_replace(Some(BackupStatus {
                 every,
                 newest,
@@ -70,14 +73,14 @@ pub async fn make_backups(
             publish(None, false);
         }
         let pause = match in_background(schedule.clone()).await {
-            Ok(newest) => {
-                publish(Some(newest), false);
-                schedule.every.saturating_sub(newest.elapsed())
+            Ok((newest, manifest)) => {
+                publish(Some(newest), manifest.unreadable_files() > 0);
+                every.saturating_sub(newest.elapsed())
             }
             Err(error) => {
                 log::error!("no backup was made: {error} (backup.to)");
                 publish(known.flatten(), true);
-                (schedule.every / 10).clamp(RETRY.0, RETRY.1)
+                (every / 10).clamp(RETRY.0, RETRY.1)
             }
         };
         tokio::select! {
@@ -90,22 +93,19 @@ pub async fn make_backups(
 }
 
 /// Hashing and encryption take processor time, so they do not run on the thread of the actors.
-async fn in_background(schedule: Schedule) -> Result<Instant, String> {
-    let work = move || -> io::Result<_> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        Ok(runtime.block_on(schedule.keep_up()))
-    };
-    let made = background::run("backups", work).await.flatten();
+async fn in_background(schedule: Schedule) -> Result<(Instant, Manifest), String> {
+    let made = background::block_on("backups", move || async move { schedule.keep_up().await }).await;
     made.map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())
 }
 
 impl Schedule {
-    /// Makes a backup if one is due, and deletes old ones. Returns when the newest one began.
-    async fn keep_up(&self) -> Result<Instant, Error> {
-        let (place, _) = Place::open(&self.to)?;
+    /// Makes a backup if one is due, and deletes old ones. Returns the newest one, and when it began.
+    async fn keep_up(&self) -> Result<(Instant, Manifest), Error> {
+        let settings = &self.settings;
+        let place = Place::open(&self.to)?
+            .0
+            .with_key_file(settings.key_file.as_deref())?;
         let options = Options {
             tls: self.tls.clone(),
             ..Options::default()
@@ -114,26 +114,77 @@ impl Schedule {
         let cluster = client.node_status(&self.server, NODE_TIMEOUT).await?.cluster_id;
         // The time in a manifest is that of the cluster's history, which stays ahead once a clock was. A name has the time of
         // a clock. If that is in the future, the age is unknown, and a backup is due.
-        let newest = place.newest_of(&cluster).await?;
-        let age = newest.and_then(|newest| (Utc::now() - time_of(&newest.name)?).to_std().ok());
-        let now = Instant::now();
-        if let Some(began) = age
-            .filter(|age| *age < self.every)
-            .and_then(|age| now.checked_sub(age))
-        {
-            return Ok(began);
+        let mut newest = place.newest_of(&cluster).await?;
+        if settings.with_content {
+            newest = place.newest_with_content().await?;
         }
-        let made = place.create(&client).await?;
+        let now = Instant::now();
+        let began = |newest: &Manifest| {
+            let age = (Utc::now() - time_of(&newest.name)?).to_std().ok();
+            now.checked_sub(age.filter(|age| *age < settings.every)?)
+        };
+        if let Some(recent) = newest.and_then(|newest| Some((began(&newest)?, newest))) {
+            return Ok(recent);
+        }
+        let made = self.create(&place, &client).await?;
+        // Only older backups may have the files that this one lacks.
+        if made.unreadable_files() == 0 {
+            self.prune(&place, &client).await;
+        }
+        Ok((now, made))
+    }
+
+    async fn create(&self, place: &Place, client: &Client) -> Result<Manifest, Error> {
+        if !self.settings.with_content {
+            let made = place.create(client).await?;
+            log::info!(
+                "made {} in {place}: {} bytes; {NO_CONTENT}",
+                made.name,
+                made.bytes
+            );
+            return Ok(made);
+        }
+        let mut files = Files::new(client.clone(), TransferOptions::default());
+        if let Some(rate) = NonZeroU64::new(self.settings.bwlimit) {
+            files = files.with_rate(rate);
+        }
+        let job = Job {
+            catalog: catalog::new,
+            scratch: self.scratch.clone(),
+            progress: &(),
+        };
+        let (made, damage) = place.create_with_content(&files, &job).await?;
         log::info!(
-            "made {} in {place}: {} bytes; {NO_CONTENT}",
+            "made {} in {place}, with content: {} bytes added",
             made.name,
-            made.bytes
+            made.added_bytes()
         );
-        match place.delete_before(&client, Utc::now() - self.keep).await {
-            Ok(deleted) if deleted.is_empty() => {}
-            Ok(deleted) => log::info!("deleted old backups: {}", deleted.join(", ")),
+        for damage in damage {
+            let (count, first) = (damage.files.len(), &damage.files[..damage.files.len().min(5)]);
+            log::error!(
+                "{} lacks blocks of {count} files, among them {first:?}: {}",
+                made.name,
+                damage.what
+            );
+        }
+        Ok(made)
+    }
+
+    async fn prune(&self, place: &Place, client: &Client) {
+        let settings = &self.settings;
+        let keep = Keep {
+            within: settings.keep,
+            last: settings.keep_last,
+            daily: settings.keep_daily,
+            weekly: settings.keep_weekly,
+            monthly: settings.keep_monthly,
+            // Somebody else has made those.
+            all_with_content: !settings.with_content,
+        };
+        match async { place.delete_all(client, &place.outdated(&keep).await?).await }.await {
+            Ok(deleted) if deleted.names.is_empty() => {}
+            Ok(deleted) => log::info!("deleted old backups: {}", deleted.names.join(", ")),
             Err(error) => log::warn!("old backups are not deleted: {error}"),
         }
-        Ok(now)
     }
 }

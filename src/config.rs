@@ -199,6 +199,20 @@ section! {
         every: Duration = seconds(6 * 3600), duration;
         /// `keep`: older backups are deleted, but never the newest one.
         keep: Duration = seconds(7 * 24 * 3600), duration;
+        /// `keep_last`: so many of the newest backups stay, however old they are.
+        keep_last: usize = 0, number(0..=100_000);
+        /// `keep_daily`: the newest backup of so many days stays.
+        keep_daily: usize = 0, number(0..=100_000);
+        /// `keep_weekly`: the same for weeks.
+        keep_weekly: usize = 0, number(0..=100_000);
+        /// `keep_monthly`: the same for months.
+        keep_monthly: usize = 0, number(0..=100_000);
+        /// `with_content`: backups hold the content of files, too.
+        with_content: bool = false, boolean;
+        /// `bwlimit`: the most bytes of content in a second. 0: no limit.
+        bwlimit: Bytes = 0, rate;
+        /// `key_file`: the file with the key that encrypts backups. Empty, null or missing: they are not encrypted.
+        key_file: Option<PathBuf> = None, path_or_none;
     }
 }
 

@@ -18,14 +18,15 @@
 //!    and grants read permits, `store` applies the log, `data_servers` tracks the DataServers, `scheduler` runs the
 //!    upkeep, `auditor` compares the states of the nodes, `registrar` registers this node in etcd, and `gateway`
 //!    answers gRPC requests.
-//! 10. [`backups`]: makes backups on a schedule.
-//! 11. [`delivery`]: gives DataServers the contents of small files that MetaServers took.
-//! 12. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
-//! 13. [`node`]: creates, connects, starts and stops the actors.
-//! 14. [`standalone`]: all servers in one process, for `minfs server`.
-//! 15. [`convert`]: converts a stopped cluster of format 3.
-//! 16. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
-//! 17. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
+//! 10. [`catalog`]: looks into the state of a backup.
+//! 11. [`backups`]: makes backups on a schedule.
+//! 12. [`delivery`]: gives DataServers the contents of small files that MetaServers took.
+//! 13. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
+//! 14. [`node`]: creates, connects, starts and stops the actors.
+//! 15. [`standalone`]: all servers in one process, for `minfs server`.
+//! 16. [`convert`]: converts a stopped cluster of format 3.
+//! 17. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
+//! 18. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
 //!
 //! # Other crates of the workspace
 //!
@@ -44,6 +45,7 @@
 pub mod actors;
 mod background;
 pub mod backups;
+pub mod catalog;
 pub mod config;
 pub use minfs_daemon::connections;
 pub mod convert;

@@ -42,6 +42,7 @@ use crate::storage::{StateReader, UnverifiedState};
 mod actors;
 mod core;
 mod former_keys;
+mod new_site;
 pub mod recover;
 pub mod restore;
 

@@ -15,7 +15,7 @@ use crate::config::arguments::{Arguments, Command, NodeArguments};
 use crate::config::{self, Config, NodeSettings, Overrides};
 use crate::convert::Conversion;
 use crate::node::recover::Remains;
-use crate::node::restore::Restoration;
+use crate::node::restore::{Restoration, RestoreOptions};
 use crate::node::{Node, NodeError};
 
 /// The exit code when the disk is full: `EX_TEMPFAIL` of sysexits.h. After a restart the server waits until there is
@@ -54,8 +54,23 @@ pub fn main() -> ExitCode {
             security,
             yes,
         }) => ("recover", system.block_on(recover(&data_dir, &security, yes))),
-        Some(Command::Restore { node, yes, backup }) => match settings_for("restore", node) {
-            Some(settings) => ("restore", system.block_on(restore(settings, yes, &backup))),
+        Some(Command::Restore {
+            node,
+            yes,
+            key_file,
+            keep_dataservers,
+            backup,
+        }) => match settings_for("restore", node) {
+            Some(settings) => {
+                let options = RestoreOptions {
+                    key_file,
+                    keeps_data_servers: keep_dataservers,
+                };
+                (
+                    "restore",
+                    system.block_on(restore(settings, yes, &backup, options)),
+                )
+            }
             None => return ExitCode::from(2),
         },
         Some(Command::Convert {
@@ -181,14 +196,21 @@ async fn recover(data_dir: &Path, security: &security::Arguments, yes: bool) -> 
 }
 
 /// Shows the backup, asks, and makes the data of the cluster's first node.
-async fn restore(settings: NodeSettings, yes: bool, backup: &str) -> io::Result<ExitCode> {
-    let restoration = Restoration::prepare(settings, backup).await?;
+async fn restore(
+    settings: NodeSettings,
+    yes: bool,
+    backup: &str,
+    options: RestoreOptions,
+) -> io::Result<ExitCode> {
+    let restoration = Restoration::prepare(settings, backup, options).await?;
     println!("{restoration}");
     if !confirmed(yes)? {
         return Ok(ExitCode::FAILURE);
     }
-    let cluster = restoration.run().await?;
-    Ok(cluster_began(cluster))
+    let last_step = restoration.last_step().await;
+    let exit = cluster_began(restoration.run().await?);
+    last_step.into_iter().for_each(|step| println!("{step}"));
+    Ok(exit)
 }
 
 /// Shows the old directories, asks, and makes the data of the cluster's first node.

@@ -5,7 +5,7 @@
 //!
 //! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
 //!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
-//! - `ports`, `meta_server`, `ready`: the start.
+//! - `ports`, `meta_server`, `ready`: the start. `restore`: the start from a backup.
 //! - `disk`: watches the directory, and keeps a reserve for a full disk. `mount`, `console`: their options.
 //!
 //! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
@@ -44,6 +44,7 @@ mod meta_server;
 mod mount;
 mod ports;
 mod ready;
+mod restore;
 
 use self::credentials::Credentials;
 use self::directory::Directory;
@@ -51,6 +52,7 @@ use self::disk::{Reserve, Watch};
 use self::meta_server::MetaServer;
 use self::mount::Mount;
 use self::ready::Servers;
+use self::restore::Restore;
 
 /// How long requests to S3 and the mount's last writes may go on after a signal, and how long the whole stop may take. Container runtimes kill after 10 s.
 const REQUESTS_END_WITHIN: Duration = Duration::from_secs(5);
@@ -155,6 +157,7 @@ async fn serve(
 ) -> Result<()> {
     // The second one to start must not touch the settings.
     let dir = Directory::lock(&arguments.data()?)?;
+    let restore = Restore::begin(arguments, &dir).await?;
     let (settings, credentials) = open(&dir)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
@@ -164,6 +167,9 @@ async fn serve(
         reserved: _reserved,
     } = ports::listen_for_http("--s3", &arguments.s3, addresses::S3).await?;
     let s3_address = listener.local_addr()?;
+    if let Some(restore) = &restore {
+        restore.make_state(&dir, &settings).await?;
+    }
     let mut meta_server = MetaServer::start(settings.clone()).await?;
     let client = Client::connect(Source::servers(address)?, Options::default()).await?;
     let servers = Servers {
@@ -179,6 +185,9 @@ async fn serve(
     };
     dir.record_parts()?;
     Reserve::of(&dir.path).refill()?;
+    if let Some(restore) = restore {
+        restore.fill(&dir, &client).await?;
+    }
     let watch = Watch::begin(&dir.path);
     let store = data_server.store().clone();
     let is_full = servers.check_disk(&store, false).await?;

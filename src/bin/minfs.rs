@@ -9,11 +9,12 @@ use clap::CommandFactory;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let servers = || {
+    let programs = || {
         vec![
             minfs::config::arguments::Arguments::command(),
             minfs_dataserver::Arguments::command(),
         ]
     };
-    minfs_cli::main_beside(minfs::standalone::run, servers)
+    let catalog = minfs::catalog::new;
+    minfs_cli::main_beside(minfs::standalone::run, minfs_cli::Beside { programs, catalog })
 }

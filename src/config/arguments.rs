@@ -78,7 +78,8 @@ pub enum Command {
     /// Restore the cluster from a backup, after all MetaServers were lost
     ///
     /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start.
-    /// Every change after the backup is missing. The others come with empty data directories and are refilled.
+    /// Every change after the backup is missing. The others come with empty data directories and are refilled. If the backup holds
+    /// content, `minfs backup repair` then gives it to the DataServers.
     Restore {
         /// Which node this is.
         #[command(flatten)]
@@ -86,6 +87,17 @@ pub enum Command {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        /// The file with the key of an encrypted backup [default: backup.key_file]
+        #[arg(
+            long,
+            value_name = "FILE",
+            env = "MINFS_BACKUP_KEY_FILE",
+            hide_env_values = true
+        )]
+        key_file: Option<PathBuf>,
+        /// The DataServers are not lost, although the backup holds content: keep their records, and the replication factors
+        #[arg(long)]
+        keep_dataservers: bool,
         /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
         backup: String,
     },

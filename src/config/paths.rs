@@ -55,7 +55,12 @@ impl Config {
             }
         };
         let mut backups = self.backup.to.as_ref().map(PathBuf::from);
-        let optional = [&mut self.logging.file, &mut self.logging.record, &mut backups];
+        let optional = [
+            &mut self.logging.file,
+            &mut self.logging.record,
+            &mut backups,
+            &mut self.backup.key_file,
+        ];
         let paths = [&mut self.database.dir, &mut self.security.dir];
         paths
             .into_iter()

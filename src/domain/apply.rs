@@ -440,6 +440,7 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         }
         UpkeepOp::MoveReplica { block, from, to } => replicas::move_replica(tables, *block, *from, *to),
         UpkeepOp::AddReplica { block, to } => replicas::add_replica(tables, *block, *to),
+        UpkeepOp::PlaceBlocks { runs } => replicas::place_blocks(tables, runs),
         UpkeepOp::RegisterDataServer { id, addr, own_from } => servers::register(tables, id, addr, *own_from),
         UpkeepOp::AdmitDataServer {
             server,

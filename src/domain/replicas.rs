@@ -10,7 +10,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::command::{Applied, Orphan, Outcome, Refusal};
 use super::quotas::release;
-use super::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason};
+use super::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason, WriteState};
 use super::tables::{ReadTables, Tables};
 
 /// The DataServers that should have the replicas of a block of `run`.
@@ -91,6 +91,30 @@ pub(super) fn move_replica<T: Tables>(
     };
     *replica = to;
     tables.put_moved(block, &replicas)?;
+    Ok(Ok(Outcome::ReplicaMoved))
+}
+
+/// Places blocks anew. A whole run gets the new rule, and so stays one record. Blocks that no file has any more are skipped.
+pub(super) fn place_blocks<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
+    for new in runs {
+        let last = BlockId(new.first.0 + new.count - 1);
+        let Some(mut used) = tables.run_of(new.first)?.filter(|used| {
+            matches!(used.write, WriteState::Written { .. })
+                && !used.run.is_patched()
+                && used.run.contains(last)
+        }) else {
+            continue;
+        };
+        if used.run.count == new.count {
+            used.run.servers.clone_from(&new.servers);
+            tables.put_run(&used)?;
+            tables.remove_moved(new.first, new.count)?;
+            continue;
+        }
+        for block in new.blocks() {
+            tables.put_moved(block, &new.placed(block).collect::<Vec<_>>())?;
+        }
+    }
     Ok(Ok(Outcome::ReplicaMoved))
 }
 

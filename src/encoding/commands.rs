@@ -100,7 +100,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UpkeepOp::AddServedTime { .. }
             | UpkeepOp::BeginEpoch { .. },
         ) => OLDEST_FORMAT,
-        Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. }) => WITH_MOUNTS,
+        Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. } | UpkeepOp::PlaceBlocks { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => *format,
         Op::User(_) => SINCE_FORMAT,
@@ -231,6 +231,9 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             from: from.0,
             to: to.0,
         }),
+        UpkeepOp::PlaceBlocks { runs } => P::PlaceBlocks(pb::PlaceBlocks {
+            runs: runs.iter().map(run_to_proto).collect(),
+        }),
         UpkeepOp::AddReplica { block, to } => P::AddReplica(pb::AddReplica {
             block: block.0,
             to: to.0,
@@ -356,6 +359,9 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             block: BlockId(c.block),
             from: ServerId(c.from),
             to: ServerId(c.to),
+        }),
+        P::PlaceBlocks(c) => Op::Upkeep(UpkeepOp::PlaceBlocks {
+            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
         }),
         P::AddReplica(c) => Op::Upkeep(UpkeepOp::AddReplica {
             block: BlockId(c.block),

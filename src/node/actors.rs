@@ -24,7 +24,7 @@ use crate::actors::registrar::{Registrar, RegistrarSettings};
 use crate::actors::scheduler::{SchedulerActor, SchedulerNeighbours, SchedulerSettings};
 use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
-use crate::config::{Backup, Config};
+use crate::config::Config;
 use crate::connections::{self, Threads};
 use crate::delivery::deliver;
 use crate::domain::placement::Replicas;
@@ -172,12 +172,12 @@ fn start_backups(
 ) -> watch::Receiver<Option<BackupStatus>> {
     let status = watch::Sender::default();
     let published = status.subscribe();
-    let Backup { to, every, keep } = core.settings.config.backup.clone();
-    if let Some(to) = to {
+    let settings = core.settings.config.backup.clone();
+    if let Some(to) = settings.to.clone() {
         let schedule = Schedule {
             to,
-            every,
-            keep,
+            settings,
+            scratch: core.settings.data_dir.clone(),
             tls: core.channels.tls().clone(),
             server: core.settings.peer.grpc_addr.clone(),
         };
@@ -291,6 +291,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         replication: config.cluster.default_replication,
         min_write_replicas: config.cluster.min_write_replicas,
         backup_to: config.backup.to.clone(),
+        backup_key_file: config.backup.key_file.clone(),
         max_file_size: config.cluster.max_file_size,
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -19,6 +19,7 @@ use minfs_backup::{Manifest, Place};
 use minfs_daemon::durable;
 use minfs_security::{Role, Tls};
 
+use super::new_site;
 use crate::actors::raft_node::peers::{PeerError, find_at};
 use crate::actors::unix_ms;
 use crate::config::{NodeSettings, Peer};
@@ -47,6 +48,17 @@ pub struct Restoration {
     place: Place,
     manifest: Manifest,
     cluster: ClusterId,
+    /// The DataServers of the backup count as lost.
+    is_new_site: bool,
+}
+
+/// How a backup is restored.
+#[derive(Debug, Default)]
+pub struct RestoreOptions {
+    /// `None`: `backup.key_file`.
+    pub key_file: Option<PathBuf>,
+    /// The DataServers still have their blocks. That goes without saying for a backup without content.
+    pub keeps_data_servers: bool,
 }
 
 /// A node with an empty data directory, which begins a cluster with a state from elsewhere.
@@ -61,9 +73,40 @@ impl Restoration {
     /// # Errors
     /// There is no such backup, or it has another format. The data directory has data, or is in use. A MetaServer with data
     /// answers.
-    pub async fn prepare(settings: NodeSettings, from: &str) -> io::Result<Restoration> {
+    pub async fn prepare(
+        settings: NodeSettings,
+        from: &str,
+        options: RestoreOptions,
+    ) -> io::Result<Restoration> {
         let (place, name) = Place::open(from)?;
+        let key_file = options
+            .key_file
+            .as_ref()
+            .or(settings.config.backup.key_file.as_ref());
+        let place = place.with_key_file(key_file.map(PathBuf::as_path))?;
         let manifest = place.find(name).await?;
+        let mut restoration = Restoration::of(settings, place, manifest)?;
+        restoration.is_new_site &= !options.keeps_data_servers;
+        let members = restoration
+            .manifest
+            .members
+            .iter()
+            .map(|(name, address)| (address, name));
+        let running = restoration.node.running(members).await?;
+        if !running.is_empty() {
+            let why = format!(
+                "MetaServers with data answer: {}. Their data are newer than the backup. If a majority is left, start it. If not, use \
+                 `metaserver recover`. To restore the backup all the same, stop all MetaServers first",
+                running.join(", ")
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        Ok(restoration)
+    }
+
+    /// The same for a node that no DataServer of the old cluster can find, so that one may still run.
+    pub(crate) fn of(settings: NodeSettings, place: Place, manifest: Manifest) -> io::Result<Restoration> {
+        place.check_key(&manifest)?;
         let name = &manifest.name;
         let refused =
             |why: &dyn fmt::Display| io::Error::new(io::ErrorKind::InvalidInput, format!("{name}: {why}"));
@@ -75,22 +118,34 @@ impl Restoration {
             refused(&why)
         })?;
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
-        let node = FirstNode::lock(settings)?;
-        let members = manifest.members.iter().map(|(name, address)| (address, name));
-        let running = node.running(members).await?;
-        if !running.is_empty() {
-            let why = format!(
-                "MetaServers with data answer: {}. Their data are newer than the backup. If a majority is left, start it. If not, use \
-                 `metaserver recover`. To restore the backup all the same, stop all MetaServers first",
-                running.join(", ")
-            );
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
-        }
         Ok(Restoration {
-            node,
+            node: FirstNode::lock(settings)?,
+            is_new_site: manifest.content.is_some(),
             place,
             manifest,
             cluster,
+        })
+    }
+
+    /// What the operator does when all servers run, if anything.
+    pub async fn last_step(&self) -> Option<String> {
+        let with_content = match self.manifest.content {
+            Some(_) => self.manifest.clone(),
+            None => self.place.newest_with_content().await.ok()??,
+        };
+        let (place, name) = (&self.place, with_content.name);
+        let key = if with_content.key_id.is_some() {
+            " --key-file FILE"
+        } else {
+            ""
+        };
+        Some(match self.manifest.content {
+            Some(_) => format!(
+                "Start all DataServers, and give them the content: minfs backup repair{key} {place}/{name}"
+            ),
+            None => format!(
+                "This backup holds no content. If the DataServers are lost, too, restore {place}/{name} instead."
+            ),
         })
     }
 
@@ -99,9 +154,22 @@ impl Restoration {
     /// # Errors
     /// The backup is damaged or cannot be read, or the disk is full. The data directory is empty then.
     pub async fn run(self) -> io::Result<ClusterId> {
+        let settings = &self.node.settings;
+        let content = self.manifest.content.as_ref().filter(|_| self.is_new_site);
+        let replication =
+            content.map(|content| (content.replication, settings.config.cluster.default_replication));
+        let (secret, security) = (self.place.secret_of(&self.manifest)?, settings.security().dir);
         let fill = async |storage: &mut Storage| {
-            let put = |records: Records| storage.put_records(records.iter()).map_err(io::Error::from);
-            self.place.read(&self.manifest, put).await.map(drop)
+            let put = |records: Records| {
+                new_site::put_records(storage, &records, replication).map_err(io::Error::from)
+            };
+            self.place.read(&self.manifest, put).await?;
+            if self.manifest.content.is_some() {
+                new_site::leave_behind(storage, self.is_new_site)?;
+            }
+            secret.map_or(Ok(()), |secret| {
+                new_site::carry_keys_over(storage, secret, &security)
+            })
         };
         self.node.begin(self.cluster, fill).await
     }
@@ -253,10 +321,31 @@ impl fmt::Display for Restoration {
             "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n"
         )?;
         let keep = self.node.settings.config.history.keep;
-        if (Utc::now() - self.manifest.time)
+        let is_old = (Utc::now() - self.manifest.time)
             .to_std()
-            .is_ok_and(|age| age > keep)
-        {
+            .is_ok_and(|age| age > keep);
+        if let Some(content) = &self.manifest.content {
+            let replication = self.node.settings.config.cluster.default_replication;
+            if self.is_new_site {
+                writeln!(
+                    f,
+                    "It holds the content, and its DataServers count as lost until they report. Files get {replication} replicas."
+                )?;
+            }
+            if self.manifest.sealed_secret.is_none() {
+                writeln!(
+                    f,
+                    "The keys and tokens of users work only with the old secrets.key in security.dir."
+                )?;
+            }
+            match content.unreadable_files + content.erased_files {
+                0 => writeln!(f)?,
+                count => writeln!(
+                    f,
+                    "It lacks blocks of {count} files: `minfs backup verify` names them.\n"
+                )?,
+            }
+        } else if is_old {
             writeln!(
                 f,
                 "It is older than history.keep ({}). Files that were deleted or replaced since then may have lost their blocks: \

@@ -17,6 +17,11 @@ pub fn may_be_later_epoch(other: &str, own: &str) -> bool {
     cluster == own_cluster && (epoch > own_epoch || epoch != own_epoch && epoch >= FIRST_UNIQUE_EPOCH)
 }
 
+/// The id without its epoch: the same for a cluster and all that were restored from it.
+pub fn without_epoch(id: &str) -> &str {
+    split(id).0
+}
+
 /// The cluster and its epoch, 0 for the first.
 fn split(text: &str) -> (&str, u64) {
     let split = text.split_once('.');

@@ -98,6 +98,12 @@ pub mod admin {
 
     /// The most blocks of a [`GetBlockSizesRequest`].
     pub const MAX_BLOCK_SIZES: usize = 4096;
+
+    /// The most elements of a [`LocateBlocksRequest`] or a [`PlaceLostBlocksRequest`].
+    pub const MAX_LOCATED: usize = 4096;
+
+    /// The most blocks of a [`PlaceLostBlocksRequest`].
+    pub const MAX_PLACED: u64 = 1 << 17;
 }
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));

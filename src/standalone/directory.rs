@@ -15,7 +15,7 @@ use minfs_security::Mode;
 use super::credentials::write_private;
 use super::{Result, ports};
 use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE, Security};
-use crate::domain::state::WriteState;
+use crate::domain::state::{ServerMode, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::raft::identity::Identity;
 use crate::storage::StateReader;
@@ -29,12 +29,16 @@ const OWNING_CLUSTER: &str = "blocks/cluster";
 const LOG: &str = "minfs.log";
 const LIST: &str = "parts";
 
+/// It exists while a backup is restored.
+pub(super) const RESTORING: &str = "restoring";
+
 /// The files that tell that a part is there.
 pub(super) const PARTS: [&str; 5] = [CONFIG, IDENTITY, DATA_SERVER_ID, SECRET, CREDENTIALS];
 
 /// What the data directory has.
-const ENTRIES: [&str; 8] = [
+const ENTRIES: [&str; 9] = [
     "lock",
+    RESTORING,
     CONFIG,
     "meta",
     "blocks",
@@ -79,6 +83,11 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             Err(error) => Err(durable::with_path(&path, &error)),
         }
+    }
+
+    /// Whether it has the data of a MetaServer.
+    pub fn has_state(&self) -> io::Result<bool> {
+        self.has(IDENTITY)
     }
 
     /// The beginning of a file. Empty if it is missing.
@@ -164,8 +173,12 @@ impl Directory {
 
     /// Checks that `blocks/` has what the `state` expects there. Before the DataServer starts.
     pub fn check_blocks(&self, state: &StateReader) -> Result<()> {
-        let (servers, runs) =
+        if self.has(RESTORING)? {
+            return Ok(());
+        }
+        let (mut servers, runs) =
             state.read(|view| Ok((view.servers()?, view.runs_from(BlockId(0), SAMPLE)?)))?;
+        servers.retain(|server| server.mode != ServerMode::Forgotten);
         let id = self.data_server_id()?;
         let blocks = self.path.join("blocks");
         if !servers.is_empty() && id.is_empty() {

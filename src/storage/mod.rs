@@ -6,6 +6,7 @@
 //! - [`tables`] defines the tables and keys, `codec` the records.
 //! - `generation` is one LMDB database; `state_dir` decides which one is current and whether it can be trusted.
 //! - [`snapshot`] writes the files from which a new or lagging node gets its state.
+//! - [`scratch`] is a temporary state, to look into a backup.
 //!
 //! LMDB does not flush its writes. The database is a cache of the newest snapshot and the Raft log, and those are
 //! flushed. After a crash of the process the kernel still has all pages; after a crash of the machine the database is
@@ -33,6 +34,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod generation;
+pub mod scratch;
 pub mod snapshot;
 mod state_dir;
 pub mod tables;

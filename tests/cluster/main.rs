@@ -7,6 +7,7 @@
 
 mod all_killed;
 mod back_through_a_snapshot;
+mod backups;
 mod before_the_cluster;
 mod big_delete;
 mod block_tickets;

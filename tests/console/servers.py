@@ -140,7 +140,7 @@ class Cluster(Servers):
                 "raft": {"peers": peers},
                 "security": {"tls": "required", "dir": str(security)},
                 "logging": {"record": str(self.dir / f"{peer['id']}.audit")},
-                "backup": {"to": str(self.dir / "backups")},
+                "backup": {"to": str(self.dir / "backups"), "with_content": True},
             }
             (self.dir / f"{peer['id']}.yaml").write_text(json.dumps(settings))
         for name in ["m1", "m2", "m3", "ds1", "ds2", "ds3", "ds4"]:

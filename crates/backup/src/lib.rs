@@ -1,29 +1,40 @@
-//! Backups of a cluster's state: the names, attributes and block locations of all files, without their content.
+//! Backups of a cluster: the metadata of all files at one moment, and their content if it is asked for.
 //!
-//! `minfs backup`, the schedule of the MetaServers and `metaserver restore` use this crate. A backup is two objects in a
-//! [`Place`], which is a directory or a part of an S3 bucket:
+//! `minfs backup`, the schedule of the MetaServers and the restores use this crate. Backups lie in a [`Place`], which is a
+//! directory or a part of an S3 bucket. `docs/reference/backup-format.md` describes its objects.
 //!
-//! | object | content |
-//! |---|---|
-//! | `<name>.state` | the [records] of the state at one moment |
-//! | `<name>.json` | the [`Manifest`]. It is written last, when the state was read back and is sound |
+//! - `place`, `objects`, `s3`, `aws`, `private_file`: finds backups, and reads and writes objects
+//! - `manifest`: what a backup is
+//! - `state`, [`records`]: the metadata
+//! - `content`: the blocks: copies, verifies, extracts and repairs
+//! - `retention`: deletes backups
+//! - `cipher`: encryption
+//! - `catalog`: what this crate asks the MetaServer's code about a state
 //!
-//! The content of the files stays on the DataServers. A snapshot of the same name keeps it there.
-//!
-//! Invariant: a backup that [`Place::names`] returns was complete and sound when it was made.
+//! Invariant: the manifest is written last and deleted first. So a backup that [`Place::names`] returns was complete and sound
+//! when it was made.
 
 mod aws;
+pub mod catalog;
+mod cipher;
+mod content;
 mod manifest;
+mod objects;
 mod place;
 mod private_file;
 pub mod records;
+mod retention;
 mod s3;
+mod state;
 
 pub use self::aws::{AwsCli, aws_cli};
-pub use self::manifest::{Manifest, name_at, time_of};
+pub use self::cipher::Key;
+pub use self::content::{Damage, Extraction, Hold, Job, Progress, Report};
+pub use self::manifest::{Content, Manifest, name_at, time_of};
 pub use self::place::{Listed, Place};
+pub use self::retention::{Deleted, Keep};
 
-/// What a user is told whenever a backup is made or listed.
+/// What a user is told whenever a backup without content is made or listed.
 pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
 
 /// Why a backup cannot be made or used.
@@ -43,7 +54,13 @@ pub enum Error {
         /// What its directory or server says.
         why: String,
     },
-    /// There is no such backup.
+    /// DataServers do not take the blocks.
+    #[error("{0}")]
+    NotMoved(String),
+    /// The key is missing or wrong.
+    #[error("{0}")]
+    Key(String),
+    /// There is no such backup, or it has no such file.
     #[error("{0}")]
     NotFound(String),
     /// The bytes are not those that were written.
@@ -54,6 +71,32 @@ pub enum Error {
         /// How the damage was found.
         what: String,
     },
+}
+
+impl Error {
+    fn damaged(name: &str, what: impl ToString) -> Error {
+        let (name, what) = (name.to_owned(), what.to_string());
+        Error::Damaged { name, what }
+    }
+
+    /// The error of a local file or directory.
+    pub fn local(path: &std::path::Path, why: impl ToString) -> Error {
+        let (place, why) = (path.display().to_string(), why.to_string());
+        Error::Place { place, why }
+    }
+}
+
+/// Runs `work` on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work)
+        .await
+        .map_err(tokio::task::JoinError::try_into_panic)
+    {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime ends, and drops this future.
+        Err(Err(_)) => std::future::pending().await,
+    }
 }
 
 impl From<Error> for std::io::Error {

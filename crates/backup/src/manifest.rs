@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, NaiveDateTime, Utc};
 use minfs_proto::admin::StateSummary;
-use minfs_proto::cluster_id::is_later_epoch;
+use minfs_proto::cluster_id::{is_later_epoch, without_epoch};
 use serde::{Deserialize, Serialize};
 
 use crate::records::Summary;
@@ -25,10 +26,15 @@ pub fn time_of(name: &str) -> Option<DateTime<Utc>> {
     (name_at(time.timestamp_millis()) == name).then_some(time)
 }
 
+/// See [`Manifest::folder`].
+pub(crate) fn folder_of(cluster: &str, name: &str) -> String {
+    format!("content/{}/{name}", without_epoch(cluster))
+}
+
 /// What a backup is. It is written last: a backup without a manifest does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The name of the backup, and of the snapshot that keeps its blocks.
+    /// The name of the backup. One without content has a snapshot of this name, which keeps its blocks.
     pub name: String,
     /// Its moment in the history of the cluster, RFC 3339. After a clock was ahead, it is later than the time in the name.
     pub time: DateTime<Utc>,
@@ -36,15 +42,15 @@ pub struct Manifest {
     pub cluster: String,
     /// The last log entry in the state.
     pub log_index: u64,
-    /// The state hash after that entry: 32 hexadecimal digits.
+    /// The hash of its records: 32 hexadecimal digits.
     pub state_hash: String,
     /// Files, directories and links.
     pub files: u64,
     /// The size of all files in bytes, without their replicas.
     pub file_bytes: u64,
-    /// The size of the backup in bytes.
+    /// The size of the state in bytes.
     pub bytes: u64,
-    /// The XXH3-64 checksum of the backup: 16 hexadecimal digits.
+    /// The XXH3-64 checksum of the state: 16 hexadecimal digits.
     pub checksum: String,
     /// The format of the state. A MetaServer restores every format that it can read.
     pub format: u32,
@@ -52,15 +58,45 @@ pub struct Manifest {
     pub version: String,
     /// The MetaServers: their addresses for each other by name.
     pub members: BTreeMap<String, String>,
+    /// `None`: it holds only the metadata.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<Content>,
+    /// Names the key that encrypts it. `None`: it is not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
+    /// The cluster's `secrets.key`, encrypted with that key, in Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_secret: Option<String>,
+}
+
+/// The content of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Content {
+    /// The format of its index and bundles.
+    pub format: u32,
+    /// Its blocks, also those of snapshots, versions and the past.
+    pub blocks: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The bytes that no earlier backup had.
+    pub copied_bytes: u64,
+    /// The XXH3-64 checksum of the index: 16 hexadecimal digits.
+    pub index_checksum: String,
+    /// `cluster.default_replication`.
+    pub replication: u32,
+    /// The files with a block that neither the cluster nor an earlier backup could deliver.
+    pub unreadable_files: u64,
+    /// The files that were deleted forever before their blocks were copied.
+    pub erased_files: u64,
 }
 
 impl Manifest {
     /// The manifest of a state that was read completely.
-    pub(crate) fn new(state: StateSummary, read: Summary) -> Manifest {
+    pub(crate) fn new(name: String, state: StateSummary, read: Summary, key_id: Option<String>) -> Manifest {
         let members = state.members.into_iter();
         Manifest {
             time: DateTime::from_timestamp_millis(state.time_ms).unwrap_or_default(),
-            name: state.snapshot,
+            name,
             cluster: state.cluster_id,
             log_index: state.log_index,
             state_hash: read.hash.to_string(),
@@ -71,6 +107,35 @@ impl Manifest {
             format: state.format,
             version: state.version,
             members: members.map(|member| (member.name, member.raft_addr)).collect(),
+            content: None,
+            key_id,
+            sealed_secret: (!state.sealed_secret.is_empty())
+                .then(|| BASE64_STANDARD.encode(state.sealed_secret)),
+        }
+    }
+
+    /// The bytes that it has written to its place.
+    pub fn added_bytes(&self) -> u64 {
+        self.bytes + self.content.as_ref().map_or(0, |content| content.copied_bytes)
+    }
+
+    /// See [`Content::unreadable_files`].
+    pub fn unreadable_files(&self) -> u64 {
+        self.content
+            .as_ref()
+            .map_or(0, |content| content.unreadable_files)
+    }
+
+    /// The folder with the objects of a backup with content.
+    pub(crate) fn folder(&self) -> String {
+        folder_of(&self.cluster, &self.name)
+    }
+
+    /// The object with the records.
+    pub(crate) fn state(&self) -> String {
+        match self.content {
+            Some(_) => format!("{}/state", self.folder()),
+            None => format!("{}.state", self.name),
         }
     }
 

@@ -3,27 +3,20 @@
 use std::fmt;
 use std::sync::Arc;
 
-use chrono::{DateTime, Utc};
+use chrono::Utc;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt, stream};
-use minfs_client::{Client, StateStream};
+use futures::{StreamExt, stream};
+use minfs_proto::cluster_id::without_epoch;
+use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart};
 
+use crate::cipher::{Cipher, Key};
 use crate::manifest::{Manifest, time_of};
-use crate::private_file::{self, PrivateFile};
-use crate::records::{Reader, Records, Summary};
+use crate::objects::failed;
 use crate::{Error, Result, aws, s3};
 
 const S3: &str = "s3://";
-
-/// The bytes of one part of an upload. S3 takes 10,000 parts. With larger ones, a slow server would let the connection to the
-/// MetaServer wait for too long.
-const PART_BYTES: usize = 8 << 20;
-
-/// How many parts are on their way at once.
-const PARTS: usize = 2;
 
 /// How many manifests are read at once.
 const MANIFESTS: usize = 16;
@@ -32,10 +25,11 @@ const MANIFESTS: usize = 16;
 #[derive(Clone)]
 pub struct Place {
     text: String,
-    prefix: Path,
-    store: Arc<dyn ObjectStore>,
+    pub(crate) prefix: Path,
+    pub(crate) store: Arc<dyn ObjectStore>,
     /// `None`: it is in S3.
-    directory: Option<std::path::PathBuf>,
+    pub(crate) directory: Option<std::path::PathBuf>,
+    key: Option<Key>,
 }
 
 /// A backup in a list.
@@ -92,6 +86,7 @@ impl Place {
             prefix: Path::parse(prefix).map_err(|error| usage(&error))?,
             store: Arc::new(store),
             directory: None,
+            key: None,
         })
     }
 
@@ -108,19 +103,69 @@ impl Place {
             prefix: Path::default(),
             store: Arc::new(store.with_fsync(true)),
             directory: Some(text.into()),
+            key: None,
         })
     }
 
-    fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
-        |error| failed(&self.text, error)
+    /// The same place with the key in this file: it encrypts new backups, and decrypts those that are there.
+    ///
+    /// # Errors
+    /// Those of [`Key::read`].
+    pub fn with_key_file(self, file: Option<&std::path::Path>) -> Result<Place> {
+        let key = file.map(Key::read).transpose()?;
+        Ok(Place { key, ..self })
     }
 
-    fn state_of(&self, name: &str) -> Path {
-        self.prefix.clone().join(format!("{name}.state"))
+    pub(crate) fn has_key(&self) -> bool {
+        self.key.is_some()
     }
 
-    fn manifest_of(&self, name: &str) -> Path {
-        self.prefix.clone().join(format!("{name}.json"))
+    /// What encrypts new backups of this cluster.
+    pub(crate) fn cipher_for(&self, cluster: &str) -> Cipher {
+        self.key
+            .as_ref()
+            .map(|key| key.cipher(cluster))
+            .unwrap_or_default()
+    }
+
+    /// What decrypts this backup.
+    pub(crate) fn cipher_of(&self, manifest: &Manifest) -> Result<Cipher> {
+        let name = &manifest.name;
+        match (&manifest.key_id, &self.key) {
+            (None, _) => Ok(Cipher::default()),
+            (Some(_), None) => Err(Error::Key(format!(
+                "{self}/{name} is encrypted: name the file with its key (--key-file, or backup.key_file)"
+            ))),
+            (Some(_), Some(key)) => Some(key.cipher(&manifest.cluster))
+                .filter(|cipher| cipher.id() == manifest.key_id)
+                .ok_or_else(|| {
+                    Error::Key(format!(
+                        "wrong key: {self}/{name} is not encrypted with the key in {key}"
+                    ))
+                }),
+        }
+    }
+
+    /// Checks that the backup can be decrypted.
+    ///
+    /// # Errors
+    /// [`Error::Key`].
+    pub fn check_key(&self, manifest: &Manifest) -> Result<()> {
+        self.cipher_of(manifest).map(drop)
+    }
+
+    /// The content of the cluster's `secrets.key`, if the backup has it.
+    ///
+    /// # Errors
+    /// [`Error::Key`], [`Error::Damaged`].
+    pub fn secret_of(&self, manifest: &Manifest) -> Result<Option<Vec<u8>>> {
+        let Some(sealed) = &manifest.sealed_secret else {
+            return Ok(None);
+        };
+        let secret = self.cipher_of(manifest)?.open_secret(sealed);
+        Ok(Some(secret.ok_or_else(|| {
+            Error::damaged(&manifest.name, "its secret cannot be decrypted")
+        })?))
     }
 
     /// The names of the backups, the oldest first.
@@ -131,7 +176,7 @@ impl Place {
         self.names_with(".json").await
     }
 
-    async fn names_with(&self, end: &str) -> Result<Vec<String>> {
+    pub(crate) async fn names_with(&self, end: &str) -> Result<Vec<String>> {
         let prefix = Some(&self.prefix).filter(|prefix| !prefix.is_root());
         let found = self.store.list_with_delimiter(prefix).await;
         let found = found.map_err(self.failed())?.objects;
@@ -176,8 +221,45 @@ impl Place {
         })
     }
 
+    /// The same, of backups with content.
+    ///
+    /// # Errors
+    /// Also [`Error::Usage`]: the named one has no content.
+    pub fn find_with_content(&self, name: Option<String>) -> BoxFuture<'_, Result<Manifest>> {
+        Box::pin(async move {
+            let is_named = name.is_some();
+            let found = self.find(name).await?;
+            if found.content.is_some() {
+                return Ok(found);
+            }
+            let older = if is_named {
+                None
+            } else {
+                self.newest_with_content().await?
+            };
+            older.ok_or_else(|| {
+                let name = found.name;
+                Error::Usage(format!(
+                    "{self}/{name} holds no content of files: it was made without --with-content"
+                ))
+            })
+        })
+    }
+
+    /// The newest backup with content.
+    ///
+    /// # Errors
+    /// [`Error::Place`].
+    pub fn newest_with_content(&self) -> BoxFuture<'_, Result<Option<Manifest>>> {
+        Box::pin(async move {
+            let mut all = self.manifests().await?;
+            all.retain(|manifest| manifest.content.is_some());
+            Ok(newest_among(&all).cloned())
+        })
+    }
+
     /// The name of the newest backup.
-    async fn newest(&self) -> Result<Option<String>> {
+    pub(crate) async fn newest(&self) -> Result<Option<String>> {
         let last = self.names().await?.pop();
         if !last.as_deref().is_some_and(is_in_future) {
             return Ok(last);
@@ -188,7 +270,7 @@ impl Place {
     }
 
     /// The manifests that are not damaged, in the order of their names.
-    async fn manifests(&self) -> Result<Vec<Manifest>> {
+    pub(crate) async fn manifests(&self) -> Result<Vec<Manifest>> {
         let manifests = self.list().await?.into_iter().map(|listed| listed.manifest);
         manifests
             .filter(|manifest| !matches!(manifest, Err(Error::Damaged { .. } | Error::NotFound(_))))
@@ -206,8 +288,7 @@ impl Place {
                 return Ok(None);
             };
             let newest = self.manifest(&newest).await?;
-            let number = |id: &str| id.split('.').next().map(str::to_owned);
-            match number(&newest.cluster) == number(cluster) {
+            match without_epoch(&newest.cluster) == without_epoch(cluster) {
                 true => Ok(Some(newest)),
                 false => Err(Error::Usage(format!(
                     "{self} has backups of cluster {}, and this is cluster {cluster}: use another place",
@@ -217,207 +298,48 @@ impl Place {
         })
     }
 
-    async fn manifest(&self, name: &str) -> Result<Manifest> {
-        let found = self.store.get(&self.manifest_of(name)).await;
-        let found = found.map_err(|error| match error {
-            object_store::Error::NotFound { .. } => {
-                Error::NotFound(format!("there is no backup {name} in {self}"))
-            }
-            error => failed(&self.text, error),
-        })?;
-        let bytes = found.bytes().await.map_err(self.failed())?;
-        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| Error::Damaged {
-            name: name.to_owned(),
-            what: format!("its manifest: {error}"),
-        })?;
-        Ok(manifest)
+    /// Checks that this cluster may add a backup. Another key would silently begin a second series of backups.
+    pub(crate) async fn check_new(&self, cluster: &str) -> Result<()> {
+        let newest = self.newest_of(cluster).await?;
+        newest.map_or(Ok(()), |newest| self.check_key(&newest))
     }
 
-    /// Makes a backup: reads the state from a follower, writes it, reads it back, and compares its hash.
-    ///
-    /// # Errors
-    /// All of [`Error`]. Nothing of the backup is left then, as far as the place and the cluster still answer.
-    pub fn create<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
-        Box::pin(async move {
-            let state = client.read_state().await?;
-            let name = state.summary.snapshot.clone();
-            let made = match self.newest_of(&state.summary.cluster_id).await {
-                Ok(_) => self.write(state).await,
-                Err(error) => Err(error),
-            };
-            if made.is_err() {
-                // What is left does no harm: without its manifest it is no backup, and the schedule removes it one day.
-                let _ = self.store.delete(&self.state_of(&name)).await;
-                let _ = client.delete_snapshot(&name).await;
-            }
-            made
-        })
-    }
-
-    async fn write(&self, state: StateStream) -> Result<Manifest> {
-        let (summary, mut pieces) = (state.summary, state.records);
-        let name = summary.snapshot.clone();
-        self.close_earlier().await?;
-        let upload = match &self.directory {
-            Some(dir) => PrivateFile::create(dir, &format!("{name}.state")).map(|file| Box::new(file) as _),
-            None => self.store.put_multipart(&self.state_of(&name)).await,
-        };
-        let mut upload = WriteMultipart::new_with_chunk_size(upload.map_err(self.failed())?, PART_BYTES);
-        let mut reader = Reader::default();
-        let damaged = |what| Error::Damaged {
-            name: name.clone(),
-            what,
-        };
-        let written = async {
-            while let Some(piece) = pieces.try_next().await? {
-                reader.read(&piece).map_err(damaged)?;
-                upload.wait_for_capacity(PARTS).await.map_err(self.failed())?;
-                upload.put(piece);
-            }
-            reader.end().map_err(damaged)
-        };
-        let read: Summary = match written.await {
-            Ok(read) => read,
-            Err(error) => {
-                let _ = upload.abort().await;
-                return Err(error);
-            }
-        };
-        upload.finish().await.map_err(self.failed())?;
-        if read.hash.to_bytes()[..] != summary.hash {
-            let what = format!("its state hash is {} and not that of {}", read.hash, summary.node);
-            return Err(damaged(what));
+    pub(crate) async fn manifest(&self, name: &str) -> Result<Manifest> {
+        let found = self.get(&format!("{name}.json")).await?;
+        let bytes = found.ok_or_else(|| Error::NotFound(format!("there is no backup {name} in {self}")))?;
+        let damaged = |what: &dyn fmt::Display| Error::damaged(name, format!("its manifest: {what}"));
+        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
+        // Both are parts of the paths of its objects.
+        let is_id = |id: &str| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        match manifest.content.is_none() || manifest.name == name && is_id(without_epoch(&manifest.cluster)) {
+            true => Ok(manifest),
+            false => Err(damaged(&"it has another name, or no cluster")),
         }
-        let manifest = Manifest::new(summary, read);
-        self.verify(&manifest).await?;
-        let text = serde_json::to_vec_pretty(&manifest).map_err(|error| damaged(error.to_string()))?;
-        self.put_manifest(&name, text.into())
+    }
+
+    /// Writes the manifest, and so ends the backup.
+    pub(crate) async fn put_manifest(&self, manifest: &Manifest) -> Result<()> {
+        let text =
+            serde_json::to_vec_pretty(manifest).map_err(|error| Error::damaged(&manifest.name, error))?;
+        self.put(&format!("{}.json", manifest.name), vec![text.into()])
             .await
-            .map_err(self.failed())?;
-        Ok(manifest)
-    }
-
-    async fn put_manifest(&self, name: &str, text: PutPayload) -> object_store::Result<()> {
-        let Some(dir) = &self.directory else {
-            return self.store.put(&self.manifest_of(name), text).await.map(drop);
-        };
-        let mut file = PrivateFile::create(dir, &format!("{name}.json"))?;
-        file.put_part(text).await?;
-        file.complete().await.map(drop)
-    }
-
-    /// Closes the backups in a directory to other accounts. The directory is the operator's, and keeps its mode.
-    async fn close_earlier(&self) -> Result<()> {
-        let Some(dir) = &self.directory else { return Ok(()) };
-        for end in [".state", ".json"] {
-            for name in self.names_with(end).await? {
-                private_file::close(&dir.join(name + end));
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads a backup and compares it with its manifest.
-    ///
-    /// # Errors
-    /// [`Error::Damaged`], [`Error::Place`].
-    pub async fn verify(&self, manifest: &Manifest) -> Result<()> {
-        self.read(manifest, |_| Ok::<_, Error>(())).await
-    }
-
-    /// The same, and hands out the records.
-    ///
-    /// # Errors
-    /// Those of [`Place::verify`] and of `take`.
-    pub async fn read<E: From<Error>>(
-        &self,
-        manifest: &Manifest,
-        mut take: impl FnMut(Records) -> std::result::Result<(), E>,
-    ) -> std::result::Result<(), E> {
-        let damaged = |what| Error::Damaged {
-            name: manifest.name.clone(),
-            what,
-        };
-        let found = self.store.get(&self.state_of(&manifest.name)).await;
-        let found = found.map_err(|error| match error {
-            object_store::Error::NotFound { .. } => damaged("its records are missing".to_owned()),
-            error => failed(&self.text, error),
-        })?;
-        let mut pieces = found.into_stream();
-        let mut reader = Reader::default();
-        while let Some(piece) = pieces.try_next().await.map_err(self.failed())? {
-            take(reader.read(&piece).map_err(damaged)?)?;
-        }
-        let read = reader.end().map_err(damaged)?;
-        manifest.check(read).map_err(damaged)?;
-        Ok(())
-    }
-
-    /// Deletes a backup and its snapshot. The blocks that only the snapshot kept are deleted later.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], [`Error::Place`], [`Error::Cluster`]. It can be repeated.
-    pub async fn delete(&self, client: &Client, name: &str) -> Result<()> {
-        let states = self.names_with(".state").await?;
-        if !states.iter().any(|state| state == name) {
-            self.manifest(name).await?;
-        }
-        // Without its manifest it is no backup any more.
-        for object in [self.manifest_of(name), self.state_of(name)] {
-            match self.store.delete(&object).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(failed(&self.text, error)),
-            }
-        }
-        match client.delete_snapshot(name).await {
-            // The cluster has deleted it already.
-            Ok(()) | Err(minfs_client::Error::NotFound(_)) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Deletes all backups that began before `time`, but never the newest one. Also deletes what is left of backups that
-    /// were not finished. A backup whose name is in the future goes with the next one. Returns the names.
-    ///
-    /// # Errors
-    /// Those of [`Place::delete`].
-    pub fn delete_before<'a>(
-        &'a self,
-        client: &'a Client,
-        time: DateTime<Utc>,
-    ) -> BoxFuture<'a, Result<Vec<String>>> {
-        Box::pin(async move {
-            let is_old = |name: &str| time_of(name).is_some_and(|begun| begun < time);
-            let manifests = self.manifests().await?;
-            let newest = [
-                newest_by_log(&manifests).map(|newest| newest.name.clone()),
-                self.newest().await?,
-            ];
-            let is_outlived = |name: &str| {
-                let own = manifests.iter().find(|own| own.name == name);
-                own.is_some_and(|own| {
-                    manifests
-                        .iter()
-                        .any(|later| is_old(&later.name) && later.is_after(own))
-                })
-            };
-            let mut old = self.names_with(".state").await?;
-            old.retain(|name| is_old(name) || (is_in_future(name) && is_outlived(name)));
-            old.retain(|name| !newest.iter().flatten().any(|newest| newest == name));
-            for name in &old {
-                self.delete(client, name).await?;
-            }
-            Ok(old)
-        })
     }
 }
 
-fn is_in_future(name: &str) -> bool {
+pub(crate) fn is_in_future(name: &str) -> bool {
     time_of(name).is_some_and(|begun| begun > Utc::now())
 }
 
+/// The newest of these backups, which are in the order of their names.
+pub(crate) fn newest_among(manifests: &[Manifest]) -> Option<&Manifest> {
+    match manifests.last()? {
+        last if is_in_future(&last.name) => newest_by_log(manifests),
+        last => Some(last),
+    }
+}
+
 /// The newest backup, whatever the clocks said.
-fn newest_by_log(manifests: &[Manifest]) -> Option<&Manifest> {
+pub(crate) fn newest_by_log(manifests: &[Manifest]) -> Option<&Manifest> {
     let later = |newest, next| {
         if Manifest::is_after(newest, next) {
             newest
@@ -428,20 +350,8 @@ fn newest_by_log(manifests: &[Manifest]) -> Option<&Manifest> {
     manifests.iter().reduce(later)
 }
 
-/// Converts the error of a store. The name of the library's type is left out.
-fn failed(place: &str, error: object_store::Error) -> Error {
-    let why = match error {
-        object_store::Error::Generic { source, .. } => s3::with_causes(&*source),
-        error => s3::with_causes(&error),
-    };
-    Error::Place {
-        place: place.to_owned(),
-        why,
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     #[test]
@@ -468,11 +378,11 @@ mod tests {
         }
     }
 
-    /// Writes the manifest of a backup that began at this time.
-    fn store(dir: &std::path::Path, unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
-        let manifest = Manifest {
+    /// The manifest of a backup that began at this time.
+    pub(crate) fn manifest(unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
+        Manifest {
             name: crate::name_at(unix_ms),
-            time: DateTime::default(),
+            time: chrono::DateTime::default(),
             cluster: cluster.to_owned(),
             log_index,
             state_hash: String::new(),
@@ -483,7 +393,15 @@ mod tests {
             format: 1,
             version: String::new(),
             members: std::collections::BTreeMap::new(),
-        };
+            content: None,
+            key_id: None,
+            sealed_secret: None,
+        }
+    }
+
+    /// Writes such a manifest.
+    fn store(dir: &std::path::Path, unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
+        let manifest = manifest(unix_ms, cluster, log_index);
         let text = serde_json::to_vec(&manifest).unwrap();
         std::fs::write(dir.join(format!("{}.json", manifest.name)), text).unwrap();
         manifest

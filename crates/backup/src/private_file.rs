@@ -2,15 +2,22 @@
 //!
 //! Invariant: the file gets its name when it is complete and flushed.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use object_store::{MultipartUpload, PutPayload, PutResult, UploadPart};
 use tempfile::NamedTempFile;
 
 const MODE: u32 = 0o600;
+
+/// Small blocks are written so many bytes at a time.
+const BUFFER: usize = 128 << 10;
+
+/// The end of the name of a file that is being written, or whose writer was killed.
+pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// A file that is being written. It is removed if it is dropped before it is complete.
 #[derive(Debug)]
@@ -22,19 +29,39 @@ pub(crate) struct PrivateFile {
 }
 
 impl PrivateFile {
-    pub fn create(dir: &Path, name: &str) -> object_store::Result<PrivateFile> {
+    /// Begins the file at `path` below `root`. Creates the folders in between, but never `root`: its disk may be gone.
+    pub fn create(root: &Path, path: &str) -> io::Result<PrivateFile> {
+        let (folders, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let mut dir = root.to_owned();
+        for folder in folders.split_terminator('/') {
+            match DirBuilder::new().mode(0o700).create(dir.join(folder)) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                made => made.and_then(|()| File::open(&dir)?.sync_all())?,
+            }
+            dir.push(folder);
+        }
         let file = tempfile::Builder::new()
-            .prefix(&format!("{name}#"))
+            .prefix(&format!("{name}."))
+            .suffix(TEMPORARY)
             .permissions(Permissions::from_mode(MODE))
-            .tempfile_in(dir);
+            .tempfile_in(&dir)?;
         Ok(PrivateFile {
-            file: Some(file.map_err(failed)?),
-            dir: dir.to_owned(),
+            file: Some(file),
+            dir,
             name: name.to_owned(),
         })
     }
 
-    fn keep(&mut self) -> io::Result<()> {
+    /// Appends these bytes.
+    pub fn write<'c>(&mut self, chunks: impl IntoIterator<Item = &'c Bytes>) -> io::Result<()> {
+        let file = self.file.as_mut().ok_or_else(closed)?;
+        let mut file = BufWriter::with_capacity(BUFFER, file.as_file_mut());
+        chunks.into_iter().try_for_each(|chunk| file.write_all(chunk))?;
+        file.flush()
+    }
+
+    /// Flushes it, and gives it its name.
+    pub fn keep(&mut self) -> io::Result<()> {
         let file = self.file.take().ok_or_else(closed)?;
         file.as_file().sync_all()?;
         file.persist(self.dir.join(&self.name))?;
@@ -45,9 +72,7 @@ impl PrivateFile {
 #[tonic::async_trait]
 impl MultipartUpload for PrivateFile {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let file = self.file.as_mut().ok_or_else(closed);
-        let written = file.and_then(|file| data.iter().try_for_each(|bytes| file.write_all(bytes)));
-        Box::pin(std::future::ready(written.map_err(failed)))
+        Box::pin(std::future::ready(self.write(&data).map_err(failed)))
     }
 
     async fn complete(&mut self) -> object_store::Result<PutResult> {

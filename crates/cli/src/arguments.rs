@@ -332,12 +332,21 @@ pub(super) enum Command {
     },
     /// Show the address of the leader
     Leader,
-    /// Make, list, verify and delete backups of the MetaServers' state
+    /// Make, verify and prune backups, and get files back from them
     ///
-    /// A backup holds no content of files. `metaserver restore` restores a cluster from one. The settings of S3 are those
+    /// `metaserver restore` and `minfs server --restore` restore a whole cluster from one. The settings of S3 are those
     /// of the AWS CLI: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or the profile
     /// AWS_PROFILE in ~/.aws.
     Backup {
+        /// The file with the key that encrypts the backups: a passphrase, or random bytes
+        #[arg(
+            long,
+            global = true,
+            value_name = "FILE",
+            env = "MINFS_BACKUP_KEY_FILE",
+            hide_env_values = true
+        )]
+        key_file: Option<PathBuf>,
         #[command(subcommand)]
         command: BackupCommand,
     },
@@ -467,6 +476,17 @@ pub struct ServerArguments {
     /// Also mount all files at this directory, which is created if it is missing
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
+    /// First fill the new directory from a backup with content: a place for its newest one, or PLACE/NAME
+    #[arg(long, value_name = "BACKUP")]
+    pub restore: Option<String>,
+    /// The file with the key of that backup
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "MINFS_BACKUP_KEY_FILE",
+        hide_env_values = true
+    )]
+    pub key_file: Option<PathBuf>,
 }
 
 impl ServerArguments {

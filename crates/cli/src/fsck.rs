@@ -51,6 +51,9 @@ pub(super) async fn fsck(
         out.line(verdict.to_string());
         print_files(out, &result);
         content.iter().for_each(|content| content.print(out));
+        if matches!(verdict, Verdict::Missing(_)) {
+            out.line(format!("{}\n", view::IF_BLOCKS_ARE_LOST));
+        }
         print_data_servers(out, &upkeep.data_servers);
         print_upkeep(out, &upkeep);
     }

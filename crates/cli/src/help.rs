@@ -31,7 +31,7 @@ Change
   chmod        change permissions         chown        change the owner
 Go back in time
   log          the history of a path      restore      undo a delete or change
-  snapshot     name a point in time       backup       back up the metadata
+  snapshot     name a point in time       backup       back up, get files back
 Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console

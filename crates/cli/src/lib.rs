@@ -72,6 +72,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
+use minfs_backup::catalog::NewCatalog;
 use minfs_client::files::TransferError;
 use minfs_client::{self as client, Client, Options, Source};
 use serde_json::json;
@@ -227,11 +228,11 @@ fn exit_of(error: &client::Error) -> Exit {
 /// Runs the process: reads the command line and the environment, runs the command, prints the result. `server` runs
 /// `minfs server`: this crate knows no servers.
 pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
-    main_beside(server, Vec::new)
+    main_beside(server, Beside::NOTHING)
 }
 
-/// The same. `others` are the command lines of the other programs, for their completions and man pages.
-pub fn main_beside(server: fn(ServerArguments) -> ExitCode, others: Programs) -> ExitCode {
+/// The same in a program that has the code of the servers.
+pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     if mount::helper::is_called(&words) {
         // A helper prints only errors.
@@ -240,7 +241,7 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, others: Programs) ->
                 Arguments::try_parse_from(&words),
                 &words,
                 Box::new(io::sink()),
-                others,
+                beside,
             )
         };
         return mount::helper::main(words, run).into();
@@ -250,19 +251,36 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, others: Programs) ->
             command: Command::Server(arguments),
             ..
         }) => server(arguments),
-        arguments => execute(arguments, &words, Box::new(io::stdout()), others).into(),
+        arguments => execute(arguments, &words, Box::new(io::stdout()), beside).into(),
     }
 }
 
-/// Makes the command lines of programs.
-pub type Programs = fn() -> Vec<clap::Command>;
+/// What the command needs of the servers' code.
+#[derive(Clone, Copy)]
+pub struct Beside {
+    /// Makes the command lines of the other programs, for their completions and man pages.
+    pub programs: fn() -> Vec<clap::Command>,
+    /// Reads the files in a backup.
+    pub catalog: NewCatalog,
+}
+
+impl Beside {
+    const NOTHING: Beside = Beside {
+        programs: Vec::new,
+        catalog: |_, _| {
+            Err(minfs_backup::Error::Usage(
+                "only the program minfs can look into a backup".to_owned(),
+            ))
+        },
+    };
+}
 
 /// Runs the command line `words`, and returns the exit code.
 fn execute(
     arguments: Result<Arguments, clap::Error>,
     words: &[OsString],
     sink: Box<dyn io::Write + Send>,
-    others: Programs,
+    beside: Beside,
 ) -> u8 {
     let mut out = Output::new(sink);
     out.set_style(Style {
@@ -275,7 +293,7 @@ fn execute(
             connection,
             ..
         }) => mount::main(*mount, connection, words, &mut out),
-        Ok(arguments) => in_runtime(arguments, &mut out, others) as u8,
+        Ok(arguments) => in_runtime(arguments, &mut out, beside) as u8,
         Err(error) => handle_argument_error(&error, &mut out) as u8,
     };
     match out.finish() {
@@ -304,7 +322,7 @@ fn start_log(is_gateway: bool) {
         .init();
 }
 
-fn in_runtime(arguments: Arguments, out: &mut Output, others: Programs) -> Exit {
+fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     let is_gateway = matches!(arguments.command, Command::S3(_) | Command::Console(_));
     start_log(is_gateway);
     let mut threads = match is_gateway {
@@ -326,7 +344,7 @@ fn in_runtime(arguments: Arguments, out: &mut Output, others: Programs) -> Exit 
     // The gateway waits for signals itself, and lets running requests finish.
     let exit = runtime.block_on(async {
         let exit = tokio::select! {
-            done = run_command(arguments, &environment, out, others) => print_failure(done, out),
+            done = run_command(arguments, &environment, out, beside) => print_failure(done, out),
             exit = wait_for_signal(interactive), if !is_gateway => exit,
         };
         minfs_client::files::writes_given_up().await;
@@ -369,7 +387,7 @@ fn handle_argument_error(error: &clap::Error, out: &mut Output) -> Exit {
 pub async fn run(arguments: Arguments, environment: &Environment, out: &mut Output) -> Exit {
     out.set_style(Style::default());
     out.follow(&arguments);
-    let done = run_command(arguments, environment, out, Vec::new).await;
+    let done = run_command(arguments, environment, out, Beside::NOTHING).await;
     print_failure(done, out)
 }
 
@@ -395,7 +413,7 @@ async fn run_command(
     arguments: Arguments,
     environment: &Environment,
     out: &mut Output,
-    others: Programs,
+    beside: Beside,
 ) -> Result<Exit, Failure> {
     let Arguments {
         connection,
@@ -408,10 +426,13 @@ async fn run_command(
         Command::InitCluster(init) => init.run(out),
         Command::Ready(ready) => ready.run(out, connection.timeout).await,
         Command::Profile { command } => profile::run(out, command, &connection, environment),
-        Command::Completions { shell, program } => help::completions(out, shell, &program, others()),
-        Command::ManPages { dir } => help::man_pages(&dir, others()),
+        Command::Completions { shell, program } => {
+            help::completions(out, shell, &program, (beside.programs)())
+        }
+        Command::ManPages { dir } => help::man_pages(&dir, (beside.programs)()),
         command => {
-            let session = Session::open(connection.settings(environment)?, environment).await?;
+            let session =
+                Session::open(connection.settings(environment)?, environment, beside.catalog).await?;
             match command {
                 Command::Shell => shell::run(&session, environment, out).await,
                 command => session.run(command, out).await,
@@ -425,15 +446,21 @@ struct Session {
     settings: Profile,
     source: Source,
     client: Client,
+    catalog: NewCatalog,
 }
 
 impl Session {
-    async fn open(settings: Profile, environment: &Environment) -> Result<Self, Failure> {
+    async fn open(
+        settings: Profile,
+        environment: &Environment,
+        catalog: NewCatalog,
+    ) -> Result<Self, Failure> {
         let (source, client) = settings.connect(environment).await?;
         Ok(Self {
             settings,
             source,
             client,
+            catalog,
         })
     }
 
@@ -443,6 +470,7 @@ impl Session {
             settings: self.settings.clone(),
             source: self.source.clone(),
             client: self.client.with_timeout(timeout),
+            catalog: self.catalog,
         }
     }
 
@@ -533,7 +561,18 @@ impl Session {
             Command::Cluster { verify: true, .. } => verify::verify(client, out).await,
             Command::Cluster { admit, .. } if !admit.is_empty() => cluster::admit(client, out, &admit).await,
             Command::Cluster { .. } => cluster::cluster(client, out).await,
-            Command::Backup { command } => backup::run(client, out, command).await,
+            Command::Backup { key_file, command } => {
+                let catalog = self.catalog;
+                Box::pin(
+                    backup::Backups {
+                        client,
+                        key_file,
+                        catalog,
+                    }
+                    .run(out, command),
+                )
+                .await
+            }
             Command::Node { command } => members::run(client, out, command).await,
             Command::User { command } => users::run(client, out, command).await,
             Command::Token { command } => users::narrow(self.settings.token()?, out, command),

@@ -109,6 +109,16 @@ impl Progress {
     }
 }
 
+impl minfs_backup::Progress for Progress {
+    fn expect(&self, bytes: u64) {
+        self.bar.inc_length(bytes);
+    }
+
+    fn moved(&self, bytes: u64) {
+        self.bar.inc(bytes);
+    }
+}
+
 fn write_time_left(state: &ProgressState, out: &mut dyn Write) {
     let total = state.len().unwrap_or(0);
     if let Some(left) = time_left(state.elapsed(), state.pos(), total) {

@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::admin::change_data_server_request::Change;
-use minfs_proto::admin::read_state_response::Content as StateContent;
 use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
     CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, GetBlockSizesRequest,
-    GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, ReadStateRequest,
-    StateSummary, VerifyStateRequest, VerifyStateResponse,
+    GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, VerifyStateRequest,
+    VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
@@ -24,17 +21,6 @@ use super::retry::{self, OperationKind};
 use super::rpc;
 use super::servers::Server;
 use super::{Error, Result};
-
-/// How long a MetaServer may take for the next piece of its state.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The state of a MetaServer at one moment.
-pub struct StateStream {
-    /// What it is.
-    pub summary: StateSummary,
-    /// Its records, in pieces.
-    pub records: BoxStream<'static, Result<Bytes>>,
-}
 
 impl Client {
     /// The MetaServers and DataServers of the cluster.
@@ -156,7 +142,7 @@ impl Client {
         })
     }
 
-    fn node(&self, addr: &str) -> Result<Server> {
+    pub(super) fn node(&self, addr: &str) -> Result<Server> {
         match self.servers().find(addr) {
             Some(index) => Ok(self.servers().get(index)),
             None => Ok(Server::new(
@@ -165,55 +151,6 @@ impl Client {
                 !self.options().legacy_server,
             )?),
         }
-    }
-
-    /// Reads the whole state for a backup: from a follower, or from the leader if no follower answers.
-    ///
-    /// # Errors
-    /// Those of the last MetaServer that was asked.
-    pub fn read_state(&self) -> BoxFuture<'_, Result<StateStream>> {
-        Box::pin(async move {
-            let GetLeaderResponse { leader, followers } = self.leader().await?;
-            let mut failed = Error::Unavailable("no MetaServer is known".to_owned());
-            for member in followers.iter().chain(&leader) {
-                match self.read_state_of(&host_port(member)).await {
-                    Ok(state) => return Ok(state),
-                    Err(error) => failed = error,
-                }
-            }
-            Err(failed)
-        })
-    }
-
-    async fn read_state_of(&self, addr: &str) -> Result<StateStream> {
-        let mut admin = self.node(addr)?.admin();
-        let mut answer = single_attempt(
-            self.timeout(),
-            admin.read_state(self.request(ReadStateRequest {})),
-        )
-        .await?;
-        let first = single_attempt(self.timeout(), async {
-            answer.message().await.map(Response::new)
-        })
-        .await?;
-        let Some(StateContent::Summary(summary)) = first.and_then(|first| first.content) else {
-            return Err(missing_content("ReadState"));
-        };
-        let records = stream::try_unfold(answer, |mut answer| async move {
-            let next = async { answer.message().await.map(Response::new) };
-            match single_attempt(PIECE_TIMEOUT, next)
-                .await?
-                .map(|next| next.content)
-            {
-                None => Ok(None),
-                Some(Some(StateContent::Records(piece))) => Ok(Some((piece, answer))),
-                Some(_) => Err(missing_content("ReadState")),
-            }
-        });
-        Ok(StateStream {
-            summary,
-            records: records.boxed(),
-        })
     }
 
     /// Checks the replicas of files. Returns one page; the leader answers.
@@ -332,7 +269,7 @@ pub fn host_port(server: &MetaServerMsg) -> String {
 }
 
 /// One attempt at one server, without a retry at another server.
-async fn single_attempt<A>(
+pub(super) async fn single_attempt<A>(
     limit: Duration,
     asked: impl Future<Output = std::result::Result<Response<A>, Status>>,
 ) -> Result<A> {

@@ -63,6 +63,7 @@
 //! - `watch`: the changes below a directory, as they happen
 //! - [`names`]: local names that are not UTF-8
 //! - `cluster`: operations on the servers
+//! - `backups`: the whole state, and blocks by their numbers
 //! - [`view`]: the servers, their health and what `fsck` advises, as plain data
 //! - `users`: users, their rights and keys
 //! - [`keys`]: finds the user of an access key, for programs that act for users
@@ -74,6 +75,7 @@
 //! - `hangs`: tells a DataServer that hangs from a slow one
 //! - `legacy_server`: reads from the first MinFS server (Go)
 
+mod backups;
 mod changes;
 mod client;
 mod cluster;
@@ -118,9 +120,10 @@ pub use minfs_proto::v1::{
 /// Proves who the user is, see [`Options::token`].
 pub use minfs_security::{Token, TokenLimit};
 
+pub use self::backups::{StatePieces, StateStream};
 pub use self::changes::MAX_OPERATIONS;
 pub use self::client::{Client, Options};
-pub use self::cluster::{StateStream, host_port};
+pub use self::cluster::host_port;
 pub use self::endpoints::Source;
 pub use self::error::Error;
 pub use self::moment::Moment;

@@ -52,4 +52,7 @@ calls! {
     Read admin.list_users(admin::ListUsersRequest) -> admin::ListUsersResponse;
     Write admin.add_key(admin::AddKeyRequest) -> admin::AddKeyResponse;
     Read admin.get_key(admin::GetKeyRequest) -> admin::GetKeyResponse;
+    Read admin.locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse;
+    Read admin.place_lost_blocks(admin::PlaceLostBlocksRequest) -> admin::PlaceLostBlocksResponse;
+    Read admin.list_backups(admin::ListBackupsRequest) -> admin::ListBackupsResponse;
 }

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, Result};
 use crate::pages::{
-    assets, axis, cluster, content, edit, file, folder, login, restore, servers, share, storage, upload,
-    users,
+    assets, axis, backups, cluster, content, edit, file, folder, login, restore, servers, share, storage,
+    upload, users,
 };
 use crate::response::{self, Response, redirect};
 use crate::visit::{Request, Visit};
@@ -112,6 +112,7 @@ async fn read(visit: &Visit) -> Result<Response> {
         "keys" => users::keys(visit).await,
         "quotas" => storage::quotas(visit).await,
         "snapshots" => storage::snapshots(visit).await,
+        "backups" => backups::backups(visit).await,
         _ => Err(no_such_page()),
     }
 }

@@ -271,6 +271,18 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn locate_blocks(&self, _: Request<LocateBlocksRequest>) -> Answer<LocateBlocksResponse> {
+        unsupported()
+    }
+
+    async fn place_lost_blocks(&self, _: Request<PlaceLostBlocksRequest>) -> Answer<PlaceLostBlocksResponse> {
+        unsupported()
+    }
+
+    async fn list_backups(&self, _: Request<ListBackupsRequest>) -> Answer<ListBackupsResponse> {
+        unsupported()
+    }
+
     async fn check_files(&self, _: Request<CheckFilesRequest>) -> Answer<CheckFilesResponse> {
         unsupported()
     }

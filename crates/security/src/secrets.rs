@@ -2,7 +2,7 @@
 //!
 //! MetaServers need the secrets of users themselves: to verify tokens, and for the signatures of S3. The state, its backups
 //! and its snapshots have them encrypted with a key that is in none of these: it comes from the file `secrets.key` in
-//! `security.dir`, which is the same on all MetaServers.
+//! `security.dir`, which is the same on all MetaServers. Only a backup that is encrypted with `backup.key_file` has that file.
 
 use std::fs;
 use std::io;
@@ -45,7 +45,7 @@ pub enum SecretsError {
 }
 
 /// Encrypts and decrypts secrets with AES-256-GCM.
-pub struct Secrets(LessSafeKey);
+pub struct Secrets(LessSafeKey, Vec<u8>);
 
 impl std::fmt::Debug for Secrets {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -72,11 +72,24 @@ impl Secrets {
             let found = key.len();
             return Err(SecretsError::Length { path, found });
         }
+        Secrets::new(key).map(Some)
+    }
+
+    /// The same with the content of the file.
+    ///
+    /// # Errors
+    /// It is no key.
+    pub fn new(file: Vec<u8>) -> Result<Secrets, SecretsError> {
         // Tickets are signed with the same secret. So this has a key of its own.
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &key);
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &file);
         let key = hmac::sign(&secret, b"keys of users");
         let key = UnboundKey::new(&AES_256_GCM, key.as_ref()).map_err(|_| SecretsError::OtherKey)?;
-        Ok(Some(Secrets(LessSafeKey::new(key))))
+        Ok(Secrets(LessSafeKey::new(key), file))
+    }
+
+    /// The content of the file, for an encrypted backup.
+    pub fn file(&self) -> &[u8] {
+        &self.1
     }
 
     /// Encrypts a secret. It can be decrypted only for the same `owner`.

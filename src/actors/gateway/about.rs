@@ -80,4 +80,7 @@ about! {
     admin::AddKeyRequest: it => it.user.clone();
     admin::GetKeyRequest: it => it.id.clone();
     admin::GetBlockSizesRequest: _it => String::new();
+    admin::LocateBlocksRequest: _it => String::new();
+    admin::PlaceLostBlocksRequest: _it => String::new();
+    admin::ListBackupsRequest: _it => String::new();
 }

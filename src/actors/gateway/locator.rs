@@ -125,6 +125,13 @@ impl<'v, 'e> Locator<'v, 'e> {
         locator
     }
 
+    /// The allocation of the next located blocks has `size` bytes.
+    pub(super) fn set_allocated(&mut self, size: u64) {
+        if let Some((allocated, _)) = self.tickets.as_mut().and_then(|tickets| tickets.write.as_mut()) {
+            *allocated = size;
+        }
+    }
+
     /// For a call that came over the port for old clients: gives the addresses of these ports, and no tickets. `old_port` is
     /// what [`old_port`](super::old_clients::old_port) returns.
     pub(super) fn for_old_port(self, old_port: Option<&'v [String]>) -> Self {
@@ -176,7 +183,8 @@ impl<'v, 'e> Locator<'v, 'e> {
             .map_or(&[][..], |tickets| tickets.office.old_data_servers());
         let (mut locations, mut old_locations) = (Vec::with_capacity(replicas.len()), Vec::new());
         for replica in &replicas {
-            if let Some(server) = self.server(*replica)? {
+            // A DataServer that was lost with its site has no address.
+            if let Some(server) = self.server(*replica)?.filter(|server| !server.addr.is_empty()) {
                 locations.push(server.addr.clone());
                 if old.contains(&server.id) {
                     old_locations.push(server.addr.clone());

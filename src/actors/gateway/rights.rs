@@ -69,9 +69,12 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::ChangeUser | Rpc::AddKey => Rule::Change,
         Rpc::GetKey => Rule::Gateway,
         Rpc::GetNodeStatus | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
-        Rpc::CheckFiles | Rpc::GetUpkeep | Rpc::CheckStop => Rule::Inspect,
+        Rpc::CheckFiles | Rpc::GetUpkeep | Rpc::CheckStop | Rpc::LocateBlocks | Rpc::ListBackups => {
+            Rule::Inspect
+        }
         Rpc::VerifyState
         | Rpc::ReadState
+        | Rpc::PlaceLostBlocks
         | Rpc::AllowMassDelete
         | Rpc::AdmitDataServer
         | Rpc::ChangeMembers

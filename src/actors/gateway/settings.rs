@@ -41,6 +41,8 @@ pub struct GatewaySettings {
     pub min_write_replicas: u32,
     /// `backup.to`: where this node makes backups.
     pub backup_to: Option<String>,
+    /// `backup.key_file`.
+    pub backup_key_file: Option<std::path::PathBuf>,
     /// The largest file, in bytes.
     pub max_file_size: u64,
     /// The size of new blocks, in bytes.

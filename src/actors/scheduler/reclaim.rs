@@ -124,13 +124,17 @@ impl SchedulerActor {
         }
     }
 
-    /// Deletes the snapshot of a backup that is older than `history.keep`. The next one follows a moment later.
+    /// Deletes the snapshot of a backup that is older than `history.keep`, or whose copy has stopped. The next one follows a moment later.
     fn release_old_backup(&mut self, ctx: &mut Context<Self>) {
         let old = self.state.read(|view| {
             let until = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
-            let snapshots = view.snapshots()?.into_iter();
-            let mut old = snapshots.filter(|snapshot| snapshot.at <= until);
-            Ok(old.find(|snapshot| minfs_backup::time_of(&snapshot.name).is_some()))
+            let mut snapshots = view.snapshots()?.into_iter();
+            Ok(
+                snapshots.find(|snapshot| match minfs_backup::Hold::parse(&snapshot.name) {
+                    Some(hold) => hold.has_lapsed(crate::actors::unix_ms()),
+                    None => snapshot.at <= until && minfs_backup::time_of(&snapshot.name).is_some(),
+                }),
+            )
         });
         let name = match old {
             Ok(Some(old)) if !self.reclaiming.releasing_backup => old.name,
@@ -144,7 +148,7 @@ impl SchedulerActor {
         ctx.spawn(deleted.into_actor(self).map(move |deleted, actor, _| {
             actor.reclaiming.releasing_backup = false;
             match deleted {
-                Ok(_) => log::info!("{name} is older than history.keep: its blocks are not kept any more"),
+                Ok(_) => log::info!("the snapshot {name} has expired: its blocks are not kept any more"),
                 Err(error) => log::debug!("{name} is not released: {error}"),
             }
         }));

@@ -2,7 +2,7 @@
 
 use minfs_proto::ids::{BlockId, ServerId};
 
-use crate::domain::state::{ServerMode, ServerStatus, SessionId, Stamp};
+use crate::domain::state::{BlockRun, ServerMode, ServerStatus, SessionId, Stamp};
 use crate::domain::tables::ExpiryKey;
 
 /// A change that keeps the cluster in order.
@@ -55,6 +55,11 @@ pub enum UpkeepOp {
         block: BlockId,
         /// The DataServer that has the new replica.
         to: ServerId,
+    },
+    /// Gives blocks that have lost all their replicas other DataServers, so that a backup can bring them back.
+    PlaceBlocks {
+        /// The blocks, and the rule that places them. Each is a written run, or a part of one.
+        runs: Vec<BlockRun>,
     },
     /// Registers a DataServer, or its new address. It is healthy from then on.
     RegisterDataServer {
@@ -165,6 +170,7 @@ impl UpkeepOp {
             | UpkeepOp::AbandonWrites { runs }
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
             UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
+            UpkeepOp::PlaceBlocks { runs } => runs.iter().map(|run| 32 + 5 * run.servers.len()).sum(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {

@@ -41,6 +41,7 @@ mod histories;
 mod inodes;
 mod limits;
 mod links;
+mod lost_blocks;
 mod model;
 mod objects;
 mod past;

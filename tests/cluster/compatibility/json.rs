@@ -204,6 +204,15 @@ async fn documents() -> Documents {
     script.run("backup verify $", &backup);
     script.run("backup delete $", &backup);
     for name in [
+        "backup create --with-content $",
+        "backup verify --read-data $",
+        "backup extract $ /d extracted",
+        "backup repair $",
+        "backup prune --keep-last 1 $",
+    ] {
+        script.run(name, &place);
+    }
+    for name in [
         "node safe-to-stop $",
         "node maintenance --for 1m $",
         "node maintenance --end $",

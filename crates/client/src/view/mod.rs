@@ -26,7 +26,9 @@ use serde::{Serialize, Serializer};
 
 pub use self::advice::Advice;
 pub use self::data_servers::{DataServer, DataServerState};
-pub use self::fsck::{CheckPages, FileCheck, FileHealth, FileReport, Verdict, check_files};
+pub use self::fsck::{
+    CheckPages, FileCheck, FileHealth, FileReport, IF_BLOCKS_ARE_LOST, Verdict, check_files,
+};
 pub use self::meta_servers::{Member, MemberState, MetaServer, NODE_TIMEOUT, Statuses};
 pub use self::stop::{FailureDomain, ServerGroup, StopRisk, check_stop};
 use crate::{Client, Error, Result};

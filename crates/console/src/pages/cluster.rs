@@ -146,7 +146,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
     if backup.as_ref().is_some_and(|backup| backup.has_failed) {
         findings.push((
             Level::Warning,
-            "The last backup has failed. The log of the leader says why.".to_owned(),
+            "The last backup has failed, or lacks files. The log of the leader says why.".to_owned(),
         ));
     }
     for (name, _) in certificates
@@ -246,7 +246,10 @@ fn findings(
         )),
         Some(Verdict::Missing(_)) => found.push((
             Level::Bad,
-            "Start the DataServers that are down. `minfs fsck` names each block.".to_owned(),
+            format!(
+                "Start the DataServers that are down. `minfs fsck` names each block. {}",
+                view::IF_BLOCKS_ARE_LOST
+            ),
         )),
         _ => (),
     }

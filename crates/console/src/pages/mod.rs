@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod assets;
 pub(crate) mod axis;
+pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod edit;

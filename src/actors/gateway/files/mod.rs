@@ -27,6 +27,7 @@ mod sessions;
 mod watch;
 
 pub(super) use operations::OPERATIONS;
+pub(super) use reads::block;
 
 /// The service.
 #[derive(Clone)]

@@ -63,7 +63,7 @@ pub(super) async fn stat(
 }
 
 /// The same block for clients of this service. `size` is in bytes.
-pub(super) fn block(located: BlockLocations, size: u64) -> v1::Block {
+pub(in crate::actors::gateway) fn block(located: BlockLocations, size: u64) -> v1::Block {
     v1::Block {
         id: located.block_id,
         locations: located.locations,

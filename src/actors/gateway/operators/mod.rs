@@ -27,10 +27,12 @@ use crate::actors::raft_node::messages::{MemberStatus, Role};
 use crate::domain::command::Refusal;
 use crate::domain::tables::ReadTables;
 
+mod backups;
 mod block_sizes;
 mod check_files;
 mod check_stop;
 mod data_servers;
+mod lost_blocks;
 mod read_state;
 mod upkeep;
 mod users;
@@ -72,9 +74,38 @@ impl AdminService for OperatorService {
         &self,
         request: Request<ReadStateRequest>,
     ) -> Result<Response<Self::ReadStateStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, read_state::read_state(&self.0, &call, message).await)
+    }
+
+    async fn locate_blocks(
+        &self,
+        request: Request<admin::LocateBlocksRequest>,
+    ) -> Result<Response<admin::LocateBlocksResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, backups::locate_blocks(&self.0, &call, message).await)
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<admin::ListBackupsRequest>,
+    ) -> Result<Response<admin::ListBackupsResponse>, Status> {
         let (call, _) = self.0.accept(request);
         self.0
-            .respond(&call, read_state::read_state(&self.0, &call).await)
+            .respond(&call, Ok(backups::list_backups(&self.0, &call).await))
+    }
+
+    async fn place_lost_blocks(
+        &self,
+        request: Request<admin::PlaceLostBlocksRequest>,
+    ) -> Result<Response<admin::PlaceLostBlocksResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0.respond(
+            &call,
+            lost_blocks::place_lost_blocks(&self.0, &call, message).await,
+        )
     }
 
     async fn change_user(

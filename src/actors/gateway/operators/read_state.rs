@@ -8,9 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use minfs_backup::records::write_record;
+use minfs_backup::{Hold, Key};
 use minfs_proto::admin::read_state_response::Content;
-use minfs_proto::admin::{ReadStateResponse, StateSummary};
+use minfs_proto::admin::{ReadStateRequest, ReadStateResponse, StateSummary, StoredBlocks};
 use minfs_proto::ids::InodeId;
+use minfs_security::Secrets;
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::codegen::BoxStream;
@@ -21,10 +23,10 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::NodeStatus;
 use crate::actors::unix_ms;
 use crate::background;
-use crate::domain::command::{ClientOp, Outcome};
-use crate::domain::state::Stamp;
+use crate::domain::command::{ClientOp, Outcome, Refusal};
+use crate::domain::state::{Stamp, UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
-use crate::storage::tables::StateView;
+use crate::storage::tables::{DeliveredContents, StateView, stored_run};
 use crate::storage::{Progress, StorageError};
 
 /// Bytes of records in one message.
@@ -33,12 +35,26 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Messages that wait for the connection.
 const PIECES: usize = 4;
 
+/// The longest [`ReadStateRequest::copier`].
+const MAX_COPIER: usize = 40;
+
+type Pieces = mpsc::Sender<Result<ReadStateResponse, Status>>;
+
 /// Names this moment, and sends the state as it was then.
 pub(super) async fn read_state(
     backend: &Arc<Backend>,
     call: &Call,
+    ReadStateRequest { copier, key_id }: ReadStateRequest,
 ) -> Result<BoxStream<ReadStateResponse>, Failure> {
-    let name = minfs_backup::name_at(unix_ms());
+    if copier.len() > MAX_COPIER || !copier.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') {
+        let why = format!("the copier must have at most {MAX_COPIER} letters, digits and points");
+        return Err(Refusal::invalid_argument(why).into());
+    }
+    let (backup, with_content) = (minfs_backup::name_at(unix_ms()), !copier.is_empty());
+    let name = match with_content {
+        true => Hold::new(backup.clone(), copier).to_string(),
+        false => backup.clone(),
+    };
     let neighbours = &backend.neighbours;
     let copied = neighbours.store.copy_at_snapshot(call, name.clone()).await?;
     let create = ClientOp::CreateSnapshot {
@@ -57,25 +73,37 @@ pub(super) async fn read_state(
             "the leader cannot name a moment for a backup: upgrade it",
         ));
     }
-    let summary = summary(status, &view, name, at)?;
+    let mut summary = summary(status, &view, name, at)?;
+    summary.replication = backend.settings.replication;
     log::info!(
-        "reading the state at log entry {} for {}",
-        summary.log_index,
-        summary.snapshot
+        "reading the state at log entry {} for {backup}",
+        summary.log_index
     );
     let (send, pieces) = mpsc::channel(PIECES);
-    tokio::spawn(background::run("backup", move || send_records(&view, &send)));
+    let secret = backend
+        .settings
+        .security
+        .secrets
+        .clone()
+        .filter(|_| !key_id.is_empty());
+    let secret = secret.zip(backend.settings.backup_key_file.clone());
+    tokio::spawn(background::run("backup", move || {
+        if let Some((secrets, key_file)) = secret {
+            let sealed = Key::read(&key_file)
+                .and_then(|key| key.seal_secret(&summary.cluster_id, &key_id, secrets.file()));
+            let sealed = sealed.inspect_err(|error| log::warn!("{backup} lacks {}: {error}", Secrets::FILE));
+            summary.sealed_secret = sealed.unwrap_or_default();
+        }
+        if let Err(error) = send_state(&view, summary, with_content, &send) {
+            log::error!("the state cannot be read for a backup: {error}");
+            let _ = send.blocking_send(Err(Status::unavailable(error.to_string())));
+        }
+    }));
     let pieces = stream::unfold(pieces, |mut pieces| async move {
         let piece = pieces.recv().await?;
         Some((piece, pieces))
     });
-    let first = stream::iter([Ok(message(Content::Summary(summary)))]);
-    Ok(first.chain(pieces).take_until(backend.stopped()).boxed())
-}
-
-fn message(content: Content) -> ReadStateResponse {
-    let content = Some(content);
-    ReadStateResponse { content }
+    Ok(pieces.take_until(backend.stopped()).boxed())
 }
 
 fn summary(
@@ -99,29 +127,65 @@ fn summary(
         format,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         members: status.raft.members.into_iter().map(super::member).collect(),
+        ..StateSummary::default()
     })
 }
 
-/// Sends all records. Waits while the client does not read, and ends when it has gone.
-fn send_records(view: &StateView<'_>, client: &mpsc::Sender<Result<ReadStateResponse, Status>>) {
-    let mut piece = Vec::with_capacity(PIECE_BYTES);
-    let send = |piece: &mut Vec<u8>| {
-        let records = Bytes::from(std::mem::replace(piece, Vec::with_capacity(PIECE_BYTES)));
+/// Sends the summary and all records. Waits while the client does not read, and ends when it has gone.
+fn send_state(
+    view: &StateView<'_>,
+    mut summary: StateSummary,
+    with_content: bool,
+    client: &Pieces,
+) -> Result<(), StorageError> {
+    // A backup with content has them in its bundles. Here they would add up to 64 MiB to each backup.
+    let left_out = if with_content {
+        view.delivered_contents()?
+    } else {
+        DeliveredContents::default()
+    };
+    summary.hash = left_out
+        .removed_from(view.state_hash()?.unwrap_or_default())
+        .to_bytes()
+        .to_vec();
+    let send = |content, blocks| {
+        let content = Some(content);
         client
-            .blocking_send(Ok(message(Content::Records(records))))
+            .blocking_send(Ok(ReadStateResponse { content, blocks }))
             .is_ok()
     };
-    let read = view.for_each_record(|table, key, value| {
-        write_record(&mut piece, (table, key, value));
-        piece.len() < PIECE_BYTES || send(&mut piece)
-    });
-    match read {
-        Ok(()) => drop(send(&mut piece)),
-        Err(error) => fail(&error, client),
+    if !send(Content::Summary(summary), Vec::new()) {
+        return Ok(());
     }
+    let (mut piece, mut blocks) = (Vec::with_capacity(PIECE_BYTES), Vec::new());
+    view.for_each_record(|record| {
+        if left_out.contains(record) {
+            return Ok(true);
+        }
+        write_record(&mut piece, record);
+        if with_content && let Some(used) = stored_run(record)? {
+            blocks.extend(stored_blocks(&used, left_out.crc32c(used.run.first)));
+        }
+        if piece.len() < PIECE_BYTES {
+            return Ok(true);
+        }
+        let records = Bytes::from(std::mem::replace(&mut piece, Vec::with_capacity(PIECE_BYTES)));
+        Ok(send(Content::Records(records), std::mem::take(&mut blocks)))
+    })?;
+    send(Content::Records(piece.into()), blocks);
+    Ok(())
 }
 
-fn fail(error: &StorageError, client: &mpsc::Sender<Result<ReadStateResponse, Status>>) {
-    log::error!("the state cannot be read for a backup: {error}");
-    let _ = client.blocking_send(Err(Status::unavailable(error.to_string())));
+fn stored_blocks(used: &UsedRun, crc32c: Option<u32>) -> Option<StoredBlocks> {
+    let WriteState::Written { at_ms, size, .. } = used.write else {
+        return None;
+    };
+    Some(StoredBlocks {
+        first: used.run.first.0,
+        count: used.run.count,
+        written_ms: at_ms,
+        block_size: used.run.block_size,
+        size,
+        crc32c,
+    })
 }

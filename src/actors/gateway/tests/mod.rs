@@ -486,6 +486,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         replication: 3,
         min_write_replicas: 2,
         backup_to: None,
+        backup_key_file: None,
         max_file_size: LARGEST,
         block_size: BLOCK,
         member_since_ms: 0,

@@ -260,6 +260,13 @@ impl Secured {
             Rpc::GetBlockSizes => {
                 ask!(admin.get_block_sizes(minfs_proto::admin::GetBlockSizesRequest::default()))
             }
+            Rpc::LocateBlocks => {
+                ask!(admin.locate_blocks(minfs_proto::admin::LocateBlocksRequest::default()))
+            }
+            Rpc::PlaceLostBlocks => {
+                ask!(admin.place_lost_blocks(minfs_proto::admin::PlaceLostBlocksRequest::default()))
+            }
+            Rpc::ListBackups => ask!(admin.list_backups(minfs_proto::admin::ListBackupsRequest {})),
             Rpc::CheckFiles => ask!(admin.check_files(CheckFilesRequest {
                 path,
                 ..Default::default()

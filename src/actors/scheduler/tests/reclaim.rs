@@ -270,6 +270,30 @@ async fn the_snapshot_of_an_old_backup_is_deleted_and_no_other() {
 }
 
 #[actix::test]
+async fn the_snapshot_of_a_copy_outlasts_the_past_and_goes_when_nobody_renews_it() {
+    let mut harness = Harness::leading(keeping(LONG), 0).await;
+    let hold = |ms| minfs_backup::Hold::new(minfs_backup::name_at(ms), "a".to_owned()).to_string();
+    for name in [hold(crate::actors::unix_ms()), hold(1_000)] {
+        let at = Stamp::PRESENT;
+        harness
+            .state
+            .apply(ClientOp::CreateSnapshot { name, at }.into())
+            .unwrap();
+    }
+    for ms in [0, LONG.as_millis() as u64] {
+        harness
+            .state
+            .apply(UpkeepOp::AddServedTime { ms }.into())
+            .unwrap();
+    }
+    harness.actor.send(ReclaimDue).await.unwrap();
+    assert_eq!(
+        harness.proposed().await,
+        [ClientOp::DeleteSnapshot { name: hold(1_000) }.into()]
+    );
+}
+
+#[actix::test]
 async fn the_time_served_is_recorded_when_that_is_due() {
     // A tenth of it passes between two records.
     let keep = Duration::from_millis(50);

@@ -49,7 +49,10 @@ impl Model {
                 let writes = found.count() as u32;
                 Ok(Outcome::WritesAbandoned { writes })
             }
-            UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. } => {
+            UpkeepOp::ReviewWrites { .. }
+            | UpkeepOp::ExpireEarly { .. }
+            | UpkeepOp::ResealKey { .. }
+            | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")
             }
             // The tables are checked after every command.

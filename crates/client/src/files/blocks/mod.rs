@@ -13,6 +13,8 @@ mod write;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
@@ -20,7 +22,7 @@ pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
 pub(super) use self::write::Payload;
-use super::{Files, TransferError};
+use super::{Files, TransferError, pace};
 
 /// A range of any block that is being read. [`StoredRead`] explains the methods.
 pub(super) enum BlockRead {
@@ -29,6 +31,26 @@ pub(super) enum BlockRead {
 }
 
 impl Files {
+    /// Reads a whole stored block whose place is known. Returns its chunks and its CRC-32C. The caller limits the memory.
+    ///
+    /// # Errors
+    /// [`TransferError::DataServers`]: no replica can be read.
+    pub fn load(
+        self: Arc<Self>,
+        block: Block,
+    ) -> BoxFuture<'static, Result<(Vec<Bytes>, u32), TransferError>> {
+        Box::pin(async move {
+            let size = block.size;
+            pace::wait(self.pace.as_deref(), size).await;
+            let data = StoredRead::new(self, block, 0..size)
+                .within_memory()
+                .rest()
+                .await?
+                .data;
+            Ok((data.chunks, data.crc32c))
+        })
+    }
+
     /// Whether the bytes of `block` are its extents and zeros. The numbers of the first server mean nothing, and its lost blocks
     /// are no holes.
     pub(super) fn has_extents(&self, block: &Block) -> bool {

@@ -1,0 +1,389 @@
+//! Encrypts the objects of a backup with the operator's key.
+//!
+//! The format is Tink's AES-GCM-HKDF Streaming with the parameters `AES256_GCM_HKDF_1MB`, so other libraries can decrypt it. `ring`
+//! has the primitives. Each message has a key of its own, and is bound to its name.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::{Bytes, BytesMut};
+use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::text_file;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use ring::{hkdf, hmac, pbkdf2};
+
+use crate::{Error, Result};
+
+/// What OWASP recommends for PBKDF2 with HMAC-SHA256.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+
+/// A longer file is no key.
+const MAX_KEY_BYTES: u64 = 64 << 10;
+
+/// The bytes of an encrypted segment. The first one includes the header.
+const SEGMENT: usize = 1 << 20;
+const TAG: usize = 16;
+
+/// A header has its own length, a salt, and the beginning of the nonces.
+const SALT: usize = 32;
+const HEADER: usize = 1 + SALT + 7;
+
+/// The name of the message with the cluster's secret.
+const SECRET: &str = "secrets.key";
+
+/// How a message says that decryption failed.
+pub(crate) const NOT_AUTHENTIC: &str = "was changed or cut off, so it cannot be decrypted";
+
+/// The operator's key: a passphrase or random bytes. Clones share what was derived from it.
+#[derive(Clone)]
+pub struct Key {
+    file: PathBuf,
+    passphrase: Arc<[u8]>,
+    /// For the last cluster.
+    derived: Arc<Mutex<Option<(String, Cipher)>>>,
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.file.display().fmt(f)
+    }
+}
+
+impl Key {
+    /// Reads a file. Of a text, the encoding and the line ends at its end do not count.
+    ///
+    /// # Errors
+    /// [`Error::Place`]: it cannot be read. [`Error::Usage`]: it is empty or too long.
+    pub fn read(file: &Path) -> Result<Key> {
+        let mut bytes = Vec::new();
+        let read = File::open(file).and_then(|file| file.take(MAX_KEY_BYTES + 1).read_to_end(&mut bytes));
+        let is_too_long = read.map_err(|error| Error::local(file, error))? as u64 > MAX_KEY_BYTES;
+        if let Some(text) = text_file::decode(&bytes)
+            .ok()
+            .filter(|text| !text.contains('\u{fffd}'))
+        {
+            bytes = text.trim_end_matches('\n').into();
+        }
+        if bytes.is_empty() || is_too_long {
+            return Err(Error::Usage(format!(
+                "{}: a key must have 1 byte to 64 KiB",
+                file.display()
+            )));
+        }
+        Ok(Key {
+            file: file.to_owned(),
+            passphrase: bytes.into(),
+            derived: Arc::default(),
+        })
+    }
+
+    /// The id of a cluster is random, so it is the salt. The first call takes about 0.1 s.
+    pub(crate) fn cipher(&self, cluster: &str) -> Cipher {
+        let salt = without_epoch(cluster);
+        let mut derived = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
+        derived.take_if(|(known, _)| known != salt);
+        let derive = || {
+            let mut key = [0; 32];
+            pbkdf2::derive(
+                pbkdf2::PBKDF2_HMAC_SHA256,
+                ITERATIONS,
+                salt.as_bytes(),
+                &self.passphrase,
+                &mut key,
+            );
+            (salt.to_owned(), Cipher(Some(key)))
+        };
+        derived.get_or_insert_with(derive).1.clone()
+    }
+
+    /// Encrypts the content of `secrets.key` for a backup of `cluster` whose key has this id.
+    ///
+    /// # Errors
+    /// [`Error::Key`]: this is another key.
+    pub fn seal_secret(&self, cluster: &str, key_id: &str, secret: &[u8]) -> Result<Vec<u8>> {
+        let cipher = self.cipher(cluster);
+        match cipher.id().as_deref() == Some(key_id) {
+            true => Ok(cipher.seal(SECRET, vec![Bytes::copy_from_slice(secret)]).concat()),
+            false => Err(Error::Key(format!("it is not encrypted with the key in {self}"))),
+        }
+    }
+}
+
+/// Encrypts and decrypts for one cluster. The default has no key, and leaves all bytes as they are.
+#[derive(Clone, Default)]
+pub(crate) struct Cipher(Option<[u8; 32]>);
+
+impl Cipher {
+    /// Names the key, and tells nothing about it.
+    pub fn id(&self) -> Option<String> {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0?), b"key id");
+        Some(
+            tag.as_ref()[..8]
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+        )
+    }
+
+    /// The length of an encrypted message of `length` bytes.
+    pub fn sealed_length(&self, length: usize) -> usize {
+        match self.0 {
+            Some(_) => HEADER + length + (HEADER + length).div_ceil(SEGMENT - TAG) * TAG,
+            None => length,
+        }
+    }
+
+    /// Begins to encrypt the message with this name.
+    pub fn sealer(&self, name: &str) -> Sealer {
+        Sealer(self.0.map(|key| {
+            let mut header: [u8; HEADER] = std::array::from_fn(|_| rand::random());
+            header[0] = HEADER as u8;
+            (Segments::new(&key, name, &header), header.to_vec())
+        }))
+    }
+
+    /// Begins to decrypt it.
+    pub fn opener(&self, name: &str) -> Opener {
+        Opener {
+            cipher: self.clone(),
+            name: name.to_owned(),
+            segments: None,
+            waiting: BytesMut::new(),
+        }
+    }
+
+    /// Encrypts a whole message.
+    pub fn seal(&self, name: &str, chunks: Vec<Bytes>) -> Vec<Bytes> {
+        let mut sealer = self.sealer(name);
+        let mut sealed: Vec<_> = chunks.into_iter().flat_map(|chunk| sealer.push(chunk)).collect();
+        sealed.extend(sealer.finish());
+        sealed
+    }
+
+    /// Decrypts a whole message. `None`: it is not authentic.
+    pub fn open(&self, name: &str, sealed: Bytes) -> Option<Bytes> {
+        let mut opener = self.opener(name);
+        let mut chunks = opener.push(sealed)?;
+        chunks.extend(opener.finish()?);
+        Some(match <[_; 1]>::try_from(chunks) {
+            Ok([whole]) => whole,
+            Err(chunks) => chunks.concat().into(),
+        })
+    }
+
+    /// Decrypts what [`Key::seal_secret`] made, from Base64.
+    pub fn open_secret(&self, sealed: &str) -> Option<Vec<u8>> {
+        Some(
+            self.open(SECRET, BASE64_STANDARD.decode(sealed).ok()?.into())?
+                .into(),
+        )
+    }
+}
+
+/// The key and the nonces of one message.
+struct Segments {
+    key: LessSafeKey,
+    nonce: [u8; 12],
+    done: u32,
+}
+
+impl Segments {
+    fn new(key: &[u8], name: &str, header: &[u8; HEADER]) -> Segments {
+        let (salt, prefix) = header[1..].split_at(SALT);
+        let (extracted, info) = (
+            hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key),
+            [name.as_bytes()],
+        );
+        let key = extracted
+            .expand(&info, &AES_256_GCM)
+            .expect("HKDF gives 32 bytes");
+        let mut nonce = [0; 12];
+        nonce[..prefix.len()].copy_from_slice(prefix);
+        Segments {
+            key: LessSafeKey::new(key.into()),
+            nonce,
+            done: 0,
+        }
+    }
+
+    /// Where the next segment begins in its mebibyte.
+    fn start(&self) -> usize {
+        if self.done == 0 { HEADER } else { 0 }
+    }
+
+    fn next_nonce(&mut self, is_last: bool) -> Nonce {
+        self.nonce[7..11].copy_from_slice(&self.done.to_be_bytes());
+        self.nonce[11] = is_last.into();
+        self.done += 1;
+        Nonce::assume_unique_for_key(self.nonce)
+    }
+
+    fn seal(&mut self, mut segment: Vec<u8>, is_last: bool) -> Bytes {
+        let (start, nonce) = (self.start(), self.next_nonce(is_last));
+        let tag = self
+            .key
+            .seal_in_place_separate_tag(nonce, Aad::empty(), &mut segment[start..]);
+        segment.extend_from_slice(tag.expect("AES-GCM takes a mebibyte").as_ref());
+        segment.into()
+    }
+
+    fn open(&mut self, mut segment: BytesMut, is_last: bool) -> Option<Bytes> {
+        let (start, nonce) = (self.start(), self.next_nonce(is_last));
+        let length = self
+            .key
+            .open_in_place(nonce, Aad::empty(), segment.get_mut(start..)?)
+            .ok()?
+            .len();
+        Some(segment.freeze().slice(start..start + length))
+    }
+}
+
+/// Encrypts a message in pieces. It has the segment that is not full yet.
+pub(crate) struct Sealer(Option<(Segments, Vec<u8>)>);
+
+impl Sealer {
+    /// Takes the next bytes. Returns what is encrypted now.
+    pub fn push(&mut self, mut piece: Bytes) -> Vec<Bytes> {
+        let Some((segments, waiting)) = &mut self.0 else {
+            return vec![piece];
+        };
+        let mut sealed = Vec::new();
+        while !piece.is_empty() {
+            // Only now it is known that a full segment is not the last one.
+            if waiting.len() == SEGMENT - TAG {
+                sealed.push(segments.seal(std::mem::take(waiting), false));
+            }
+            let part = piece.split_to(piece.len().min(SEGMENT - TAG - waiting.len()));
+            waiting.reserve_exact(part.len() + TAG);
+            waiting.extend_from_slice(&part);
+        }
+        sealed
+    }
+
+    /// Returns the rest.
+    pub fn finish(self) -> Option<Bytes> {
+        self.0.map(|(mut segments, waiting)| segments.seal(waiting, true))
+    }
+}
+
+/// Decrypts a message in pieces.
+pub(crate) struct Opener {
+    cipher: Cipher,
+    name: String,
+    segments: Option<Segments>,
+    waiting: BytesMut,
+}
+
+impl Opener {
+    /// Takes the next bytes. Returns what is decrypted now; `None`: it is not authentic.
+    pub fn push(&mut self, piece: Bytes) -> Option<Vec<Bytes>> {
+        let Some(key) = &self.cipher.0 else {
+            return Some(vec![piece]);
+        };
+        self.waiting.extend_from_slice(&piece);
+        if self.segments.is_none() {
+            let header = self
+                .waiting
+                .first_chunk()
+                .filter(|header: &&[u8; HEADER]| header[0] == HEADER as u8);
+            self.segments = header.map(|header| Segments::new(key, &self.name, header));
+        }
+        let mut opened = Vec::new();
+        while self.waiting.len() > SEGMENT {
+            opened.push(
+                self.segments
+                    .as_mut()?
+                    .open(self.waiting.split_to(SEGMENT), false)?,
+            );
+        }
+        Some(opened)
+    }
+
+    /// Returns the rest.
+    pub fn finish(self) -> Option<Vec<Bytes>> {
+        match self.cipher.0 {
+            Some(_) => Some(vec![self.segments?.open(self.waiting, true)?]),
+            None => Some(Vec::new()),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn cipher(byte: u8) -> Cipher {
+        Cipher(Some([byte; 32]))
+    }
+
+    #[test]
+    fn a_message_of_any_length_comes_back_and_no_other_one_does() {
+        let first = SEGMENT - TAG - HEADER;
+        for length in [
+            0,
+            1,
+            first - 1,
+            first,
+            first + 1,
+            first + SEGMENT - TAG,
+            2 * SEGMENT + 5,
+        ] {
+            let message: Bytes = vec![length as u8; length].into();
+            let chunks = message.chunks(300_000).map(Bytes::copy_from_slice).collect();
+            let sealed: Bytes = cipher(1).seal("name", chunks).concat().into();
+            assert_eq!(sealed.len(), cipher(1).sealed_length(length), "{length}");
+            assert!(
+                cipher(1).open("name", sealed.clone()) == Some(message),
+                "{length}"
+            );
+            assert!(cipher(2).open("name", sealed.clone()).is_none());
+            assert!(cipher(1).open("other", sealed.clone()).is_none());
+            for end in [0, HEADER, SEGMENT, sealed.len() - 1]
+                .into_iter()
+                .filter(|end| *end < sealed.len())
+            {
+                assert!(
+                    cipher(1).open("name", sealed.slice(..end)).is_none(),
+                    "{length} cut at {end}"
+                );
+            }
+            for at in [0, 1, HEADER - 1, HEADER, sealed.len() - 1] {
+                let mut changed = sealed.to_vec();
+                changed[at] ^= 1;
+                assert!(
+                    cipher(1).open("name", changed.into()).is_none(),
+                    "{length} changed at {at}"
+                );
+            }
+        }
+    }
+
+    fn key(content: &[u8]) -> Result<Key> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, content).unwrap();
+        Key::read(file.path())
+    }
+
+    #[test]
+    fn a_key_is_the_same_however_its_text_was_saved() {
+        let utf16: Vec<u8> = "\u{feff}blå\r\n"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        for saved in [
+            "blå".as_bytes(),
+            "blå\n\n".as_bytes(),
+            "\u{feff}blå\r\n".as_bytes(),
+            &utf16,
+        ] {
+            assert_eq!(&*key(saved).unwrap().passphrase, "blå".as_bytes());
+        }
+        assert_eq!(&*key(b"\x80\r\x81\n").unwrap().passphrase, b"\x80\r\x81\n");
+        assert!(key(b"\n").is_err() && Key::read(Path::new("/dev/zero")).is_err());
+    }
+}

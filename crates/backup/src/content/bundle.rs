@@ -1,0 +1,205 @@
+//! A bundle: a header, and the blocks that it lists. `docs/reference/backup-format.md` has the bytes.
+//!
+//! Invariant: a bundle keeps its name, and never gains a block. A sweep may replace it by a smaller one.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+use object_store::GetRange;
+
+use crate::cipher::{Cipher, NOT_AUTHENTIC};
+use crate::{Place, Result};
+
+const MAGIC: &[u8; 8] = b"MINFSB01";
+
+/// The bytes before the header: [`MAGIC`], and the header's length.
+const START: usize = MAGIC.len() + 4;
+
+/// A bundle has at most so many bytes of content, or one block.
+pub(super) const MAX_BYTES: u64 = 16 << 20;
+
+/// And at most so many blocks.
+pub(super) const MAX_BLOCKS: usize = 4096;
+
+/// The end of the name of an empty object that says that the bundle with the rest of the name is damaged.
+pub(super) const DAMAGED: &str = ".damaged";
+
+/// A block, as headers and indexes describe it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub id: u64,
+    /// See [`StoredBlocks::written_ms`](minfs_proto::admin::StoredBlocks::written_ms).
+    pub written_ms: i64,
+    /// In bytes.
+    pub length: u32,
+    pub crc32c: u32,
+}
+
+impl Stored {
+    /// The bytes of one.
+    pub const BYTES: usize = 24;
+
+    pub fn encode(&self, to: &mut Vec<u8>) {
+        to.put_u64(self.id);
+        to.put_i64(self.written_ms);
+        to.put_u32(self.length);
+        to.put_u32(self.crc32c);
+    }
+
+    pub fn decode(from: &mut &[u8]) -> Option<Stored> {
+        Some(Stored {
+            id: from.try_get_u64().ok()?,
+            written_ms: from.try_get_i64().ok()?,
+            length: from.try_get_u32().ok()?,
+            crc32c: from.try_get_u32().ok()?,
+        })
+    }
+}
+
+/// Whether this object is a bundle: the last part of its name is a number.
+pub(super) fn is_bundle(object: &str) -> bool {
+    object
+        .rsplit_once('/')
+        .is_some_and(|(_, last)| !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// The folder of an object.
+pub(super) fn folder(object: &str) -> &str {
+    object.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+fn message_name(bundle: &str, block: u64) -> String {
+    format!("{bundle} {block}")
+}
+
+/// The bytes before the first block, in a bundle of so many.
+fn head_bytes(cipher: &Cipher, blocks: usize) -> usize {
+    START + cipher.sealed_length(blocks * Stored::BYTES + 4)
+}
+
+/// The size of a bundle with blocks of these lengths.
+pub(super) fn size(cipher: &Cipher, lengths: impl ExactSizeIterator<Item = u32>) -> u64 {
+    let head = head_bytes(cipher, lengths.len()) as u64;
+    head + lengths
+        .map(|length| cipher.sealed_length(length as usize) as u64)
+        .sum::<u64>()
+}
+
+/// Makes the bundle `name` of these blocks, which are in the order of their numbers.
+pub(super) fn encode(cipher: &Cipher, name: &str, blocks: Vec<(Stored, Vec<Bytes>)>) -> Vec<Bytes> {
+    let mut bundle = head(cipher, name, blocks.iter().map(|(block, _)| block));
+    for (block, chunks) in blocks {
+        bundle.extend(cipher.seal(&message_name(name, block.id), chunks));
+    }
+    bundle
+}
+
+fn head<'b>(cipher: &Cipher, name: &str, blocks: impl Iterator<Item = &'b Stored>) -> Vec<Bytes> {
+    let mut header = Vec::new();
+    blocks.for_each(|block| block.encode(&mut header));
+    header.put_u32(crc32c::crc32c(&header));
+    let mut start = MAGIC.to_vec();
+    start.put_u32(cipher.sealed_length(header.len()) as u32);
+    [vec![start.into()], cipher.seal(name, vec![header.into()])].concat()
+}
+
+/// A bundle that was read, or its beginning. Errors are texts that go on after its name.
+pub(super) struct Bundle {
+    name: String,
+    cipher: Cipher,
+    bytes: Bytes,
+    /// The blocks in the order of their numbers, and where each is.
+    blocks: Vec<(Stored, Range<usize>)>,
+}
+
+impl Bundle {
+    pub fn parse(cipher: &Cipher, name: &str, bytes: Bytes) -> std::result::Result<Bundle, String> {
+        let list = || {
+            let length = bytes.strip_prefix(MAGIC)?.try_get_u32().ok()? as usize;
+            let header = cipher.open(name, bytes.slice_ref(bytes.get(START..START + length)?))?;
+            let (mut list, checksum) = header.split_last_chunk::<4>()?;
+            if crc32c::crc32c(list).to_be_bytes() != *checksum {
+                return None;
+            }
+            let mut end = START + length;
+            let blocks = std::iter::from_fn(|| Stored::decode(&mut list)).map(|block| {
+                let start = end;
+                end += cipher.sealed_length(block.length as usize);
+                (block, start..end)
+            });
+            Some(blocks.collect())
+        };
+        Ok(Bundle {
+            name: name.to_owned(),
+            cipher: cipher.clone(),
+            blocks: list().ok_or("has a damaged header")?,
+            bytes,
+        })
+    }
+
+    /// The blocks that lie within the first `size` bytes.
+    pub fn blocks(&self, size: u64) -> impl Iterator<Item = &Stored> {
+        let whole = self
+            .blocks
+            .iter()
+            .filter(move |(_, range)| range.end as u64 <= size);
+        whole.map(|(block, _)| block)
+    }
+
+    /// Where a block is, if the bundle has `size` bytes.
+    pub fn find(&self, wanted: &Stored, size: u64) -> std::result::Result<Range<usize>, String> {
+        let at = self
+            .blocks
+            .binary_search_by_key(&wanted.id, |(block, _)| block.id);
+        match at.map(|at| &self.blocks[at]) {
+            Ok((_, range)) if range.end as u64 > size => Err("is cut off".to_owned()),
+            Ok((block, range)) if (block.length, block.crc32c) == (wanted.length, wanted.crc32c) => {
+                Ok(range.clone())
+            }
+            Ok(_) | Err(_) => Err(format!("lacks block {}", wanted.id)),
+        }
+    }
+
+    /// The content of a block, verified.
+    pub fn read(&self, wanted: &Stored) -> std::result::Result<Bytes, String> {
+        let sealed = self.bytes.slice(self.find(wanted, self.bytes.len() as u64)?);
+        let content = self.cipher.open(&message_name(&self.name, wanted.id), sealed);
+        let content = content.ok_or_else(|| format!("is damaged: block {} {NOT_AUTHENTIC}", wanted.id))?;
+        match crc32c::crc32c(&content) == wanted.crc32c {
+            true => Ok(content),
+            false => Err(format!(
+                "is damaged: block {} does not match its checksum",
+                wanted.id
+            )),
+        }
+    }
+
+    /// The same bundle with only these blocks.
+    pub fn retain(&self, keeps: impl Fn(u64) -> bool) -> Vec<Bytes> {
+        let kept = self
+            .blocks
+            .iter()
+            .filter(|(block, range)| keeps(block.id) && range.end <= self.bytes.len());
+        let mut bundle = head(&self.cipher, &self.name, kept.clone().map(|(block, _)| block));
+        bundle.extend(kept.map(|(_, range)| self.bytes.slice(range.clone())));
+        bundle
+    }
+}
+
+impl Place {
+    /// Reads the header of a bundle. Also returns its size.
+    pub(super) async fn header(
+        &self,
+        cipher: &Cipher,
+        name: &str,
+    ) -> Result<std::result::Result<(Bundle, u64), String>> {
+        let range = GetRange::Bounded(0..head_bytes(cipher, MAX_BLOCKS) as u64);
+        let found = match self.get_range(name, Some(range)).await {
+            // No range of an empty object can be read.
+            Err(_) => self.get_range(name, None).await?,
+            Ok(found) => found,
+        };
+        let found = found.ok_or_else(|| "is missing".to_owned());
+        Ok(found.and_then(|(bytes, size)| Ok((Bundle::parse(cipher, name, bytes)?, size))))
+    }
+}

@@ -1,0 +1,153 @@
+//! Copies the blocks that the place lacks from the DataServers into new bundles.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use minfs_client::files::Files;
+use minfs_proto::admin::LocateBlocksRequest;
+
+use super::bundle::{self, MAX_BLOCKS, MAX_BYTES, Stored};
+use super::index::{Entry, Index, NO_BUNDLE};
+use super::{BUNDLES, Progress};
+use crate::cipher::Cipher;
+use crate::{Place, Result, blocking};
+
+/// After the first block that cannot be read, DataServers have so long to come back. That covers a restart.
+const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// One copy.
+pub(super) struct Copier<'a> {
+    pub place: &'a Place,
+    pub files: Arc<Files>,
+    pub cipher: Cipher,
+    /// Gets the bundles.
+    pub folder: String,
+    pub progress: &'a dyn Progress,
+    pub first_failure: OnceLock<Instant>,
+}
+
+/// What a copy has done.
+#[derive(Default)]
+pub(super) struct Copied {
+    /// Of content.
+    pub bytes: u64,
+    /// The blocks that the cluster has deleted meanwhile.
+    pub gone: Vec<u64>,
+    /// The blocks that it has, and cannot deliver.
+    pub unreadable: Vec<u64>,
+    /// Why it cannot deliver one of them.
+    pub why: String,
+}
+
+impl Copier<'_> {
+    /// Gives the blocks of `index` that have no bundle one.
+    pub async fn copy(&self, index: &mut Index) -> Result<Copied> {
+        let lacking = index.entries.iter().filter(|entry| entry.bundle == NO_BUNDLE);
+        let groups = groups(lacking.map(|entry| entry.block));
+        self.progress
+            .expect(groups.iter().flatten().map(|block| u64::from(block.length)).sum());
+        let bundles =
+            stream::iter(groups.into_iter().enumerate()).map(|(number, blocks)| self.fill(number, blocks));
+        let mut bundles = bundles.buffer_unordered(BUNDLES).boxed();
+        let mut all = Copied::default();
+        while let Some((name, blocks, copied)) = bundles.try_next().await? {
+            let size = bundle::size(&self.cipher, blocks.iter().map(|block| block.length));
+            let bundle = index.add_bundle(name, size);
+            for block in blocks {
+                all.bytes += u64::from(block.length);
+                if let Some(at) = index.position(block.id) {
+                    index.entries[at] = Entry { block, bundle };
+                }
+            }
+            all.gone.extend(copied.gone);
+            all.unreadable.extend(copied.unreadable);
+            all.why = all.why.max(copied.why);
+        }
+        Ok(all)
+    }
+
+    /// Makes a bundle. Returns its name and the blocks that it has got.
+    async fn fill(&self, number: usize, wanted: Vec<Stored>) -> Result<(String, Vec<Stored>, Copied)> {
+        let name = format!("{}/{number:06}", self.folder);
+        let (mut read, copied) = self.read(wanted).await?;
+        read.sort_unstable_by_key(|(block, _)| block.id);
+        let blocks: Vec<_> = read.iter().map(|(block, _)| *block).collect();
+        if !blocks.is_empty() {
+            let (cipher, object) = (self.cipher.clone(), name.clone());
+            self.place
+                .put(
+                    &name,
+                    blocking(move || bundle::encode(&cipher, &object, read)).await,
+                )
+                .await?;
+        }
+        Ok((name, blocks, copied))
+    }
+
+    /// Reads blocks. One that fails is located again: it may have moved, or be gone, or be at the MetaServers.
+    async fn read(&self, mut wanted: Vec<Stored>) -> Result<(Vec<(Stored, Vec<Bytes>)>, Copied)> {
+        let (mut read, mut copied) = (Vec::with_capacity(wanted.len()), Copied::default());
+        for round in 0.. {
+            let request = LocateBlocksRequest {
+                block_ids: wanted.iter().map(|block| block.id).collect(),
+                to_write: false,
+                with_content: round > 0,
+            };
+            let located = self.files.client().locate_blocks(request).await?;
+            let before = wanted.len();
+            let loads = wanted.drain(..).zip(located).map(|(block, located)| async move {
+                if located.size != u64::from(block.length) {
+                    return (block, None);
+                }
+                let loaded = self.files.clone().load(located).await;
+                self.progress
+                    .moved(loaded.as_ref().map_or(0, |_| block.length.into()));
+                (block, Some(loaded))
+            });
+            let mut may_pass = false;
+            for (block, loaded) in join_all(loads.collect::<Vec<_>>()).await {
+                match loaded {
+                    None => copied.gone.push(block.id),
+                    Some(Ok((chunks, crc32c))) => read.push((Stored { crc32c, ..block }, chunks)),
+                    Some(Err(error)) => {
+                        may_pass |= error.may_pass();
+                        copied.why = error.to_string();
+                        wanted.push(block);
+                    }
+                }
+            }
+            if wanted.is_empty() {
+                copied.why.clear();
+                break;
+            }
+            if round > 0 && wanted.len() == before {
+                if !may_pass || self.first_failure.get_or_init(Instant::now).elapsed() > PATIENCE {
+                    break;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        copied.unreadable = wanted.iter().map(|block| block.id).collect();
+        Ok((read, copied))
+    }
+}
+
+/// Divides blocks into bundles.
+fn groups(blocks: impl Iterator<Item = Stored>) -> Vec<Vec<Stored>> {
+    let (mut groups, mut bytes) = (Vec::<Vec<Stored>>::new(), 0);
+    for block in blocks {
+        bytes += u64::from(block.length);
+        match groups.last_mut() {
+            Some(last) if bytes <= MAX_BYTES && last.len() < MAX_BLOCKS => last.push(block),
+            Some(_) | None => {
+                groups.push(vec![block]);
+                bytes = block.length.into();
+            }
+        }
+    }
+    groups
+}

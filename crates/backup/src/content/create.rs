@@ -1,0 +1,203 @@
+//! Makes a backup with content: the state, the bundles, the index, and last the manifest.
+//!
+//! An interrupted backup leaves its bundles. The next one is of a later moment, and uses them.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::BoxFuture;
+use minfs_client::files::Files;
+use minfs_client::{Client, StatePieces};
+use minfs_proto::admin::StateSummary;
+
+use super::bundle::folder;
+use super::copy::Copier;
+use super::hold::{self, Hold};
+use super::index::{Index, NO_BUNDLE};
+use super::lease::{self, Lease, Process};
+use super::reuse::Draft;
+use super::{Damage, FORMAT, Job};
+use crate::manifest::folder_of;
+use crate::{Content, Error, Manifest, Place, Result};
+
+/// No snapshot keeps what is deleted forever. If a file is, before it is copied, the backup begins again at a later moment. There
+/// are so many attempts; each has less to copy.
+const ATTEMPTS: u32 = 4;
+
+/// A backup that lacks only its manifest, and the files that it lacks.
+type Made = (Manifest, Index, Vec<Damage>);
+
+impl Place {
+    /// Makes a backup with content. Also returns what the cluster could not deliver; the backup has everything else.
+    ///
+    /// # Errors
+    /// All of [`Error`]. Earlier backups stay whole.
+    pub fn create_with_content<'a>(
+        &'a self,
+        files: &'a Files,
+        job: &'a Job<'a>,
+    ) -> BoxFuture<'a, Result<(Manifest, Vec<Damage>)>> {
+        Box::pin(async move {
+            Hold::release_abandoned(files.client()).await?;
+            let mut copied_bytes = 0;
+            for attempt in 1.. {
+                let lease = Lease::new(self);
+                let made = self
+                    .attempt(files, job, &lease, &mut copied_bytes, attempt == ATTEMPTS)
+                    .await;
+                lease.release().await;
+                if let Some(made) = made? {
+                    return Ok(made);
+                }
+            }
+            unreachable!("the last attempt ends the backup")
+        })
+    }
+
+    /// `None`: a file was deleted forever meanwhile.
+    async fn attempt(
+        &self,
+        files: &Files,
+        job: &Job<'_>,
+        lease: &Lease<'_>,
+        copied_bytes: &mut u64,
+        is_last: bool,
+    ) -> Result<Option<(Manifest, Vec<Damage>)>> {
+        let client = files.client();
+        let (summary, pieces) = self.read_state(client, Process::own().0).await?;
+        let Some(mut hold) = Hold::parse(&summary.snapshot) else {
+            client.delete_snapshot(&summary.snapshot).await?;
+            let (node, version) = (summary.node, summary.version);
+            return Err(Error::Usage(format!(
+                "{node} has version {version}, which makes no backups with content: upgrade it"
+            )));
+        };
+        let (name, own) = (hold.backup.clone(), folder_of(&summary.cluster_id, &hold.backup));
+        let made = tokio::select! {
+            made = self.copy_all(files, job, lease, &name, (summary, pieces)) => made,
+            error = keep_alive(client, lease, &mut hold) => Err(error),
+        };
+        let finished = async {
+            let (mut manifest, index, damage) = made?;
+            let content = manifest.content.get_or_insert_default();
+            *copied_bytes += content.copied_bytes;
+            content.copied_bytes = *copied_bytes;
+            if content.erased_files > 0 {
+                if !is_last {
+                    return Ok(None);
+                }
+                hold.moment(client).await?;
+            }
+            Ok(Some((self.commit(lease, manifest, &index).await?, damage)))
+        };
+        let finished = finished.await;
+        if !matches!(finished, Ok(Some(_))) && matches!(self.manifest(&name).await, Err(Error::NotFound(_))) {
+            // On a full disk this makes room for a sweep.
+            let _ = self.remove(&format!("{own}/state")).await;
+            self.remove_folder(&own);
+        }
+        // Otherwise it lapses.
+        let _ = client.delete_snapshot(&hold.to_string()).await;
+        finished
+    }
+
+    async fn copy_all(
+        &self,
+        files: &Files,
+        job: &Job<'_>,
+        lease: &Lease<'_>,
+        name: &str,
+        (summary, pieces): (StateSummary, StatePieces),
+    ) -> Result<Made> {
+        self.check_new(&summary.cluster_id).await?;
+        let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
+        lease.announce(vec![own.clone()], Vec::new()).await?;
+        let mut draft = Draft::default();
+        let mut take = |runs: Vec<_>| runs.iter().for_each(|run| draft.add(run));
+        let mut manifest = self
+            .write_state((name, &format!("{own}/state")), summary, pieces, &mut take)
+            .await?;
+        manifest.content = Some(Content::default());
+        self.verify(&manifest).await?;
+        self.reuse(lease, &manifest, &mut draft).await?;
+
+        let mut index = { draft }.index;
+        let copier = Copier {
+            place: self,
+            files: Arc::new(files.clone()),
+            cipher: self.cipher_of(&manifest)?,
+            folder: own,
+            progress: job.progress,
+            first_failure: Default::default(),
+        };
+        let copied = copier.copy(&mut index).await?;
+        index.drop_unused_bundles();
+        let mut damage = vec![
+            Damage::new(
+                None,
+                format!("the cluster cannot deliver them: {}", copied.why),
+                copied.unreadable,
+            ),
+            Damage::new(
+                None,
+                "they were deleted forever while the backup was made",
+                copied.gone,
+            ),
+        ];
+        self.name_files(&manifest, job, &mut damage).await?;
+        let stored = || index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
+        manifest.content = Some(Content {
+            format: FORMAT,
+            blocks: stored().count() as u64,
+            bytes: stored().map(|entry| u64::from(entry.block.length)).sum(),
+            copied_bytes: copied.bytes,
+            index_checksum: String::new(),
+            replication,
+            unreadable_files: damage[0].files.len() as u64,
+            erased_files: damage[1].files.len() as u64,
+        });
+        // The past expires all the time. Nobody misses those blocks.
+        damage.retain(|damage| !damage.files.is_empty());
+        Ok((manifest, index, damage))
+    }
+
+    /// Writes the index, checks that all objects are there, and writes the manifest.
+    pub(super) async fn commit(
+        &self,
+        lease: &Lease<'_>,
+        mut manifest: Manifest,
+        index: &Index,
+    ) -> Result<Manifest> {
+        let checksum = self.put_index(&manifest, index).await?;
+        manifest.content.get_or_insert_default().index_checksum = checksum;
+        self.index(&manifest).await?;
+        let objects = self.objects(folder(&manifest.folder())).await?;
+        for (name, size) in &index.bundles {
+            if objects.get(name).is_none_or(|object| object.size != *size) {
+                return Err(self.problem(format!(
+                    "{name} was deleted or changed while the backup was made: try again"
+                )));
+            }
+        }
+        lease.keep().await?;
+        self.put_manifest(&manifest).await?;
+        Ok(manifest)
+    }
+}
+
+/// Renews the lease and the snapshot until that fails.
+async fn keep_alive(client: &Client, lease: &Lease<'_>, hold: &mut Hold) -> Error {
+    let (begun, mut renewed) = (Instant::now(), Instant::now());
+    loop {
+        tokio::time::sleep(lease::RENEWAL).await;
+        if let Err(error) = lease.keep().await {
+            return error;
+        }
+        if renewed.elapsed() >= hold::RENEWAL {
+            if let Err(error) = hold.renew(client, begun.elapsed()).await {
+                return error;
+            }
+            renewed = Instant::now();
+        }
+    }
+}

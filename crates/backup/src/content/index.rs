@@ -1,0 +1,153 @@
+//! The index of a backup: all its blocks, and the bundle of each.
+
+use bytes::{Buf, BufMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::FORMAT;
+use super::bundle::{Stored, is_bundle};
+use crate::cipher::NOT_AUTHENTIC;
+use crate::{Error, Manifest, Place, Result};
+
+const MAGIC: &[u8; 8] = b"MINFSI01";
+
+/// [`Entry::bundle`] of a block that the backup lacks.
+pub(super) const NO_BUNDLE: u32 = u32::MAX;
+
+/// A block of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub block: Stored,
+    /// Its position in [`Index::bundles`].
+    pub bundle: u32,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Index {
+    /// The path of each in the place, and its size when the backup was made.
+    pub bundles: Vec<(String, u64)>,
+    /// In the order of their numbers.
+    pub entries: Vec<Entry>,
+}
+
+impl Index {
+    pub fn position(&self, block: u64) -> Option<usize> {
+        self.entries
+            .binary_search_by_key(&block, |entry| entry.block.id)
+            .ok()
+    }
+
+    pub fn add_bundle(&mut self, name: String, size: u64) -> u32 {
+        self.bundles.push((name, size));
+        self.bundles.len() as u32 - 1
+    }
+
+    /// The blocks that are `wanted`, with the name of their bundle. Also the numbers of those without one.
+    pub fn by_bundle(&self, wanted: impl Fn(u64) -> bool) -> (Vec<(String, Vec<Stored>)>, Vec<u64>) {
+        let mut bundles: Vec<_> = self
+            .bundles
+            .iter()
+            .map(|(name, _)| (name.clone(), Vec::new()))
+            .collect();
+        let mut lacking = Vec::new();
+        for entry in self.entries.iter().filter(|entry| wanted(entry.block.id)) {
+            match bundles.get_mut(entry.bundle as usize) {
+                Some((_, blocks)) => blocks.push(entry.block),
+                None => lacking.push(entry.block.id),
+            }
+        }
+        bundles.retain(|(_, blocks)| !blocks.is_empty());
+        (bundles, lacking)
+    }
+
+    /// Forgets the bundles that have none of the blocks.
+    pub fn drop_unused_bundles(&mut self) {
+        let before = std::mem::take(&mut self.bundles);
+        let mut numbers = vec![None; before.len()];
+        for entry in self.entries.iter_mut().filter(|entry| entry.bundle != NO_BUNDLE) {
+            let old = entry.bundle as usize;
+            entry.bundle = *numbers[old].get_or_insert_with(|| {
+                self.bundles.push(before[old].clone());
+                self.bundles.len() as u32 - 1
+            });
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.put_u32(self.bundles.len() as u32);
+        for (name, size) in &self.bundles {
+            bytes.put_u16(name.len() as u16);
+            bytes.put_slice(name.as_bytes());
+            bytes.put_u64(*size);
+        }
+        bytes.reserve_exact(self.entries.len() * (Stored::BYTES + 4));
+        for entry in &self.entries {
+            entry.block.encode(&mut bytes);
+            bytes.put_u32(entry.bundle);
+        }
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Index> {
+        let (mut bytes, mut index) = (bytes.strip_prefix(MAGIC)?, Index::default());
+        for _ in 0..bytes.try_get_u32().ok()? {
+            let length = bytes.try_get_u16().ok()?;
+            let name = str::from_utf8(bytes.split_off(..length as usize)?).ok()?;
+            if !is_bundle(name) || !name.starts_with("content/") || name.contains("..") {
+                return None;
+            }
+            index.add_bundle(name.to_owned(), bytes.try_get_u64().ok()?);
+        }
+        index.entries.reserve_exact(bytes.len() / (Stored::BYTES + 4));
+        while !bytes.is_empty() {
+            let (block, bundle) = (Stored::decode(&mut bytes)?, bytes.try_get_u32().ok()?);
+            index.entries.push(Entry { block, bundle });
+        }
+        index
+            .entries
+            .is_sorted_by(|a, b| a.block.id < b.block.id)
+            .then_some(index)
+    }
+}
+
+fn checksum(bytes: &[u8]) -> String {
+    format!("{:016x}", xxh3_64(bytes))
+}
+
+impl Place {
+    /// Writes the index of a backup. Returns its checksum.
+    pub(super) async fn put_index(&self, manifest: &Manifest, index: &Index) -> Result<String> {
+        let (object, bytes) = (format!("{}/index", manifest.folder()), index.encode());
+        let checksum = checksum(&bytes);
+        self.put(
+            &object,
+            self.cipher_of(manifest)?.seal(&object, vec![bytes.into()]),
+        )
+        .await?;
+        Ok(checksum)
+    }
+
+    /// Reads the index of a backup with content.
+    pub(super) async fn index(&self, manifest: &Manifest) -> Result<Index> {
+        let (name, version) = (&manifest.name, &manifest.version);
+        let Some(content) = manifest
+            .content
+            .as_ref()
+            .filter(|content| content.format == FORMAT)
+        else {
+            return Err(Error::Usage(format!(
+                "this program cannot read the content of {name}: use version {version}"
+            )));
+        };
+        let (object, cipher) = (format!("{}/index", manifest.folder()), self.cipher_of(manifest)?);
+        let damaged = |what: &str| Error::damaged(name, format!("its index {what}"));
+        let sealed = self.get(&object).await?.ok_or_else(|| damaged("is missing"))?;
+        let bytes = cipher
+            .open(&object, sealed)
+            .ok_or_else(|| damaged(NOT_AUTHENTIC))?;
+        if checksum(&bytes) != content.index_checksum {
+            return Err(damaged("does not match its checksum"));
+        }
+        Index::decode(&bytes).ok_or_else(|| damaged("is invalid"))
+    }
+}

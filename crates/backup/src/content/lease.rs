@@ -1,0 +1,167 @@
+//! Leases let backups and sweeps use one place at the same time. Nobody waits for anybody.
+//!
+//! A backup announces the bundles that it will use, and a sweep those that it will delete or rewrite. Each then reads the leases of
+//! the others. So at least one of the two sees the other, and keeps away from the bundle.
+//!
+//! Invariant: whoever could not renew its lease for [`VALID`] stops. Others ignore a lease only after [`STALE`], by the clock of the
+//! place, or when they know that its process has ended.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::bundle::folder;
+use crate::private_file::TEMPORARY;
+use crate::{Place, Result};
+
+/// How often a lease is renewed.
+pub(super) const RENEWAL: Duration = Duration::from_secs(60);
+const VALID: Duration = Duration::from_secs(10 * 60);
+const STALE: Duration = Duration::from_secs(20 * 60);
+
+const LEASES: &str = "leases";
+
+/// Tells this boot and this container from all others.
+static MACHINE: LazyLock<String> = LazyLock::new(|| {
+    let known = || {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
+        Some(xxh3_64(format!("{boot}{}", namespace.display()).as_bytes()))
+    };
+    format!("{:012x}", known().unwrap_or_else(rand::random) >> 16)
+});
+
+/// A process: its machine, a point, and its id.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Process(pub String);
+
+impl Process {
+    pub fn own() -> Process {
+        Process(format!("{}.{}", *MACHINE, std::process::id()))
+    }
+
+    /// Whether it is known to have ended. Only a process on its machine can know.
+    pub fn has_ended(&self) -> bool {
+        let here = self.0.split_once('.').filter(|(machine, _)| *machine == *MACHINE);
+        let pid = here.and_then(|(_, pid)| Pid::from_raw(pid.parse::<u32>().ok()?.try_into().ok()?));
+        pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH))
+    }
+}
+
+/// What leases announce, as paths in the place.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Announced {
+    /// Bundles that a backup will use, and folders that it fills.
+    pub used: BTreeSet<String>,
+    /// Objects that a sweep will delete or rewrite.
+    pub doomed: BTreeSet<String>,
+}
+
+impl Announced {
+    pub fn uses(&self, object: &str) -> bool {
+        self.used.contains(object) || self.used.contains(folder(object))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    process: Process,
+    #[serde(flatten)]
+    announced: Announced,
+}
+
+/// A lease of this process.
+pub(super) struct Lease<'p> {
+    place: &'p Place,
+    object: String,
+    /// What it says, and when its last write began. Only the second clock counts the time in which a machine is suspended.
+    state: Mutex<(Record, Instant, SystemTime)>,
+}
+
+impl<'p> Lease<'p> {
+    /// Writes nothing yet.
+    pub fn new(place: &'p Place) -> Lease<'p> {
+        let record = Record {
+            process: Process::own(),
+            announced: Announced::default(),
+        };
+        Lease {
+            place,
+            object: format!("{LEASES}/{:032x}", rand::random::<u128>()),
+            state: Mutex::new((record, Instant::now(), SystemTime::now())),
+        }
+    }
+
+    /// Adds to what the lease says, and renews it.
+    pub async fn announce(&self, used: Vec<String>, doomed: Vec<String>) -> Result<()> {
+        let (record, since, wall_since) = &mut *self.state.lock().await;
+        let (now, wall_now) = (Instant::now(), SystemTime::now());
+        record.announced.used.extend(used);
+        record.announced.doomed.extend(doomed);
+        let text = serde_json::to_vec(record).map_err(|error| self.place.problem(error))?;
+        self.place.put(&self.object, vec![text.into()]).await?;
+        if age(*since, *wall_since) > VALID {
+            return Err(self
+                .place
+                .problem("this process was stopped or cut off for more than 10 minutes: try again"));
+        }
+        (*since, *wall_since) = (now, wall_now);
+        Ok(())
+    }
+
+    /// Renews the lease if that is due. After that, it is valid for some minutes.
+    pub async fn keep(&self) -> Result<()> {
+        let (_, since, wall_since) = *self.state.lock().await;
+        match age(since, wall_since) < RENEWAL {
+            true => Ok(()),
+            false => self.announce(Vec::new(), Vec::new()).await,
+        }
+    }
+
+    /// What all other leases say. Deletes those that do not count any more.
+    pub async fn others(&self) -> Result<Announced> {
+        let mut leases = self.place.objects(LEASES).await?;
+        let now = leases.remove(&self.object).map(|own| own.modified);
+        let now = now.ok_or_else(|| {
+            self.place
+                .problem("it does not list an object that was just written")
+        })?;
+        let mut all = Announced::default();
+        for (object, listed) in leases {
+            let is_stale = (now - listed.modified).to_std().is_ok_and(|age| age > STALE);
+            if !is_stale {
+                let text = if object.ends_with(TEMPORARY) {
+                    None
+                } else {
+                    self.place.get(&object).await?
+                };
+                let Some(text) = text else { continue };
+                let record = serde_json::from_slice::<Record>(&text);
+                let record = record.map_err(|error| self.place.problem(format!("{object}: {error}")))?;
+                if !record.process.has_ended() {
+                    all.used.extend(record.announced.used);
+                    all.doomed.extend(record.announced.doomed);
+                    continue;
+                }
+            }
+            self.place.remove(&object).await?;
+        }
+        Ok(all)
+    }
+
+    /// Ends the lease. If that fails, it ends with the process, or becomes stale.
+    pub async fn release(self) {
+        let _ = self.place.remove(&self.object).await;
+    }
+}
+
+fn age(since: Instant, wall_since: SystemTime) -> Duration {
+    since.elapsed().max(wall_since.elapsed().unwrap_or_default())
+}

@@ -1,0 +1,159 @@
+//! Reads the bundles of a backup. Damage does not end that: it is collected, and named with its files.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::bundle::{Bundle, DAMAGED, Stored};
+use super::{BUNDLES, Damage, Job, Report};
+use crate::catalog::Catalog;
+use crate::{Error, Manifest, Place, Result, blocking};
+
+/// The blocks of a bundle that are sound, in the order of their numbers.
+pub(super) type Blocks = Vec<(Stored, Bytes)>;
+
+/// The bundles to read, each with the blocks that are wanted, and the wanted blocks without a bundle.
+pub(super) type Wanted = (Vec<(String, Vec<Stored>)>, Vec<u64>);
+
+/// Splits the results for the blocks of a bundle into the good ones and the damage.
+pub(super) fn sort_out<T>(
+    bundle: &str,
+    wanted: &[Stored],
+    read: impl Fn(&Stored) -> std::result::Result<T, String>,
+) -> (Vec<(Stored, T)>, Option<Damage>) {
+    let (mut good, mut damage) = (Vec::with_capacity(wanted.len()), None);
+    for block in wanted {
+        match read(block) {
+            Ok(found) => good.push((*block, found)),
+            Err(what) => {
+                let damage = damage.get_or_insert_with(|| Damage::new(Some(bundle), what, Vec::new()));
+                damage.blocks.push(block.id);
+            }
+        }
+    }
+    (good, damage)
+}
+
+impl Place {
+    /// Reads the wanted blocks, and gives them to `take`, a few bundles at a time. The damage has no files yet.
+    pub(super) async fn read_blocks<'a>(
+        &'a self,
+        manifest: &'a Manifest,
+        (bundles, lacking): Wanted,
+        job: &'a Job<'_>,
+        take: &'a (dyn Fn(Blocks) -> BoxFuture<'a, Result<()>> + Sync),
+    ) -> Result<Report> {
+        let bytes_of = |blocks: &[Stored]| blocks.iter().map(|block| u64::from(block.length)).sum::<u64>();
+        job.progress
+            .expect(bundles.iter().map(|(_, blocks)| bytes_of(blocks)).sum());
+        let cipher = &self.cipher_of(manifest)?;
+        let reports = stream::iter(bundles).map(|(name, wanted)| async move {
+            let (cipher, all_bytes) = (cipher.clone(), bytes_of(&wanted));
+            let found = self
+                .get(&name)
+                .await
+                .map(|found| found.ok_or_else(|| "is missing".to_owned()));
+            let found = self.of_one_object(manifest, found).await?;
+            let (blocks, damage) = blocking(move || {
+                let bundle = found.and_then(|bytes| Bundle::parse(&cipher, &name, bytes));
+                sort_out(&name, &wanted, |block| {
+                    bundle.as_ref().map_err(Clone::clone)?.read(block)
+                })
+            })
+            .await;
+            let counts = (
+                blocks.len() as u64,
+                blocks
+                    .iter()
+                    .map(|(_, content)| content.len() as u64)
+                    .sum::<u64>(),
+            );
+            take(blocks).await?;
+            job.progress.moved(all_bytes);
+            Ok::<_, Error>((counts, damage))
+        });
+        let (mut reports, mut all) = (reports.buffer_unordered(BUNDLES).boxed(), Report::default());
+        while let Some(((blocks, bytes), damage)) = reports.try_next().await? {
+            (all.blocks, all.bytes) = (all.blocks + blocks, all.bytes + bytes);
+            all.damage.extend(damage);
+        }
+        all.damage.push(Damage::new(
+            None,
+            "the cluster did not deliver them when the backup was made",
+            lacking,
+        ));
+        Ok(all)
+    }
+
+    /// Tells the failure of one object from that of the place, and from the deletion of the backup.
+    pub(super) async fn of_one_object<T>(
+        &self,
+        manifest: &Manifest,
+        read: Result<std::result::Result<T, String>>,
+    ) -> Result<std::result::Result<T, String>> {
+        let read = match read {
+            Err(Error::Place { why, .. }) => Err(format!("cannot be read: {why}")),
+            read => read?,
+        };
+        if read.is_err() {
+            self.manifest(&manifest.name).await?;
+        }
+        Ok(read)
+    }
+
+    /// Reads the state of a backup into a catalog.
+    pub(super) async fn catalog(&self, manifest: &Manifest, job: &Job<'_>) -> Result<Box<dyn Catalog>> {
+        let mut catalog = (job.catalog)(&job.scratch, manifest.format)?;
+        self.read(manifest, |records| catalog.add(&records)).await?;
+        Ok(catalog)
+    }
+
+    /// Finds the files that each damage affects.
+    pub(super) async fn name_files(
+        &self,
+        manifest: &Manifest,
+        job: &Job<'_>,
+        damage: &mut [Damage],
+    ) -> Result<()> {
+        let blocks = damage
+            .iter()
+            .enumerate()
+            .flat_map(|(at, one)| one.blocks.iter().map(move |block| (*block, at)));
+        let damage_of: BTreeMap<u64, usize> = blocks.collect();
+        if damage_of.is_empty() {
+            return Ok(());
+        }
+        let catalog = self.catalog(manifest, job).await?;
+        let mut files = vec![Vec::<String>::new(); damage.len()];
+        let files = blocking(move || {
+            let blocks: Vec<_> = damage_of.keys().copied().collect();
+            catalog.files_with(&blocks, &mut |file, block| {
+                let files = &mut files[damage_of[&block]];
+                if files.last().is_none_or(|last| last != file) {
+                    files.push(file.to_owned());
+                }
+            })?;
+            Ok::<_, Error>(files)
+        });
+        for (one, files) in damage.iter_mut().zip(files.await?) {
+            one.files = files;
+        }
+        Ok(())
+    }
+
+    /// Leaves out the blocks that only the past has and the backup never had. Marks the damaged bundles, so that the next backup copies
+    /// their blocks again.
+    pub(super) async fn conclude(&self, mut report: Report) -> Report {
+        report
+            .damage
+            .retain(|damage| damage.bundle.is_some() || !damage.files.is_empty());
+        report.damage.sort_by(|a, b| a.bundle.cmp(&b.bundle));
+        for bundle in report.damage.iter().filter_map(|damage| damage.bundle.as_ref()) {
+            // The place may be read-only.
+            let _ = self.put(&format!("{bundle}{DAMAGED}"), Vec::new()).await;
+        }
+        report
+    }
+}

@@ -1,0 +1,137 @@
+//! Gives a running cluster the blocks back that it has lost. After the loss of all DataServers, that is all of them.
+//!
+//! It only adds replicas, so it can be interrupted and repeated, and clients can work meanwhile.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
+use minfs_client::Client;
+use minfs_client::files::Files;
+use minfs_proto::admin::{
+    LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
+};
+
+use super::bundle::Stored;
+use super::index::NO_BUNDLE;
+use super::read::Blocks;
+use super::{Job, Report};
+use crate::{Error, Manifest, Place, Result};
+
+/// How long DataServers may take to report the blocks, and the time between two looks.
+const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(100));
+
+impl Place {
+    /// Stores all blocks of a backup with content of which the cluster has no good replica. Returns when the leader knows them.
+    ///
+    /// # Errors
+    /// All of [`Error`]. Damaged bundles are in the report.
+    pub fn repair<'a>(
+        &'a self,
+        manifest: &'a Manifest,
+        files: &'a Files,
+        job: &'a Job<'a>,
+    ) -> BoxFuture<'a, Result<Report>> {
+        Box::pin(async move {
+            let (client, index) = (files.client(), self.index(manifest).await?);
+            let stored = index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
+            let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect()).await?;
+            let (bundles, _) =
+                index.by_bundle(|block| lost.binary_search_by_key(&block, |lost| lost.id).is_ok());
+            // What the backup has never had, the cluster still has only if it has lost nothing else.
+            let (_, lacking) = index.by_bundle(|_| !lost.is_empty());
+            drop((index, lost));
+            let written = Mutex::new(Vec::new());
+            let take = |blocks| store(files, blocks, &written).boxed();
+            let mut report = self.read_blocks(manifest, (bundles, lacking), job, &take).await?;
+            let mut unreported = std::mem::take(&mut *written.lock().unwrap_or_else(PoisonError::into_inner));
+            unreported.sort_unstable_by_key(|block| block.id);
+            await_reports(client, manifest, unreported).await?;
+            self.name_files(manifest, job, &mut report.damage).await?;
+            Ok(self.conclude(report).await)
+        })
+    }
+}
+
+/// Returns those of the sorted `blocks` that have no good replica. They have DataServers that take them.
+async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored>) -> Result<Vec<Stored>> {
+    let mut lost = Vec::new();
+    for ranges in requests(&blocks) {
+        let request = PlaceLostBlocksRequest {
+            cluster_id: manifest.cluster.clone(),
+            blocks: ranges,
+        };
+        lost.extend(client.place_lost_blocks(request).await?);
+    }
+    blocks.retain(|block| lost.binary_search(&block.id).is_ok());
+    Ok(blocks)
+}
+
+/// The blocks as ranges, divided into requests. A run stays in one range, so that it stays one record.
+fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
+    let (mut requests, mut count) = (Vec::<Vec<StoredBlocks>>::new(), 0);
+    let together = blocks.chunk_by(|a, b| (a.id + 1, a.written_ms) == (b.id, b.written_ms));
+    for blocks in together.flat_map(|blocks| blocks.chunks(MAX_PLACED as usize)) {
+        let range = StoredBlocks {
+            first: blocks[0].id,
+            count: blocks.len() as u64,
+            written_ms: blocks[0].written_ms,
+            ..StoredBlocks::default()
+        };
+        count += range.count;
+        match requests.last_mut() {
+            // Each range may be a change of a record, so fewer than the most keep a request short.
+            Some(last) if count <= MAX_LOCATED as u64 => last.push(range),
+            Some(_) | None => {
+                count = range.count;
+                requests.push(vec![range]);
+            }
+        }
+    }
+    requests
+}
+
+async fn store(files: &Files, blocks: Blocks, written: &Mutex<Vec<Stored>>) -> Result<()> {
+    let request = LocateBlocksRequest {
+        block_ids: blocks.iter().map(|(block, _)| block.id).collect(),
+        to_write: true,
+        with_content: false,
+    };
+    let located = files.client().locate_blocks(request).await?;
+    // A block may have been deleted meanwhile.
+    let needed = blocks
+        .into_iter()
+        .zip(located)
+        .filter(|((block, _), located)| located.size == u64::from(block.length));
+    let stores = needed.map(|((block, content), located)| async move {
+        files
+            .store(&located, located.locations.len() as u32, content)
+            .await
+            .map(|_| block)
+    });
+    let stored = try_join_all(stores.collect::<Vec<_>>()).await;
+    let stored = stored.map_err(|error| Error::NotMoved(error.to_string()))?;
+    written
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .extend(stored);
+    Ok(())
+}
+
+/// Until the DataServers have reported, `fsck` would call the files missing.
+async fn await_reports(client: &Client, manifest: &Manifest, mut unreported: Vec<Stored>) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        unreported = place_lost(client, manifest, unreported).await?;
+        match unreported.len() {
+            0 => return Ok(()),
+            count if begun.elapsed() > REPORTS.0 => {
+                return Err(Error::NotMoved(format!(
+                    "no DataServer reports {count} blocks that were stored: try again"
+                )));
+            }
+            _ => tokio::time::sleep(REPORTS.1).await,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Frees the content that no backup needs: deletes bundles, and rewrites those of which only a part is needed.
+//!
+//! Invariant: each step leaves all backups whole, so a sweep may be killed at any time. The next one does the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::try_join_all;
+
+use super::bundle::{self, Bundle, DAMAGED, folder};
+use super::lease::{Announced, Lease};
+use crate::cipher::Cipher;
+use crate::{Error, Place, Result};
+
+/// A bundle is rewritten if no backup needs this share of it, in percent.
+const MAX_UNUSED: u64 = 10;
+
+/// How many objects are deleted at once.
+const DELETES: usize = 16;
+
+/// What the backups need.
+#[derive(Default)]
+struct Needs {
+    /// The backups that were read.
+    names: BTreeSet<String>,
+    /// Their states and indexes.
+    objects: BTreeSet<String>,
+    /// The numbers and lengths of the needed blocks of each bundle, sorted.
+    bundles: BTreeMap<String, (Cipher, Vec<(u64, u32)>)>,
+}
+
+impl Needs {
+    /// Adds the backups that are new since the last call.
+    async fn update(&mut self, place: &Place, lease: &Lease<'_>) -> Result<()> {
+        for name in place.names().await? {
+            lease.keep().await?;
+            if !self.names.insert(name.clone()) {
+                continue;
+            }
+            match self.add(place, &name).await {
+                Ok(()) | Err(Error::NotFound(_)) => {}
+                // Somebody has deleted it meanwhile.
+                Err(Error::Damaged { .. })
+                    if matches!(place.manifest(&name).await, Err(Error::NotFound(_))) => {}
+                Err(Error::Damaged { name, what }) => {
+                    let what =
+                        format!("{what}. Nothing is freed while it is unknown what it needs: delete it");
+                    return Err(Error::Damaged { name, what });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, place: &Place, name: &str) -> Result<()> {
+        let manifest = place.manifest(name).await?;
+        if manifest.content.is_none() {
+            return Ok(());
+        }
+        let cipher = place.cipher_of(&manifest)?;
+        for (bundle, blocks) in place.index(&manifest).await?.by_bundle(|_| true).0 {
+            let (_, needed) = self
+                .bundles
+                .entry(bundle)
+                .or_insert_with(|| (cipher.clone(), Vec::new()));
+            needed.extend(blocks.iter().map(|block| (block.id, block.length)));
+            needed.sort();
+            needed.dedup();
+            needed.shrink_to_fit();
+        }
+        self.objects
+            .extend([manifest.state(), format!("{}/index", manifest.folder())]);
+        Ok(())
+    }
+
+    /// Whether an object of this size should be deleted or rewritten.
+    fn is_wasteful(&self, object: &str, size: u64, others: &Announced) -> bool {
+        let bundle = object.strip_suffix(DAMAGED).unwrap_or(object);
+        let is_sparse = |(cipher, blocks): &(Cipher, Vec<(u64, u32)>)| {
+            bundle::size(cipher, blocks.iter().map(|(_, length)| *length)) * 100 < size * (100 - MAX_UNUSED)
+        };
+        !others.uses(bundle)
+            && !self.objects.contains(object)
+            && self.bundles.get(bundle).is_none_or(is_sparse)
+    }
+}
+
+/// Whether a backup has made this object. Operators may have put other things there.
+fn is_of_a_backup(object: &str) -> bool {
+    matches!(object.split('/').collect::<Vec<_>>()[..], [_, _, backup, _] if crate::time_of(backup).is_some())
+}
+
+impl Place {
+    /// Returns the bytes that were freed.
+    pub(crate) async fn sweep(&self) -> Result<u64> {
+        // Before the leases are read: a backup has its lease before its first object.
+        let objects = self.objects("content").await?.into_iter();
+        let objects = objects.filter(|(object, _)| is_of_a_backup(object));
+        let objects: Vec<_> = objects.map(|(object, listed)| (object, listed.size)).collect();
+        if objects.is_empty() {
+            return Ok(0);
+        }
+        let lease = Lease::new(self);
+        let freed = self.sweep_among(objects, &lease).await;
+        lease.release().await;
+        freed
+    }
+
+    async fn sweep_among(&self, mut objects: Vec<(String, u64)>, lease: &Lease<'_>) -> Result<u64> {
+        let mut needs = Needs::default();
+        // The first look finds the candidates. The second one counts: it comes after they are announced.
+        for announces in [false, true] {
+            let doomed = objects
+                .iter()
+                .filter(|_| announces)
+                .map(|(object, _)| object.clone());
+            lease.announce(Vec::new(), doomed.collect()).await?;
+            // In this order: a backup ends its lease after it has its manifest.
+            let others = lease.others().await?;
+            needs.update(self, lease).await?;
+            objects.retain(|(object, size)| needs.is_wasteful(object, *size, &others));
+        }
+        let (sparse, unused): (Vec<_>, Vec<_>) = objects
+            .into_iter()
+            .partition(|(object, _)| needs.bundles.contains_key(object));
+        // The mark of a damaged bundle must outlast it.
+        let (marks, unused): (Vec<_>, Vec<_>) = unused
+            .into_iter()
+            .partition(|(object, _)| object.ends_with(DAMAGED));
+        for some in unused.chunks(DELETES).chain(marks.chunks(DELETES)) {
+            lease.keep().await?;
+            try_join_all(
+                some.iter()
+                    .map(|(object, _)| self.remove(object))
+                    .collect::<Vec<_>>(),
+            )
+            .await?;
+        }
+        let folders: BTreeSet<_> = unused.iter().map(|(object, _)| folder(object)).collect();
+        folders.into_iter().for_each(|folder| self.remove_folder(folder));
+        let mut freed = unused.iter().map(|(_, size)| size).sum();
+        for (name, _) in sparse {
+            let ((cipher, needed), found) =
+                (&needs.bundles[&name], self.get(&name).await?.unwrap_or_default());
+            let before = found.len();
+            // What is damaged stays as it is.
+            let Ok(bundle) = Bundle::parse(cipher, &name, found) else {
+                continue;
+            };
+            let smaller = bundle.retain(|block| needed.binary_search_by_key(&block, |(id, _)| *id).is_ok());
+            freed += before.saturating_sub(smaller.iter().map(|chunk| chunk.len()).sum()) as u64;
+            lease.keep().await?;
+            self.put(&name, smaller).await?;
+        }
+        Ok(freed)
+    }
+}

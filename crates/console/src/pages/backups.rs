@@ -1,0 +1,54 @@
+//! The backups at `backup.to`.
+
+use askama::Template;
+use minfs_client::proto::admin::{Backup, ListBackupsResponse};
+
+use crate::failure::Result;
+use crate::response::Response;
+use crate::text::{Icon, Time, count, number, size};
+use crate::visit::Visit;
+
+#[derive(Template)]
+#[template(path = "backups.html")]
+struct Backups {
+    /// Empty: there is no schedule.
+    place: String,
+    problem: String,
+    /// The newest first, each with its files, their size, and what it has added.
+    backups: Vec<(Backup, Time, [String; 3])>,
+}
+
+impl Backups {
+    fn lacks(backup: &Backup) -> String {
+        format!("lacks {}", count(backup.unreadable_files, "file"))
+    }
+}
+
+pub(crate) async fn backups(visit: &Visit) -> Result<Response> {
+    let ListBackupsResponse {
+        place,
+        problem,
+        backups,
+    } = visit.client().backups().await?;
+    let rows = backups.into_iter().rev().map(|backup| {
+        let (time, figures) = (
+            Time(backup.time_ms),
+            [
+                number(backup.files),
+                size(backup.file_bytes),
+                size(backup.added_bytes),
+            ],
+        );
+        (backup, time, figures)
+    });
+    let backups = rows.collect();
+    visit.page(
+        "users",
+        "Backups",
+        &Backups {
+            place,
+            problem,
+            backups,
+        },
+    )
+}

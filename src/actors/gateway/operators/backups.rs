@@ -1,0 +1,126 @@
+//! LocateBlocks and ListBackups.
+
+use minfs_backup::{Listed, Place};
+use minfs_proto::admin::{
+    Backup, ListBackupsResponse, LocateBlocksRequest, LocateBlocksResponse, MAX_LOCATED,
+};
+use minfs_proto::ids::BlockId;
+use minfs_proto::v1::Block;
+use minfs_security::tickets::Operation;
+use tokio::time::timeout_at;
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::files::block;
+use crate::actors::gateway::locator::Locator;
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
+use crate::background;
+use crate::domain::command::Refusal;
+use crate::domain::state::WriteState;
+use crate::domain::tables::ReadTables;
+use crate::storage::tables::StateView;
+
+/// The most inline content in one answer, in bytes. Clients accept 4 MiB.
+const CONTENT_BYTES: usize = 2 << 20;
+
+pub(super) async fn locate_blocks(
+    backend: &Backend,
+    call: &Call,
+    request: LocateBlocksRequest,
+) -> Result<LocateBlocksResponse, Failure> {
+    let count = request.block_ids.len();
+    if count > MAX_LOCATED {
+        let why = format!("a request can have {MAX_LOCATED} blocks, has {count}");
+        return Err(Refusal::invalid_argument(why).into());
+    }
+    backend.neighbours.raft_node.await_read(call).await?;
+    let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
+    let locate = move |view: &StateView<'_>| {
+        let locator = match request.to_write {
+            true => Locator::new(view).with_tickets_to_write(&office, 0, &writer),
+            false => Locator::new(view).with_tickets(&office, &[Operation::Read]),
+        };
+        located(view, locator, &request)
+    };
+    // On a background thread, so that the requests of clients do not wait for it.
+    let blocks = backend.scanner.scan_large(call, locate).await?;
+    Ok(LocateBlocksResponse { blocks })
+}
+
+fn located(
+    view: &StateView<'_>,
+    mut locator: Locator<'_, '_>,
+    request: &LocateBlocksRequest,
+) -> Result<Vec<Block>, ScanError> {
+    let mut content_bytes = 0;
+    let locate = |&id: &u64| {
+        let used = view.run_of(BlockId(id))?.filter(|used| !used.run.is_patched());
+        let Some((&WriteState::Written { size, .. }, used)) = used.as_ref().map(|used| (&used.write, used))
+        else {
+            return Ok(Block {
+                id,
+                ..Block::default()
+            });
+        };
+        locator.set_allocated(size);
+        let mut block = block(locator.block(&used.run, BlockId(id))?, used.bytes_of(BlockId(id)));
+        let wants_content = request.with_content || used.is_undelivered() && !request.to_write;
+        if wants_content
+            && content_bytes < CONTENT_BYTES
+            && let Some(content) = view.content(BlockId(id))?
+        {
+            content_bytes += content.len();
+            block.content = content.into();
+        }
+        Ok(block)
+    };
+    request.block_ids.iter().map(locate).collect()
+}
+
+/// The place may hang, so it is read on a thread of its own, for half of the request's time.
+pub(super) async fn list_backups(backend: &Backend, call: &Call) -> ListBackupsResponse {
+    let Some(place) = backend.settings.backup_to.clone() else {
+        return ListBackupsResponse::default();
+    };
+    let (text, deadline) = (place.clone(), call.deadline.halfway().into());
+    let list = background::block_on("backups", move || async move {
+        timeout_at(deadline, async { Place::open(&text)?.0.list().await }).await
+    });
+    let (backups, problem) = match timeout_at(deadline, list).await {
+        Ok(Ok(Ok(Ok(listed)))) => (listed.into_iter().map(backup).collect(), String::new()),
+        Ok(Ok(Ok(Err(error)))) => (Vec::new(), error.to_string()),
+        Ok(Err(error)) => (Vec::new(), error.to_string()),
+        Ok(Ok(Err(_))) | Err(_) => (Vec::new(), format!("{place} does not answer")),
+    };
+    ListBackupsResponse {
+        place,
+        problem,
+        backups,
+    }
+}
+
+fn backup(Listed { name, manifest }: Listed) -> Backup {
+    let manifest = match manifest {
+        Ok(manifest) => manifest,
+        Err(error) => {
+            let problem = error.to_string();
+            return Backup {
+                name,
+                problem,
+                ..Backup::default()
+            };
+        }
+    };
+    Backup {
+        name,
+        problem: String::new(),
+        time_ms: manifest.time.timestamp_millis(),
+        files: manifest.files,
+        file_bytes: manifest.file_bytes,
+        has_content: manifest.content.is_some(),
+        encrypted: manifest.key_id.is_some(),
+        added_bytes: manifest.added_bytes(),
+        unreadable_files: manifest.unreadable_files(),
+    }
+}

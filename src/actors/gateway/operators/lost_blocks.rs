@@ -1,0 +1,189 @@
+//! PlaceLostBlocks: finds the blocks of a backup that the cluster has lost, and gives them DataServers that take them.
+//!
+//! Invariants: a block that has a good replica on a running DataServer is never placed anew. Nor is one that the backup lacks: its
+//! record must go on naming the DataServers that may come back with it.
+
+use std::ops::Range;
+
+use minfs_proto::admin::{
+    MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, PlaceLostBlocksResponse, StoredBlocks,
+};
+use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::ids::{BlockId, PATCHED_FROM, ServerId};
+
+use crate::actors::data_servers::messages::DataServerReports;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
+use crate::domain::command::{Refusal, UpkeepOp};
+use crate::domain::placement::{Replicas, plan};
+use crate::domain::replica_map::{ReplicaMap, ReportedServer};
+use crate::domain::state::{BlockRun, UNDELIVERED, UsedRun, WriteState};
+use crate::domain::tables::ReadTables;
+use crate::storage::tables::StateView;
+
+/// The records that one command writes, roughly. So it takes a few milliseconds.
+const RECORDS: u64 = 1024;
+
+pub(super) async fn place_lost_blocks(
+    backend: &Backend,
+    call: &Call,
+    request: PlaceLostBlocksRequest,
+) -> Result<PlaceLostBlocksResponse, Failure> {
+    let PlaceLostBlocksRequest { cluster_id, blocks } = request;
+    let count = blocks
+        .iter()
+        .map(|range| range.count)
+        .fold(0, u64::saturating_add);
+    if blocks.len() > MAX_LOCATED
+        || count > MAX_PLACED
+        || blocks.iter().any(|range| range.first >= PATCHED_FROM)
+    {
+        let why = format!("a request can have {MAX_LOCATED} ranges with {MAX_PLACED} stored blocks");
+        return Err(Refusal::invalid_argument(why).into());
+    }
+    backend.confirm_leadership(call).await?;
+    let own = backend.cluster_id(call).await;
+    if without_epoch(&own) != without_epoch(&cluster_id) {
+        let why = format!(
+            "the backup is of cluster {cluster_id}, and this is cluster {own}: restore its metadata first"
+        );
+        return Err(Refusal::about_servers(why).into());
+    }
+    let reports = backend.neighbours.registry.reports(call).await?;
+    if !reports.complete {
+        return Err(Failure::NotReady(
+            "the leader is new and waits for the reports of the DataServers",
+        ));
+    }
+    let mut search = Search::new(&reports);
+    let search = backend.scanner.scan_large(call, move |view| {
+        blocks.iter().try_for_each(|range| search.examine(view, range))?;
+        Ok(search)
+    });
+    let Search { lost, commands, .. } = search.await?;
+    for (runs, _) in commands {
+        backend.propose(call, UpkeepOp::PlaceBlocks { runs }).await?;
+    }
+    Ok(PlaceLostBlocksResponse { block_ids: lost })
+}
+
+/// The search for lost blocks, and its result.
+struct Search {
+    replica_map: ReplicaMap,
+    /// The DataServers that have stopped, although their last heartbeat is not overdue yet.
+    left: Vec<ServerId>,
+    lost: Vec<u64>,
+    /// The new places, and the records that they write.
+    commands: Vec<(Vec<BlockRun>, u64)>,
+}
+
+impl Search {
+    fn new(reports: &DataServerReports) -> Self {
+        let left = reports.servers.iter().filter(|report| report.has_left);
+        Search {
+            replica_map: ReplicaMap::from(reports),
+            left: left.map(|report| report.server).collect(),
+            lost: Vec::new(),
+            commands: Vec::new(),
+        }
+    }
+
+    fn examine(&mut self, view: &StateView<'_>, range: &StoredBlocks) -> Result<(), ScanError> {
+        let (mut next, end) = (range.first, range.first + range.count);
+        while next < end {
+            let Some(used) = view.run_of(BlockId(next))? else {
+                next += 1;
+                continue;
+            };
+            let blocks = next..end.min(used.run.first.0 + used.run.count);
+            next = blocks.end;
+            // A copy of the cluster may have given the same number to other content.
+            let is_same = |at_ms| [at_ms, UNDELIVERED].contains(&range.written_ms);
+            if matches!(used.write, WriteState::Written { at_ms, .. } if is_same(at_ms))
+                && !used.run.is_patched()
+            {
+                self.examine_run(view, &used, blocks)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn examine_run(
+        &mut self,
+        view: &StateView<'_>,
+        used: &UsedRun,
+        blocks: Range<u64>,
+    ) -> Result<(), ScanError> {
+        let mut part = used.run.clone();
+        if blocks.start > part.first.0 {
+            part = part.split_off(blocks.start - part.first.0);
+        }
+        part.count = blocks.end - blocks.start;
+        let moved = view.moved_in(part.first, part.count)?;
+        let mut homeless: Vec<Range<u64>> = Vec::new();
+        let mut views = self.replica_map.views(&part, &moved);
+        while let Some(found) = views.next() {
+            if found.good.iter().any(|server| !self.left.contains(server)) {
+                continue;
+            }
+            let block = found.block;
+            self.lost.push(block.0);
+            let takes_it = |server: &ServerId| {
+                let reported = self.replica_map.server(*server);
+                reported.is_some_and(|reported| takes(reported, &self.left, block))
+            };
+            match homeless.last_mut() {
+                _ if found.expected.iter().all(takes_it) => {}
+                Some(last) if last.end == block.0 => last.end += 1,
+                Some(_) | None => homeless.push(block.0..block.0 + 1),
+            }
+        }
+        for blocks in homeless {
+            let is_whole = blocks.end - blocks.start == used.run.count;
+            let step = if is_whole { used.run.count } else { RECORDS };
+            for first in blocks.clone().step_by(step as usize) {
+                let count = step.min(blocks.end - first);
+                self.place(&used.run, BlockId(first), count, if is_whole { 1 } else { count })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans new places for `count` blocks of `run`. That writes so many `records`.
+    fn place(&mut self, run: &BlockRun, first: BlockId, count: u64, records: u64) -> Result<(), Refusal> {
+        let servers = self.replica_map.servers().iter();
+        let eligible = servers.filter(|reported| takes(reported, &self.left, first));
+        let eligible: Vec<_> = eligible
+            .map(|reported| (reported.server, reported.place))
+            .collect();
+        let replicas = Replicas {
+            wanted: run.replication,
+            at_least: 1,
+        };
+        let plan = plan(&eligible, count, 1, replicas, first.0).ok_or_else(|| {
+            Refusal::about_servers(
+                "no DataServer takes blocks: start the DataServers, and see `minfs cluster`",
+            )
+        })?;
+        let placed = BlockRun {
+            first,
+            count,
+            servers: plan.servers,
+            ..run.clone()
+        };
+        match self.commands.last_mut() {
+            Some((runs, written)) if *written < RECORDS => {
+                runs.push(placed);
+                *written += records;
+            }
+            Some(_) | None => self.commands.push((vec![placed], records)),
+        }
+        Ok(())
+    }
+}
+
+fn takes(server: &ReportedServer, left: &[ServerId], block: BlockId) -> bool {
+    server.alive && server.takes_blocks && server.may_hold(block) && !left.contains(&server.server)
+}

@@ -1,0 +1,242 @@
+//! Looks into the state of a backup, for `minfs-backup`: which files it has, and which blocks are theirs.
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use minfs_backup::catalog::{Attributes, Catalog, Extent, Item, Kind};
+use minfs_backup::records::Records;
+use minfs_backup::{Error, Result};
+use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
+use minfs_proto::path::CleanPath;
+use rustix::fs::FileType;
+
+use crate::domain::access::{Demand, real_path};
+use crate::domain::kept_files::{self, Position, Walk};
+use crate::domain::past::children_at;
+use crate::domain::pieces::runs_of_file;
+use crate::domain::state::{self, Entry, EntryKind, Special, Stamp, UsedRun};
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::{LastLink, find};
+use crate::encoding::OtherFormat;
+use crate::storage::StorageError;
+use crate::storage::scratch::ScratchState;
+use crate::storage::tables::StateView;
+
+/// Names that are read at a time.
+const PAGE: usize = 1000;
+
+/// A [`NewCatalog`](minfs_backup::catalog::NewCatalog).
+///
+/// # Errors
+/// This program cannot read the format, or `scratch` cannot be written.
+pub fn new(scratch: &Path, format: u32) -> Result<Box<dyn Catalog>> {
+    OtherFormat::check(format).map_err(|_| {
+        Error::Usage(format!(
+            "this program cannot read the state format {format} of the backup: upgrade it"
+        ))
+    })?;
+    Ok(Box::new(Files(ScratchState::create(scratch)?)))
+}
+
+impl From<StorageError> for Error {
+    fn from(error: StorageError) -> Self {
+        Error::Place {
+            place: "the temporary copy of the state (TMPDIR)".to_owned(),
+            why: error.to_string(),
+        }
+    }
+}
+
+struct Files(ScratchState);
+
+impl Catalog for Files {
+    fn add(&mut self, records: &Records) -> Result<()> {
+        Ok(self.0.put_records(records.iter())?)
+    }
+
+    fn walk(
+        &self,
+        path: &str,
+        snapshot: Option<&str>,
+        visit: &mut dyn FnMut(Item) -> Result<()>,
+    ) -> Result<()> {
+        let view = &self.0.view()?;
+        let at = match snapshot {
+            None => Stamp::PRESENT,
+            Some(name) => {
+                let found = view
+                    .snapshots()?
+                    .into_iter()
+                    .find(|snapshot| snapshot.name == name);
+                found
+                    .ok_or_else(|| Error::NotFound(format!("the backup has no snapshot {name}")))?
+                    .at
+            }
+        };
+        let target = CleanPath::parse(path)
+            .map_err(|error| Error::Usage(error.to_string()))?
+            .into();
+        let root = find(view, Demand::UNCHECKED, &target, at, LastLink::Keep)?
+            .ok()
+            .flatten();
+        let root = root.ok_or_else(|| Error::NotFound(format!("not found in the backup: {path}")))?;
+        // Not recursive: a tree can be thousands of directories deep.
+        let mut pages = Vec::from_iter(
+            root.is_directory()
+                .then(|| (String::new(), root.inode, String::new())),
+        );
+        let mut directories = HashSet::new();
+        visit(item(view, String::new(), root, at)?)?;
+        while let Some((prefix, directory, from)) = pages.pop() {
+            let page = children_at(view, directory, &from, at, PAGE)?;
+            pages.extend(page.next.map(|next| (prefix.clone(), directory, next)));
+            for (name, entry) in page.children {
+                // A backup is input: no name may lead out of the tree, and no directory may be inside itself.
+                let is_name = !["", ".", ".."].contains(&&*name) && !name.contains('/');
+                if !is_name || entry.is_directory() && !directories.insert(entry.inode) {
+                    return Err(StorageError::Corrupt(format!("invalid entry {name:?}")).into());
+                }
+                let path = format!("{prefix}{name}");
+                pages.extend(
+                    entry
+                        .is_directory()
+                        .then(|| (format!("{path}/"), entry.inode, String::new())),
+                );
+                visit(item(view, path, entry, at)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()> {
+        let view = &self.0.view()?;
+        let among = |file: &Entry| {
+            let found = extents(view, file)?.into_iter().map(|extent| extent.block);
+            Ok::<Vec<_>, StorageError>(
+                found
+                    .filter(|block| blocks.binary_search(block).is_ok())
+                    .collect(),
+            )
+        };
+        view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, file| {
+            among(file)?
+                .into_iter()
+                .for_each(|block| visit(path.as_str(), block));
+            Ok(true)
+        })?;
+        let mut walk = Walk::new(view, Position::before(InodeId::ROOT))?;
+        while walk.position().is_some() {
+            let Some(file) = walk.step()? else { continue };
+            let found = among(&file.entry)?;
+            if !found.is_empty() {
+                let label = label(view, &file)?;
+                found.into_iter().for_each(|block| visit(&label, block));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The name of a file of a snapshot or of a version, as `fsck` writes it.
+fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> Result<String> {
+    let path = real_path(view, file.directory, &file.name)?.unwrap_or_else(|| format!("…/{}", file.name));
+    Ok(match &file.snapshot {
+        Some(snapshot) => format!("{path} (in snapshot {snapshot})"),
+        None => format!(
+            "{path} (version {})",
+            version_id(file.at.0.saturating_sub(VERSION_MOMENTS.start))
+        ),
+    })
+}
+
+fn item(view: &StateView<'_>, path: String, entry: Entry, at: Stamp) -> Result<Item> {
+    // The record of a directory has no past.
+    let record = if entry.is_directory() && at == Stamp::PRESENT {
+        view.directory(entry.inode)?
+    } else {
+        None
+    };
+    let mtime = record.map_or(entry.mtime(), |record| record.mtime());
+    let kind = match (&entry.kind, entry.attributes.special) {
+        (EntryKind::Directory, _) => Kind::Directory,
+        (EntryKind::Symlink { target }, _) => Kind::Symlink(target.clone()),
+        (EntryKind::File { .. }, None) => Kind::File(entry.size, extents(view, &entry)?),
+        (EntryKind::File { .. }, Some(Special::Fifo)) => Kind::Special(FileType::Fifo, 0),
+        (EntryKind::File { .. }, Some(Special::Socket)) => Kind::Special(FileType::Socket, 0),
+        (EntryKind::File { .. }, Some(Special::CharacterDevice(device))) => {
+            Kind::Special(FileType::CharacterDevice, device)
+        }
+        (EntryKind::File { .. }, Some(Special::BlockDevice(device))) => {
+            Kind::Special(FileType::BlockDevice, device)
+        }
+    };
+    let state::Attributes {
+        mode,
+        uid,
+        gid,
+        extended,
+        atime,
+        ..
+    } = entry.attributes;
+    let attributes = Attributes {
+        mode,
+        owner: (uid, gid),
+        times: [atime.unwrap_or(mtime), mtime].map(|time| (time.ms, time.ns)),
+        extended: extended.into_iter().collect(),
+    };
+    let inode = entry.inode.0;
+    Ok(Item {
+        path,
+        inode,
+        kind,
+        attributes,
+    })
+}
+
+/// Where the bytes of a file are, in order.
+fn extents(view: &StateView<'_>, file: &Entry) -> std::result::Result<Vec<Extent>, StorageError> {
+    let (mut found, mut start) = (Vec::new(), 0);
+    for used in runs_of_file(view, file)? {
+        let mut blocks = used.run.first.0..used.run.first.0 + used.run.count;
+        let size = used.bytes_in(blocks.clone());
+        while let Some((block, parts)) = next_with_bytes(view, &used, &blocks)? {
+            let before = start + used.bytes_in(used.run.first.0..block.0);
+            let parts = parts
+                .iter()
+                .filter_map(|part| part.within(0..used.bytes_of(block)));
+            found.extend(parts.map(|part| Extent {
+                offset: before + part.offset,
+                block: part.stored.0,
+                block_offset: part.stored_offset as u32,
+                length: part.length as u32,
+            }));
+            blocks.start = block.0 + 1;
+        }
+        start += size;
+    }
+    match start == file.size {
+        true => Ok(found),
+        false => Err(StorageError::Corrupt(format!(
+            "file {} has {start} of its {} bytes",
+            file.inode, file.size
+        ))),
+    }
+}
+
+/// The first of these blocks of a run that is no hole, and the stored blocks that have its bytes.
+fn next_with_bytes(
+    view: &StateView<'_>,
+    used: &UsedRun,
+    blocks: &std::ops::Range<u64>,
+) -> std::result::Result<Option<(BlockId, Vec<state::Extent>)>, StorageError> {
+    let block = BlockId(blocks.start);
+    match (blocks.is_empty(), used.run.is_patched()) {
+        (true, _) => Ok(None),
+        (false, true) => view.next_extents(blocks.clone()),
+        (false, false) => Ok(Some((
+            block,
+            vec![state::Extent::whole(block, used.bytes_of(block))],
+        ))),
+    }
+}

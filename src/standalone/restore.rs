@@ -1,0 +1,133 @@
+//! `minfs server --restore`: fills a new directory from a backup with content.
+//!
+//! Invariant: the file `restoring` names the backup from before the first change until the last block is stored. While it exists, the
+//! server serves no S3, and starts only to go on with that backup.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use minfs_backup::{Job, Manifest, Place, Progress};
+use minfs_cli::ServerArguments;
+use minfs_client::Client;
+use minfs_client::files::{Files, TransferOptions};
+use minfs_daemon::durable;
+
+use super::directory::{Directory, RESTORING};
+use super::{Result, say};
+use crate::catalog;
+use crate::config::NodeSettings;
+use crate::node::restore::Restoration;
+use crate::space::mebibytes;
+
+/// The files of a damaged bundle that are named.
+const NAMED: usize = 20;
+
+/// A restore that has begun.
+pub(super) struct Restore {
+    place: Place,
+    manifest: Manifest,
+}
+
+impl Restore {
+    /// Finds the backup, and checks that the directory is new, or has a part of it. `None`: nothing is to be restored.
+    pub async fn begin(arguments: &ServerArguments, dir: &Directory) -> Result<Option<Restore>> {
+        let (marker, shown) = (dir.path.join(RESTORING), dir.path.display());
+        let begun = match fs::read_to_string(&marker) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            read => Some(read.map_err(|error| durable::with_path(&marker, &error))?),
+        };
+        // Until the state is there, any backup will do.
+        let begun = if dir.has_state()? { begun } else { None };
+        let unfinished = |begun: &str| {
+            format!(
+                "the restore of {shown} is not finished: start it with --restore {}",
+                begun.trim()
+            )
+        };
+        let Some(from) = &arguments.restore else {
+            return match marker.exists() {
+                true => Err(unfinished(begun.as_deref().unwrap_or("PLACE")).into()),
+                false => Ok(None),
+            };
+        };
+        if begun.is_none() && (dir.has_state()? || !dir.data_server_id()?.is_empty()) {
+            let why = "has data already. Start it without --restore, or restore into a new directory";
+            return Err(format!("{shown} {why}").into());
+        }
+        let (place, name) = Place::open(from)?;
+        let place = place.with_key_file(arguments.key_file.as_deref())?;
+        let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
+        let manifest = place
+            .find_with_content(name.or(begun_name.map(str::to_owned)))
+            .await?;
+        if let Some(begun) = begun.as_deref().filter(|_| begun_name != Some(&manifest.name)) {
+            return Err(unfinished(begun).into());
+        }
+        place.check_key(&manifest)?;
+        durable::replace_file(&marker, format!("{place}/{}\n", manifest.name).as_bytes())?;
+        let Manifest {
+            name, files, time, ..
+        } = &manifest;
+        let time = minfs_daemon::times::in_message(*time);
+        say(&format!(
+            "restoring {name}: {files} files, directories and links as they were at {time}"
+        ));
+        Ok(Some(Restore { place, manifest }))
+    }
+
+    /// Makes the directory of the MetaServer, unless that is done.
+    pub async fn make_state(&self, dir: &Directory, settings: &NodeSettings) -> Result<()> {
+        if !dir.has_state()? {
+            Restoration::of(settings.clone(), self.place.clone(), self.manifest.clone())?
+                .run()
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the running DataServer the blocks, and ends the restore.
+    pub async fn fill(self, dir: &Directory, client: &Client) -> Result<()> {
+        let files = Files::new(client.clone(), TransferOptions::default());
+        let job = Job {
+            catalog: catalog::new,
+            scratch: dir.path.clone(),
+            progress: &Tenths::default(),
+        };
+        let report = self.place.repair(&self.manifest, &files, &job).await?;
+        for damage in &report.damage {
+            let bundle = damage.bundle.as_deref().unwrap_or("the backup lacks blocks:");
+            let (count, first) = (damage.files.len(), &damage.files[..damage.files.len().min(NAMED)]);
+            say(&format!(
+                "warning: {bundle} {}. {count} files are not whole, and `minfs fsck` names all: {first:?}",
+                damage.what
+            ));
+        }
+        fs::remove_file(dir.path.join(RESTORING))?;
+        Ok(durable::sync_dir(&dir.path)?)
+    }
+}
+
+/// Says when another tenth is done.
+#[derive(Default)]
+struct Tenths {
+    all: AtomicU64,
+    done: AtomicU64,
+}
+
+impl Progress for Tenths {
+    fn expect(&self, bytes: u64) {
+        self.all.fetch_add(bytes, Relaxed);
+    }
+
+    fn moved(&self, bytes: u64) {
+        let (before, all) = (self.done.fetch_add(bytes, Relaxed), self.all.load(Relaxed).max(1));
+        if (before + bytes) * 10 / all > before * 10 / all {
+            say(&format!(
+                "restored {} of {}",
+                mebibytes(before + bytes),
+                mebibytes(all)
+            ));
+        }
+    }
+}
