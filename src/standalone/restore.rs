@@ -23,6 +23,9 @@ use crate::space::mebibytes;
 /// The files of a damaged bundle that are named.
 const NAMED: usize = 20;
 
+/// A restore of so many bytes shows its progress.
+const LONG: u64 = 1 << 30;
+
 /// A restore that has begun.
 pub(super) struct Restore {
     place: Place,
@@ -56,7 +59,8 @@ impl Restore {
             return Err(format!("{shown} {why}").into());
         }
         let (place, name) = Place::open(from)?;
-        let place = place.with_key_file(arguments.key_file.as_deref())?;
+        let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_proto::home::expand);
+        let place = place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?;
         let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
         let manifest = place
             .find_with_content(name.or(begun_name.map(str::to_owned)))
@@ -122,7 +126,7 @@ impl Progress for Tenths {
 
     fn moved(&self, bytes: u64) {
         let (before, all) = (self.done.fetch_add(bytes, Relaxed), self.all.load(Relaxed).max(1));
-        if (before + bytes) * 10 / all > before * 10 / all {
+        if all >= LONG && (before + bytes) * 10 / all > before * 10 / all {
             say(&format!(
                 "restored {} of {}",
                 mebibytes(before + bytes),

@@ -1,4 +1,4 @@
-//! Clients that write without a pause and repeat what fails, as applications do. No request may fail, whatever happens to
+//! Clients that write all the time and repeat what fails, as applications do. No request may fail, whatever happens to
 //! the servers.
 
 use std::collections::BTreeSet;
@@ -38,6 +38,8 @@ impl Writers {
                     }
                     written.push(path);
                     count.fetch_add(1, Ordering::Relaxed);
+                    // Otherwise they take all CPU time for as long as a test waits for its servers.
+                    tokio::time::sleep(std::time::Duration::from_millis(15)).await;
                 }
                 written
             }));

@@ -140,11 +140,15 @@ impl Cipher {
 
     /// Begins to encrypt the message with this name.
     pub fn sealer(&self, name: &str) -> Sealer {
-        Sealer(self.0.map(|key| {
+        let state = self.0.map(|key| {
             let mut header: [u8; HEADER] = std::array::from_fn(|_| rand::random());
             header[0] = HEADER as u8;
             (Segments::new(&key, name, &header), header.to_vec())
-        }))
+        });
+        Sealer {
+            state,
+            expected: usize::MAX,
+        }
     }
 
     /// Begins to decrypt it.
@@ -160,6 +164,7 @@ impl Cipher {
     /// Encrypts a whole message.
     pub fn seal(&self, name: &str, chunks: Vec<Bytes>) -> Vec<Bytes> {
         let mut sealer = self.sealer(name);
+        sealer.expected = chunks.iter().map(Bytes::len).sum();
         let mut sealed: Vec<_> = chunks.into_iter().flat_map(|chunk| sealer.push(chunk)).collect();
         sealed.extend(sealer.finish());
         sealed
@@ -167,13 +172,16 @@ impl Cipher {
 
     /// Decrypts a whole message. `None`: it is not authentic.
     pub fn open(&self, name: &str, sealed: Bytes) -> Option<Bytes> {
-        let mut opener = self.opener(name);
-        let mut chunks = opener.push(sealed)?;
-        chunks.extend(opener.finish()?);
-        Some(match <[_; 1]>::try_from(chunks) {
-            Ok([whole]) => whole,
-            Err(chunks) => chunks.concat().into(),
-        })
+        let Some(key) = &self.0 else { return Some(sealed) };
+        let (mut segments, mut opened) = (
+            Segments::after(key, name, &sealed)?,
+            Vec::with_capacity(sealed.len()),
+        );
+        let mut parts = sealed.chunks(SEGMENT).peekable();
+        while let Some(segment) = parts.next() {
+            segments.open(segment, parts.peek().is_none(), &mut opened)?;
+        }
+        Some(opened.into())
     }
 
     /// Decrypts what [`Key::seal_secret`] made, from Base64.
@@ -211,6 +219,12 @@ impl Segments {
         }
     }
 
+    /// Those of the message that begins with `sealed`.
+    fn after(key: &[u8], name: &str, sealed: &[u8]) -> Option<Segments> {
+        let header: &[u8; HEADER] = sealed.first_chunk()?;
+        (header[0] == HEADER as u8).then(|| Segments::new(key, name, header))
+    }
+
     /// Where the next segment begins in its mebibyte.
     fn start(&self) -> usize {
         if self.done == 0 { HEADER } else { 0 }
@@ -232,24 +246,32 @@ impl Segments {
         segment.into()
     }
 
-    fn open(&mut self, mut segment: BytesMut, is_last: bool) -> Option<Bytes> {
-        let (start, nonce) = (self.start(), self.next_nonce(is_last));
+    /// Appends the content of a segment to `opened`.
+    fn open(&mut self, segment: &[u8], is_last: bool, opened: &mut Vec<u8>) -> Option<()> {
+        let (start, nonce, before) = (self.start(), self.next_nonce(is_last), opened.len());
+        opened.extend_from_slice(segment.get(start..)?);
         let length = self
             .key
-            .open_in_place(nonce, Aad::empty(), segment.get_mut(start..)?)
+            .open_in_place(nonce, Aad::empty(), &mut opened[before..])
             .ok()?
             .len();
-        Some(segment.freeze().slice(start..start + length))
+        opened.truncate(before + length);
+        Some(())
     }
 }
 
-/// Encrypts a message in pieces. It has the segment that is not full yet.
-pub(crate) struct Sealer(Option<(Segments, Vec<u8>)>);
+/// Encrypts a message in pieces.
+pub(crate) struct Sealer {
+    /// With the segment that is not full yet.
+    state: Option<(Segments, Vec<u8>)>,
+    /// The most bytes that follow. So a segment is allocated once.
+    expected: usize,
+}
 
 impl Sealer {
     /// Takes the next bytes. Returns what is encrypted now.
     pub fn push(&mut self, mut piece: Bytes) -> Vec<Bytes> {
-        let Some((segments, waiting)) = &mut self.0 else {
+        let Some((segments, waiting)) = &mut self.state else {
             return vec![piece];
         };
         let mut sealed = Vec::new();
@@ -259,7 +281,8 @@ impl Sealer {
                 sealed.push(segments.seal(std::mem::take(waiting), false));
             }
             let part = piece.split_to(piece.len().min(SEGMENT - TAG - waiting.len()));
-            waiting.reserve_exact(part.len() + TAG);
+            waiting.reserve_exact(self.expected.min(SEGMENT - TAG - waiting.len()) + TAG);
+            self.expected -= part.len();
             waiting.extend_from_slice(&part);
         }
         sealed
@@ -267,7 +290,8 @@ impl Sealer {
 
     /// Returns the rest.
     pub fn finish(self) -> Option<Bytes> {
-        self.0.map(|(mut segments, waiting)| segments.seal(waiting, true))
+        self.state
+            .map(|(mut segments, waiting)| segments.seal(waiting, true))
     }
 }
 
@@ -281,35 +305,30 @@ pub(crate) struct Opener {
 
 impl Opener {
     /// Takes the next bytes. Returns what is decrypted now; `None`: it is not authentic.
-    pub fn push(&mut self, piece: Bytes) -> Option<Vec<Bytes>> {
+    pub fn push(&mut self, piece: Bytes) -> Option<Bytes> {
         let Some(key) = &self.cipher.0 else {
-            return Some(vec![piece]);
+            return Some(piece);
         };
         self.waiting.extend_from_slice(&piece);
         if self.segments.is_none() {
-            let header = self
-                .waiting
-                .first_chunk()
-                .filter(|header: &&[u8; HEADER]| header[0] == HEADER as u8);
-            self.segments = header.map(|header| Segments::new(key, &self.name, header));
+            self.segments = Segments::after(key, &self.name, &self.waiting);
         }
         let mut opened = Vec::new();
         while self.waiting.len() > SEGMENT {
-            opened.push(
-                self.segments
-                    .as_mut()?
-                    .open(self.waiting.split_to(SEGMENT), false)?,
-            );
+            self.segments
+                .as_mut()?
+                .open(&self.waiting.split_to(SEGMENT), false, &mut opened)?;
         }
-        Some(opened)
+        Some(opened.into())
     }
 
     /// Returns the rest.
-    pub fn finish(self) -> Option<Vec<Bytes>> {
-        match self.cipher.0 {
-            Some(_) => Some(vec![self.segments?.open(self.waiting, true)?]),
-            None => Some(Vec::new()),
+    pub fn finish(self) -> Option<Bytes> {
+        let mut opened = Vec::new();
+        if self.cipher.0.is_some() {
+            self.segments?.open(&self.waiting, true, &mut opened)?;
         }
+        Some(opened.into())
     }
 }
 
@@ -341,6 +360,13 @@ pub(crate) mod tests {
                 cipher(1).open("name", sealed.clone()) == Some(message),
                 "{length}"
             );
+            let mut opener = cipher(1).opener("name");
+            let mut pieces: Vec<_> = sealed
+                .chunks(700_000)
+                .map(|piece| opener.push(sealed.slice_ref(piece)).unwrap())
+                .collect();
+            pieces.extend(opener.finish());
+            assert!(pieces.concat() == vec![length as u8; length], "{length}");
             assert!(cipher(2).open("name", sealed.clone()).is_none());
             assert!(cipher(1).open("other", sealed.clone()).is_none());
             for end in [0, HEADER, SEGMENT, sealed.len() - 1]
@@ -361,6 +387,15 @@ pub(crate) mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_message_of_tink_is_decrypted() {
+        // Made by Tink 1.16.1 for Python.
+        let sealed =
+            "KO5x1iT146y9rmThL9E8cn0jnRjx3zoljFtd2BZ0HvoCdzwHNoOuYR6WG4x58UVvIxylVWuAbW1hwVCinOxuPMURHsQ=";
+        let opened = cipher(1).open("name", BASE64_STANDARD.decode(sealed).unwrap().into());
+        assert_eq!(opened.unwrap(), "made by Tink");
     }
 
     fn key(content: &[u8]) -> Result<Key> {

@@ -59,9 +59,9 @@ impl Place {
         found.try_collect().await.map_err(self.failed())
     }
 
-    async fn begin_get(&self, object: &str, range: Option<GetRange>) -> Result<Option<GetResult>> {
+    async fn begin_get(&self, object: &str, limit: Option<u64>) -> Result<Option<GetResult>> {
         let options = GetOptions {
-            range,
+            range: limit.map(|limit| GetRange::Bounded(0..limit)),
             ..GetOptions::default()
         };
         match self.store.get_opts(&self.path(object), options).await {
@@ -72,20 +72,24 @@ impl Place {
 
     /// `None`: it is missing.
     pub(crate) async fn get(&self, object: &str) -> Result<Option<Bytes>> {
-        Ok(self.get_range(object, None).await?.map(|(bytes, _)| bytes))
+        Ok(self.get_start(object, None).await?.map(|(bytes, _)| bytes))
     }
 
-    /// Some bytes of an object, and its size.
-    pub(crate) async fn get_range(
-        &self,
-        object: &str,
-        range: Option<GetRange>,
-    ) -> Result<Option<(Bytes, u64)>> {
-        let Some(found) = self.begin_get(object, range).await? else {
+    /// An object up to the byte `limit`, and its size.
+    pub(crate) async fn get_start(&self, object: &str, limit: Option<u64>) -> Result<Option<(Bytes, u64)>> {
+        let Some(found) = self.begin_get(object, limit).await? else {
             return Ok(None);
         };
         let size = found.meta.size;
-        Ok(Some((found.bytes().await.map_err(self.failed())?, size)))
+        let bytes = match found.payload {
+            GetResultPayload::Stream(_) => found.bytes().await.map_err(self.failed())?,
+            // The library first fills its buffer with zeros, which takes longer than the read.
+            GetResultPayload::File(file, _) => {
+                let read = blocking(move || read_next(&file, found.range.end));
+                read.await.map_err(|error| self.problem(error))?
+            }
+        };
+        Ok(Some((bytes, size)))
     }
 
     /// An object of any size, in pieces.
@@ -99,9 +103,8 @@ impl Place {
                 GetResultPayload::File(file, _) => {
                     let next = |file: std::fs::File| {
                         blocking(move || {
-                            let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-                            (&file).take(PIECE_BYTES).read_to_end(&mut piece)?;
-                            std::io::Result::Ok((!piece.is_empty()).then(|| (piece.into(), file)))
+                            let piece = read_next(&file, PIECE_BYTES)?;
+                            std::io::Result::Ok((!piece.is_empty()).then_some((piece, file)))
                         })
                     };
                     stream::try_unfold(file, next)
@@ -157,6 +160,13 @@ impl Place {
             let _ = std::fs::remove_dir(dir.join(folder));
         }
     }
+}
+
+/// The next `length` bytes, or the rest.
+fn read_next(file: &std::fs::File, length: u64) -> std::io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(length as usize);
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes.into())
 }
 
 /// Converts the error of a store. The name of the library's type is left out.

@@ -13,6 +13,9 @@ use tempfile::NamedTempFile;
 
 const MODE: u32 = 0o600;
 
+/// A server on the same disk would wait for a larger flush with each of its own.
+const FLUSH_BYTES: usize = 1 << 20;
+
 /// Small blocks are written so many bytes at a time.
 const BUFFER: usize = 128 << 10;
 
@@ -26,6 +29,7 @@ pub(crate) struct PrivateFile {
     file: Option<NamedTempFile>,
     dir: PathBuf,
     name: String,
+    unflushed: usize,
 }
 
 impl PrivateFile {
@@ -49,6 +53,7 @@ impl PrivateFile {
             file: Some(file),
             dir,
             name: name.to_owned(),
+            unflushed: 0,
         })
     }
 
@@ -56,7 +61,15 @@ impl PrivateFile {
     pub fn write<'c>(&mut self, chunks: impl IntoIterator<Item = &'c Bytes>) -> io::Result<()> {
         let file = self.file.as_mut().ok_or_else(closed)?;
         let mut file = BufWriter::with_capacity(BUFFER, file.as_file_mut());
-        chunks.into_iter().try_for_each(|chunk| file.write_all(chunk))?;
+        for part in chunks.into_iter().flat_map(|chunk| chunk.chunks(FLUSH_BYTES)) {
+            if self.unflushed >= FLUSH_BYTES {
+                file.flush()?;
+                file.get_ref().sync_data()?;
+                self.unflushed = 0;
+            }
+            file.write_all(part)?;
+            self.unflushed += part.len();
+        }
         file.flush()
     }
 

@@ -145,11 +145,9 @@ impl Place {
         let pieces = self.get_pieces(&object).await?;
         let mut pieces = pieces.ok_or_else(|| damaged("its records are missing".to_owned()))?;
         let mut reader = Reader::default();
-        let mut read = |opened: Option<Vec<bytes::Bytes>>| {
-            for piece in opened.ok_or_else(|| damaged(format!("its state {NOT_AUTHENTIC}")))? {
-                take(reader.read(&piece).map_err(damaged)?)?;
-            }
-            Ok::<_, E>(())
+        let mut read = |opened: Option<bytes::Bytes>| {
+            let piece = opened.ok_or_else(|| damaged(format!("its state {NOT_AUTHENTIC}")))?;
+            take(reader.read(&piece).map_err(damaged)?)
         };
         while let Some(piece) = pieces.try_next().await? {
             read(opener.push(piece))?;

@@ -479,13 +479,8 @@ pub struct ServerArguments {
     /// First fill the new directory from a backup with content: a place for its newest one, or PLACE/NAME
     #[arg(long, value_name = "BACKUP")]
     pub restore: Option<String>,
-    /// The file with the key of that backup
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "MINFS_BACKUP_KEY_FILE",
-        hide_env_values = true
-    )]
+    /// The file with the key of that backup [default: MINFS_BACKUP_KEY_FILE]
+    #[arg(long, value_name = "FILE", requires = "restore")]
     pub key_file: Option<PathBuf>,
 }
 

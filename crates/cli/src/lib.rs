@@ -325,6 +325,9 @@ fn start_log(is_gateway: bool) {
 fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     let is_gateway = matches!(arguments.command, Command::S3(_) | Command::Console(_));
     start_log(is_gateway);
+    if let Command::Backup { command, .. } = &arguments.command {
+        command.set_priority();
+    }
     let mut threads = match is_gateway {
         true => tokio::runtime::Builder::new_multi_thread(),
         // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.

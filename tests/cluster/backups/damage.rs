@@ -146,10 +146,10 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
     let read = |share| {
         operator.json(0, &["backup", "verify", "--read-data-subset", share, place])["read_bytes"].clone()
     };
-    assert_eq!(
-        [read("1%"), read("100%")],
-        [3 * 3_050_000; 2],
-        "they are one bundle"
+    let [some, all] = ["1%", "100%"].map(|share| read(share).as_u64().unwrap());
+    assert!(
+        0 < some && some < all && all == 3 * 3_050_000,
+        "one of two bundles has {some} of {all} bytes"
     );
     operator.refused(
         2,

@@ -254,7 +254,7 @@ async fn after_the_loss_of_all_servers_each_backup_gives_the_tree_of_its_moment(
         // The others stay whole.
         nobody.ends(0, &["backup", "delete", backup]);
     }
-    assert_eq!(bundles(dir.path()), [] as [std::path::PathBuf; 0]);
+    assert!(bundles(dir.path()).is_empty());
     let rest = files_in(dir.path());
     assert!(
         rest.iter()

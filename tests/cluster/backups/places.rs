@@ -36,7 +36,7 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
     let _turn = shared_turn();
     let ((_cluster, _data, operator), dir) = (site("{}".to_owned()).await, TempDir::new().unwrap());
     let place = text(dir.path());
-    let kept = operator.put("/kept", 1, [32 * MIB]);
+    let kept = operator.put("/kept", 1, [16 * MIB]);
     let slow = |rate| {
         operator.command(&[
             "backup",
@@ -49,24 +49,21 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
         ])
     };
     let begun = Instant::now();
-    let mut first = slow("8M").spawn().unwrap();
+    let mut first = slow("5M").spawn().unwrap();
     until("a bundle is written", EVENTUALLY, async || {
         bundles(dir.path()).pop()
     })
     .await;
-    assert!(
-        begun.elapsed() > Duration::from_millis(1800),
-        "16 MiB take two seconds"
-    );
+    assert!(begun.elapsed() > Duration::from_millis(1400), "8 MiB take 1.6 s");
     first.kill().unwrap();
     first.wait().unwrap();
     assert_eq!(operator.list(place), [] as [String; 0]);
-    assert_eq!(operator.back_up(place).1, 16 * MIB as u64);
+    assert_eq!(operator.back_up(place).1, 8 * MIB as u64);
 
     // The last of its bundles is located when one of the three before it is written.
-    let deleted = operator.put("/deleted", 2, [48 * MIB]);
+    let deleted = operator.put("/deleted", 2, [24 * MIB]);
     operator.put("/erased", 3, [100_000]);
-    let second = slow("16M").spawn().unwrap();
+    let second = slow("8M").spawn().unwrap();
     let has_begun = async || {
         operator
             .ends(0, &["snapshot", "list"])

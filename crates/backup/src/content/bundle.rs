@@ -5,7 +5,6 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
-use object_store::GetRange;
 
 use crate::cipher::{Cipher, NOT_AUTHENTIC};
 use crate::{Place, Result};
@@ -16,7 +15,7 @@ const MAGIC: &[u8; 8] = b"MINFSB01";
 const START: usize = MAGIC.len() + 4;
 
 /// A bundle has at most so many bytes of content, or one block.
-pub(super) const MAX_BYTES: u64 = 16 << 20;
+pub(super) const MAX_BYTES: u64 = 8 << 20;
 
 /// And at most so many blocks.
 pub(super) const MAX_BLOCKS: usize = 4096;
@@ -193,10 +192,10 @@ impl Place {
         cipher: &Cipher,
         name: &str,
     ) -> Result<std::result::Result<(Bundle, u64), String>> {
-        let range = GetRange::Bounded(0..head_bytes(cipher, MAX_BLOCKS) as u64);
-        let found = match self.get_range(name, Some(range)).await {
+        let limit = head_bytes(cipher, MAX_BLOCKS) as u64;
+        let found = match self.get_start(name, Some(limit)).await {
             // No range of an empty object can be read.
-            Err(_) => self.get_range(name, None).await?,
+            Err(_) => self.get_start(name, None).await?,
             Ok(found) => found,
         };
         let found = found.ok_or_else(|| "is missing".to_owned());

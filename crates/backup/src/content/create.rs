@@ -112,6 +112,11 @@ impl Place {
         self.check_new(&summary.cluster_id).await?;
         let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
         lease.announce(vec![own.clone()], Vec::new()).await?;
+        // Two MetaServers, or two copies of a cluster, can give out one name.
+        if lease.others().await?.used.contains(&own) || self.names().await?.iter().any(|other| other == name)
+        {
+            return Err(self.problem(format!("another backup is also called {name}: try again")));
+        }
         let mut draft = Draft::default();
         let mut take = |runs: Vec<_>| runs.iter().for_each(|run| draft.add(run));
         let mut manifest = self
@@ -172,7 +177,11 @@ impl Place {
         manifest.content.get_or_insert_default().index_checksum = checksum;
         self.index(&manifest).await?;
         let objects = self.objects(folder(&manifest.folder())).await?;
-        for (name, size) in &index.bundles {
+        let state = (
+            manifest.state(),
+            self.cipher_of(&manifest)?.sealed_length(manifest.bytes as usize) as u64,
+        );
+        for (name, size) in index.bundles.iter().chain([&state]) {
             if objects.get(name).is_none_or(|object| object.size != *size) {
                 return Err(self.problem(format!(
                     "{name} was deleted or changed while the backup was made: try again"

@@ -1,4 +1,4 @@
-//! Backups and sweeps that meet in one place. The backups here have bundles and an index, and no state.
+//! Backups and sweeps that meet in one place. The backups here have one byte in place of a state.
 
 use std::process::Command;
 
@@ -55,6 +55,7 @@ async fn begin<'p>(place: &'p Place, time: i64, blocks: &[u64]) -> Begun<'p> {
         Lease::new(place),
     );
     lease.announce(vec![manifest.folder()], Vec::new()).await.unwrap();
+    place.put(&manifest.state(), vec!["x".into()]).await.unwrap();
     let mut draft = Draft::default();
     for &first in blocks {
         draft.add(&StoredBlocks {

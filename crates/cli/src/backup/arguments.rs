@@ -15,6 +15,7 @@ pub(crate) enum BackupCommand {
     ///
     /// Without --with-content it holds no content of files, only their names, attributes and block locations. The content stays on
     /// the DataServers, which keep it for history.keep.
+    #[command(mut_arg("bwlimit", |limit| limit.requires("with_content")))]
     Create {
         /// Also copy the content: all blocks that the place lacks. After an interruption, run it again
         #[arg(long)]
@@ -83,6 +84,18 @@ pub(crate) enum BackupCommand {
         /// PLACE/NAME, or only the name of one in backup.to of the cluster
         backup: String,
     },
+}
+
+impl BackupCommand {
+    /// A copy leaves the CPU to servers on the same machine. The threads that start later inherit that.
+    pub(crate) fn set_priority(&self) {
+        if let BackupCommand::Create {
+            with_content: true, ..
+        } = self
+        {
+            let _ = rustix::process::nice(10);
+        }
+    }
 }
 
 /// Which backups stay.

@@ -4,6 +4,7 @@
 //! snapshot keeps exactly the blocks that the files of this state have.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -50,7 +51,7 @@ pub(super) async fn read_state(
         let why = format!("the copier must have at most {MAX_COPIER} letters, digits and points");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let (backup, with_content) = (minfs_backup::name_at(unix_ms()), !copier.is_empty());
+    let (backup, with_content) = (new_name(), !copier.is_empty());
     let name = match with_content {
         true => Hold::new(backup.clone(), copier).to_string(),
         false => backup.clone(),
@@ -104,6 +105,22 @@ pub(super) async fn read_state(
         Some((piece, pieces))
     });
     Ok(pieces.take_until(backend.stopped()).boxed())
+}
+
+/// The name of a backup that begins now. Two that begin in one millisecond would share their objects.
+fn new_name() -> String {
+    static LAST_MS: AtomicI64 = AtomicI64::new(0);
+    // A clock that was set back by more than a second is followed.
+    let now = unix_ms();
+    let next = |last: i64| {
+        if (now..now + 1000).contains(&last) {
+            last + 1
+        } else {
+            now
+        }
+    };
+    let (Ok(last) | Err(last)) = LAST_MS.fetch_update(Relaxed, Relaxed, |last| Some(next(last)));
+    minfs_backup::name_at(next(last))
 }
 
 fn summary(
