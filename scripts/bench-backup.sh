@@ -18,4 +18,4 @@ if [[ " $* " != *" --without-restic "* ]] && ! command -v "${MINFS_BENCH_RESTIC:
 fi
 MINFS_BIN_DIR="$(realpath "${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}")"
 export MINFS_BIN_DIR
-exec python3 -B benches/backup/bench.py "$@"
+exec python3 -B benches/backup/backups.py "$@"

@@ -24,30 +24,34 @@ test_console() {
     fi
 }
 
-# The cluster tests leave the processors idle for a part of their time. The other tests are built meanwhile, with low priority.
+# Builds the test programs that the arguments choose. Prints the directory of its package and the path of each.
+test_programs() {
+    cargo test --locked --workspace "$@" --no-run --message-format json-render-diagnostics |
+        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort
+}
+
+# The programs are run without cargo, which would wait for any other build. The cluster tests leave the processors idle for a part of
+# their time. The other tests are built meanwhile, with low priority.
 run_all() {
     # What a second build would need is not worth its cost for one run.
     export CARGO_INCREMENTAL=0
-    local others=(--lib) test
-    for test in tests/*.rs tests/*/main.rs; do
-        test="$(basename "${test%/main.rs}" .rs)"
-        [[ "$test" == cluster ]] || others+=(--test "$test")
-    done
-    local cargo=(cargo test --locked --workspace) cluster
-    # Its program is run without cargo, which would wait for the other build.
-    cluster="$("${cargo[@]}" --test cluster --no-run --message-format json-render-diagnostics |
-        sed -n 's|.*"executable":"\([^"]*/cluster-[^"]*\)".*|\1|p')"
-    nice -n 19 "${cargo[@]}" "${others[@]}" --no-run --quiet &
-    trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+    local cluster package program status=0
+    cluster="$(test_programs --test cluster | cut -f 2)"
+    work="$(mktemp -d)"
+    trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
+    (renice -n 19 "$BASHPID" >/dev/null && test_programs --lib --tests >"$work/programs") &
     (set -x && "$cluster")
     wait $!
-    local log status=0
-    log="$(dirname "$cluster")/console-tests.log"
-    MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(dirname "$cluster")/..}" test_console >"$log" 2>&1 &
-    (set -x && "${cargo[@]}" "${others[@]}")
-    (set -x && "${cargo[@]}" --doc)
+    # Both the MetaServer's unit tests and those of the other crates must be among them.
+    grep -q '/deps/minfs-' "$work/programs"
+    grep -q '/deps/minfs_client-' "$work/programs"
+    MINFS_BIN_DIR="${MINFS_BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/debug}" test_console >"$work/console" 2>&1 &
+    while IFS=$'\t' read -r -u 3 package program; do
+        [[ "$program" == "$cluster" ]] || (cd "$package" && set -x && "$program")
+    done 3<"$work/programs"
+    (set -x && cargo test --locked --workspace --doc)
     wait $! || status=$?
-    cat "$log"
+    cat "$work/console"
     return "$status"
 }
 

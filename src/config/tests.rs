@@ -247,6 +247,15 @@ fn every_key_changes_its_setting() {
     });
     check("backup.every", "1h", &|c| c.backup.every = seconds(3600));
     check("backup.keep", "1d", &|c| c.backup.keep = seconds(24 * 3600));
+    check("backup.keep_last", "1", &|c| c.backup.keep_last = 1);
+    check("backup.keep_daily", "2", &|c| c.backup.keep_daily = 2);
+    check("backup.keep_weekly", "3", &|c| c.backup.keep_weekly = 3);
+    check("backup.keep_monthly", "4", &|c| c.backup.keep_monthly = 4);
+    check("backup.with_content", "true", &|c| c.backup.with_content = true);
+    check("backup.bwlimit", "2M/s", &|c| c.backup.bwlimit = 2 << 20);
+    check("backup.key_file", "/k", &|c| {
+        c.backup.key_file = Some("/k".into())
+    });
     check("security.tls", "required", &|c| c.security.tls = Mode::Required);
     check("security.dir", "/s", &|c| c.security.dir = "/s".into());
     check("security.legacy_networks", "[10.1.0.0/16]", &|c| {

@@ -2,6 +2,7 @@
 
 import os
 import random
+import stat
 from errno import EACCES
 from pathlib import Path
 
@@ -33,6 +34,38 @@ def a_certificate_or_a_token_gives_the_rights_of_its_user(a, b):
     with Mount("-o", f"security_dir={guest},token_file={tokens / 'reads'}", "/anna") as mount:
         assert (mount.path / "f").read_bytes() == expected
         refused(EACCES, os.unlink, mount.path / "by-token")
+
+
+def facts(root):
+    """What a copy of this tree must have, too."""
+    found = {}
+    for path in [root, *root.rglob("*")]:
+        has = path.lstat()
+        content = path.read_bytes() if stat.S_ISREG(has.st_mode) else path.is_symlink() and os.readlink(path)
+        extended = {name: os.getxattr(path, name) for name in os.listxattr(path, follow_symlinks=False) if name.startswith("user.")}
+        links = stat.S_ISDIR(has.st_mode) or has.st_nlink
+        found[path.relative_to(root)] = (has.st_mode, has.st_uid, has.st_mtime_ns, links, extended, content)
+    return found
+
+
+@check
+def a_backup_has_all_that_a_mount_can_make(a, b):
+    (a / "closed").mkdir()
+    write_durably(a / "closed/file", CONTENT)
+    with opened(a / "closed/file") as file:
+        os.pwrite(file, b"behind a hole", 9000 * KIB)
+    os.link(a / "closed/file", a / os.fsdecode(b"caf\xe9"))
+    os.setxattr(a / "closed/file", "user.colour", b"\0blue")
+    os.utime(a / "closed/file", ns=(1, -1_234_567_891))
+    os.mkfifo(a / "pipe")
+    os.symlink("/nowhere", a / "link")
+    (a / "closed").chmod(0o555)
+    place, empty = local(), local()
+    minfs("backup", "create", "--with-content", place)
+    for to in [local() / "new", empty]:
+        minfs("backup", "extract", place, f"/{a.name}", to)
+        assert facts(to) == facts(b)
+        (to / "closed").chmod(0o755)
 
 
 main()

@@ -121,9 +121,9 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
     })
     .unwrap();
     let mut records = Vec::new();
-    let collect = |table, key: &[u8], value: &[u8]| {
+    let collect = |(table, key, value): minfs_backup::records::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));
-        true
+        Ok(true)
     };
     copy.for_each_record(collect).unwrap();
     for part in records.chunks(3) {

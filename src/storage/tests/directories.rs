@@ -283,9 +283,9 @@ fn the_state_has_the_format_that_all_members_can_read() {
     assert_eq!(snapshot.meta.version, FORMAT);
     let mut restored = open(&target.path().join("restored"));
     let mut records = Vec::new();
-    let keep = |table, key: &[u8], value: &[u8]| {
+    let keep = |(table, key, value): minfs_backup::records::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));
-        true
+        Ok(true)
     };
     storage.owned_view().unwrap().for_each_record(keep).unwrap();
     let records = records

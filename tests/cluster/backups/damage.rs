@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -68,14 +68,8 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
 
     // One DataServer is gone with half of the blocks, and a block of the other one is damaged.
     data.terminate(0).await;
-    let files = data.blocks(1).into_values();
-    flip_a_bit(
-        &files
-            .filter(|file| file.metadata().unwrap().len() > 900_000)
-            .next_back()
-            .unwrap(),
-        1000,
-    );
+    let is_large = |file: &PathBuf| file.metadata().unwrap().len() > 900_000;
+    flip_a_bit(&data.blocks(1).into_values().rfind(is_large).unwrap(), 1000);
     operator.refused(1, "minfs backup repair", &["fsck", "--deep"]);
     assert_eq!(
         operator.back_up(place).1,

@@ -126,6 +126,8 @@ DATA MISSING: 1 files cannot be read completely
     ... and 1 more blocks
 ... and 1 more files (see --max-problems)
 
+If the replicas are lost for good, `minfs backup repair PLACE` brings the blocks back from a backup with content.
+
 DATASERVER  ADDRESS   STATUS   HEARTBEAT        BLOCKS  CORRUPT  UNKNOWN  HELD BACK  FREE MB  TOTAL MB
 ds1         ds1:8001  healthy  1.5 s ago        24      1        40       40         5120     10240
 ds2         ds2:8001  down     SILENT for 61 s  24      1        0        0          5120     10240

@@ -237,7 +237,7 @@ impl Secured {
             })),
             Rpc::GetNodeStatus => ask!(admin.get_node_status(GetNodeStatusRequest {})),
             Rpc::VerifyState => ask!(admin.verify_state(VerifyStateRequest { begin: true })),
-            Rpc::ReadState => ask!(admin.read_state(ReadStateRequest {})),
+            Rpc::ReadState => ask!(admin.read_state(ReadStateRequest::default())),
             Rpc::ChangeUser => {
                 let grant = Grant {
                     path: "/".into(),

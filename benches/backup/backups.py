@@ -49,7 +49,7 @@ class Results:
         for step, systems in self.rounds.items():
             for system, rounds in systems.items():
                 seconds = [took for took, _ in rounds]
-                ratios = [peer / own for (peer, _), own in zip(systems.get("restic", []), seconds)]
+                ratios = [peer / own for (peer, _), own in zip(systems.get("restic", []), seconds, strict=False)]
                 ratio = f"{statistics.median(ratios):.1f}" if ratios and system != "restic" else ""
                 spread = f"{statistics.median(seconds):.2f} ({min(seconds):.2f}–{max(seconds):.2f})"
                 print(f"| {step} | {system} | {spread} | {ratio} | {max(memory for _, memory in rounds):.0f} |")
