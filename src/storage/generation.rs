@@ -93,7 +93,7 @@ impl Generation {
 
     /// Reads the file into the page cache, before all of it is needed. LMDB reads missing pages one by one in the order of their
     /// keys, which takes many times as long. The kernel copies nothing for this.
-    fn preload(&self) {
+    pub(super) fn preload(&self) {
         let read = || {
             let (data, null) = (
                 File::open(self.data_file())?,

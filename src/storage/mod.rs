@@ -402,6 +402,11 @@ impl StateReader {
         self.read(|view| Ok((view.progress()?, view.scan(progress)?)))
     }
 
+    /// Reads the state into the page cache, before a scan of all of it. Run it on a background thread.
+    pub fn preload(&self) {
+        self.current.load_full().preload();
+    }
+
     /// The file that holds the state.
     pub fn file(&self) -> PathBuf {
         self.current.load().data_file()

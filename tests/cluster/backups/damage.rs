@@ -70,7 +70,7 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
     data.terminate(0).await;
     let is_large = |file: &PathBuf| file.metadata().unwrap().len() > 900_000;
     flip_a_bit(&data.blocks(1).into_values().rfind(is_large).unwrap(), 1000);
-    operator.refused(1, "minfs backup repair", &["fsck", "--deep"]);
+    operator.says(1, "minfs backup repair", &["fsck", "--deep"]);
     assert_eq!(
         operator.back_up(place).1,
         0,
@@ -102,7 +102,7 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
     };
     let verify = ["backup", "verify", place];
     flip_a_bit(flipped, 1_500_000);
-    operator.refused(0, "the content was not read", &verify);
+    operator.says(0, "the content was not read", &verify);
     let report = operator.json(10, &["backup", "verify", "--read-data", place]);
     assert_eq!(
         report["damage"][0]["bundle"],
@@ -145,7 +145,7 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
         0 < some && some < all && all == 3 * 3_050_000,
         "one of two bundles has {some} of {all} bytes"
     );
-    operator.refused(
+    operator.says(
         2,
         "such as 5%",
         &["backup", "verify", "--read-data-subset", "0.5", place],
@@ -165,7 +165,7 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
         ),
         (vec!["/d/0/file-0"], &json!(1))
     );
-    operator.refused(10, "/d/0/file-0", &verify);
+    operator.says(10, "/d/0/file-0", &verify);
     assert_eq!(operator.extracted(0, place, "/e"), newer);
     operator.ends(0, &["backup", "prune", "--keep-last", "1", place]);
     assert_eq!(operator.list(place)[..1], [whole]);

@@ -200,10 +200,10 @@ async fn restored_cluster(backup: &str) -> Tree {
     cluster.start(0);
     let _data = DataServers::started(&cluster, 2).await;
     let (operator, repair) = (Operator::of(&cluster.servers()), ["backup", "repair", backup]);
-    operator.refused(1, "minfs backup repair", &["fsck"]);
+    operator.says(1, "minfs backup repair", &["fsck"]);
     kill_within(Duration::from_millis(500), operator.command(&repair));
     timed("repair", || operator.ends(0, &repair));
-    operator.refused(0, "has lost none", &repair);
+    operator.says(0, "has lost none", &repair);
     let is_healthy = async || {
         operator
             .command(&["fsck"])

@@ -75,6 +75,12 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
         ["ls -lR /", "quota /home", "user list", "snapshot list"]
             .map(|line| operator.ends(0, &line.split(' ').collect::<Vec<_>>()))
     };
+    let plain = TempDir::new().unwrap();
+    operator.says(
+        0,
+        "need the cluster's secrets.key",
+        &["backup", "create", "--with-content", text(plain.path())],
+    );
     let before = facts(&operator);
     drop(server);
 
@@ -98,11 +104,11 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
         "{listed:?}"
     );
     let create = ["backup", "create", "--with-content"];
-    operator.refused(11, "is encrypted", &create);
+    operator.says(11, "is encrypted", &create);
     operator
         .clone()
         .with(KEY_FILE, &wrong)
-        .refused(11, "wrong key", &create);
+        .says(11, "wrong key", &create);
     drop(server);
     fs::remove_dir_all(&data).unwrap();
     for file in files_in(place.as_ref()) {
@@ -154,8 +160,8 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
         );
         assert_eq!((folder.mode() & 0o7777, file.uid(), file.gid()), (0o2750, 12, 34));
     }
-    nobody.refused(4, "exists", &["backup", "extract", place, "/home", text(&out)]);
-    nobody.refused(
+    nobody.says(4, "exists", &["backup", "extract", place, "/home", text(&out)]);
+    nobody.says(
         3,
         "not found",
         &["backup", "extract", place, "/home/0/file-1", text(&out)],
@@ -219,12 +225,12 @@ fn copies_and_epochs_of_a_cluster_share_a_place_and_never_mix_their_blocks() {
     }
     let server = Standalone::start(&other, &[]);
     let operator = Operator::of(&server.server);
-    operator.refused(
+    operator.says(
         2,
         "use another place",
         &["backup", "create", "--with-content", place],
     );
-    operator.refused(5, "the backup is of cluster", &["backup", "repair", place]);
+    operator.says(5, "the backup is of cluster", &["backup", "repair", place]);
     assert_eq!(
         operator.json(0, &["snapshot", "list"])["snapshots"],
         serde_json::json!([])

@@ -121,10 +121,11 @@ impl Operator {
         said
     }
 
+    /// Checks the exit code, and that the command has said this.
     #[track_caller]
-    fn refused(&self, code: i32, why: &str, arguments: &[&str]) {
+    fn says(&self, code: i32, words: &str, arguments: &[&str]) {
         let said = self.ends(code, arguments);
-        assert!(said.contains(why), "{arguments:?}: {said}");
+        assert!(said.contains(words), "{arguments:?}: {said}");
     }
 
     #[track_caller]

@@ -80,7 +80,7 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
         ],
         [kept, deleted]
     );
-    operator.refused(0, "sound", &["backup", "verify", place]);
+    operator.says(0, "sound", &["backup", "verify", place]);
 }
 
 #[tokio::test]
@@ -109,8 +109,8 @@ async fn a_deleted_backup_frees_what_no_other_needs_also_in_s3() {
     until("the deleted files have expired", EVENTUALLY, has_expired).await;
     for ((operator, place), first) in places.iter().zip(first) {
         assert_eq!(operator.back_up(place).1, 0);
-        operator.refused(2, "--keep-last", &["backup", "prune", place]);
-        operator.refused(
+        operator.says(2, "--keep-last", &["backup", "prune", place]);
+        operator.says(
             0,
             "1 backups would be deleted",
             &["backup", "prune", "--keep-daily", "0", "-n", place],
@@ -121,8 +121,8 @@ async fn a_deleted_backup_frees_what_no_other_needs_also_in_s3() {
                 .unwrap()
                 > 1_000_000
         );
-        operator.refused(3, "there is no backup", &["backup", "delete", &first]);
-        operator.refused(0, "sound", &["backup", "verify", place]);
+        operator.says(3, "there is no backup", &["backup", "delete", &first]);
+        operator.says(0, "sound", &["backup", "verify", place]);
         assert_eq!(operator.extracted(0, place, "/stays"), stays);
         assert_eq!(operator.back_up(place).1, 0, "a rewritten bundle is used again");
     }
@@ -158,7 +158,7 @@ async fn a_full_place_fails_clearly_and_leaves_earlier_backups_whole() {
         has_failed(1.0).await
     })
     .await;
-    operator.refused(
+    operator.says(
         8,
         "No space left on device",
         &["backup", "create", "--with-content"],

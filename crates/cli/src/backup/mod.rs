@@ -130,6 +130,10 @@ impl Backups<'_> {
         let rate = progress.finish(manifest.added_bytes());
         let lines = description(&manifest, &format!("made {rate}, in {place}"));
         let exit = outcome(out, &manifest, &lines, json!({}), &damage);
+        let users = self.client.users().await.unwrap_or_default();
+        if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
+            out.note("after a restore, the keys of users need the cluster's secrets.key: keep a copy, or encrypt with backup.key_file");
+        }
         // Whoever has deleted a file forever does not miss it.
         Ok(if manifest.unreadable_files() > 0 {
             exit

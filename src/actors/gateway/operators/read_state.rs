@@ -36,6 +36,9 @@ const PIECE_BYTES: usize = 256 << 10;
 /// Messages that wait for the connection.
 const PIECES: usize = 4;
 
+/// A state of up to so many bytes is read ahead. Its pages may have left the cache, above all those of inline content.
+const PRELOADED_BYTES: u64 = 512 << 20;
+
 /// The longest [`ReadStateRequest::copier`].
 const MAX_COPIER: usize = 40;
 
@@ -88,7 +91,12 @@ pub(super) async fn read_state(
         .clone()
         .filter(|_| !key_id.is_empty());
     let secret = secret.zip(backend.settings.backup_key_file.clone());
+    let state = backend.scanner.state.clone();
     tokio::spawn(background::run("backup", move || {
+        // The client waits for the summary meanwhile.
+        if state.bytes_on_disk() <= PRELOADED_BYTES {
+            state.preload();
+        }
         if let Some((secrets, key_file)) = secret {
             let sealed = Key::read(&key_file)
                 .and_then(|key| key.seal_secret(&summary.cluster_id, &key_id, secrets.file()));
