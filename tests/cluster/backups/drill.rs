@@ -159,11 +159,9 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
         writer.await.unwrap();
     }
     operator.ends(0, &prune);
-    assert_eq!(
-        client.snapshots().await.unwrap().snapshots,
-        [],
-        "no backup holds blocks in the cluster"
-    );
+    // The last request of a killed backup may arrive after the next one has cleaned up.
+    let held = client.snapshots().await.unwrap().snapshots;
+    assert!(held.len() <= 1, "{held:?}");
     (fixed, moments)
 }
 

@@ -36,7 +36,7 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
     let _turn = shared_turn();
     let ((_cluster, _data, operator), dir) = (site("{}".to_owned()).await, TempDir::new().unwrap());
     let place = text(dir.path());
-    let kept = operator.put("/kept", 1, [16 * MIB]);
+    let kept = operator.put("/kept", 1, [40 * MIB]);
     let slow = |rate| {
         operator.command(&[
             "backup",
@@ -58,7 +58,8 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
     first.kill().unwrap();
     first.wait().unwrap();
     assert_eq!(operator.list(place), [] as [String; 0]);
-    assert_eq!(operator.back_up(place).1, 8 * MIB as u64);
+    let left = 40 - 8 * bundles(dir.path()).len();
+    assert_eq!(operator.back_up(place).1, (left * MIB) as u64);
 
     // The last of its bundles is located when one of the three before it is written.
     let deleted = operator.put("/deleted", 2, [24 * MIB]);
