@@ -30,14 +30,18 @@ struct Needs {
 
 impl Needs {
     /// Adds the backups that are new since the last call.
-    async fn update(&mut self, place: &Place, lease: &Lease<'_>) -> Result<()> {
-        for name in place.names().await? {
+    async fn update(&mut self, place: &Place, lease: &Lease<'_>, objects: &[(String, u64)]) -> Result<()> {
+        let mut names = BTreeSet::from_iter(place.names().await?);
+        // The listing of a directory leaves out a file that cannot be read. Only a read tells that a manifest is gone.
+        let folders = objects
+            .iter()
+            .filter_map(|(object, _)| object.strip_suffix("/index"));
+        names.extend(folders.filter_map(|folder| Some(folder.rsplit_once('/')?.1.to_owned())));
+        for name in &names - &self.names {
             lease.keep().await?;
-            if !self.names.insert(name.clone()) {
-                continue;
-            }
             match self.add(place, &name).await {
-                Ok(()) | Err(Error::NotFound(_)) => {}
+                Ok(()) => drop(self.names.insert(name)),
+                Err(Error::NotFound(_)) => {}
                 // Somebody has deleted it meanwhile.
                 Err(Error::Damaged { .. })
                     if matches!(place.manifest(&name).await, Err(Error::NotFound(_))) => {}
@@ -117,7 +121,7 @@ impl Place {
             lease.announce(Vec::new(), doomed.collect()).await?;
             // In this order: a backup ends its lease after it has its manifest.
             let others = lease.others().await?;
-            needs.update(self, lease).await?;
+            needs.update(self, lease, &objects).await?;
             objects.retain(|(object, size)| needs.is_wasteful(object, *size, &others));
         }
         let (sparse, unused): (Vec<_>, Vec<_>) = objects

@@ -215,6 +215,15 @@ async fn nothing_is_freed_while_it_is_unknown_what_a_backup_needs() {
         assert!(matches!(delete(&place, &first).await, Err(Error::Damaged { .. })));
         place.put(&object, vec![sound]).await.unwrap();
     }
+    // No listing has this manifest, and it is not gone either.
+    let (manifest, aside) = (
+        dir.path().join(format!("{}.json", second.name)),
+        dir.path().join("aside"),
+    );
+    std::fs::rename(&manifest, &aside).unwrap();
+    std::os::unix::fs::symlink(&manifest, &manifest).unwrap();
+    assert!(matches!(place.sweep().await, Err(Error::Place { .. })));
+    std::fs::rename(&aside, &manifest).unwrap();
     assert_eq!(blocks_in(&place, &second).await, [1, 2]);
     delete(&place, &second).await.unwrap();
     assert_eq!(
