@@ -159,7 +159,7 @@ impl LeaderView {
     /// A DataServer stops, or its `connection` has ended. Returns whether that changes anything. It does not if the
     /// last heartbeat came over another connection.
     pub fn left(&mut self, server: ServerId, connection: Option<u64>) -> bool {
-        self.contacts.send_if_modified(|contacts| {
+        let has_left = self.contacts.send_if_modified(|contacts| {
             let heard = &mut contacts.heard;
             let contact = match connection {
                 None => heard.entry(server).or_insert(Contact::new(self.since)),
@@ -169,7 +169,11 @@ impl LeaderView {
                 },
             };
             !std::mem::replace(&mut contact.left, true)
-        })
+        });
+        if has_left {
+            self.orders.interrupted(server);
+        }
+        has_left
     }
 
     /// A DataServer runs without its disk. It has left, and gets no new blocks even if too few others are there.
@@ -194,6 +198,11 @@ impl LeaderView {
     ///
     /// New blocks from clients do not count.
     pub fn keep(&mut self, server: ServerId, heartbeat: Heartbeat) -> bool {
+        // It may have restarted. Orders that went out while it was away have failed, too.
+        let is_back = |last: Contact| last.left || last.connection != heartbeat.connection;
+        if self.contact(server).is_some_and(is_back) {
+            self.orders.interrupted(server);
+        }
         self.contacts.send_modify(|contacts| {
             let last = contacts.heard.get(&server);
             let contact = Contact {

@@ -147,9 +147,11 @@ impl Inner {
         })
     }
 
-    /// Updates the index if the file of a block is gone.
-    pub(super) fn mark_missing(&self, block: BlockId) {
+    /// Updates the index if the file of a block is gone. Returns whether that has removed the block.
+    pub(super) fn mark_missing(&self, block: BlockId) -> bool {
         let _lock = self.lock(block);
+        // Under the lock, because a delete removes the file before it updates the index.
+        let was_known = self.index().get(block).is_some();
         let there = |kind| self.layout.file(block, kind).try_exists();
         match (there(Kind::Good), there(Kind::Corrupt)) {
             _ if self.disk.check_directory().is_err() => (),
@@ -157,6 +159,7 @@ impl Inner {
             (Ok(false), Ok(true)) => self.set_file(block, Some(State::Corrupt)),
             (Ok(false), Ok(false)) => self.set_file(block, None),
         }
+        was_known && self.index().get(block).is_none()
     }
 
     /// Quarantines a damaged block, if `file` is still the file of this block.

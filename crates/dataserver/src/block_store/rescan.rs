@@ -71,13 +71,11 @@ impl Inner {
         for (block, kind) in changed {
             match kind {
                 Kind::Good => self.check_file(block, &mut result),
-                Kind::Corrupt => self.mark_missing(block),
+                Kind::Corrupt => drop(self.mark_missing(block)),
             }
         }
         for block in missing {
-            let known = self.index().get(block).is_some();
-            self.mark_missing(block);
-            result.vanished += usize::from(known && self.index().get(block).is_none());
+            result.vanished += usize::from(self.mark_missing(block));
         }
         self.rescan_packs(&mut result);
         Ok(result)

@@ -7,8 +7,8 @@
 //! Invariants:
 //! - The bytes of the copies under way are bounded: in all, to one DataServer, and from one. The most urgent copies go
 //!   first. A copy that can go out with the next heartbeat of its target keeps its place in front of the later ones.
-//! - A copy is under way until its target reports the block, until it expires, or until a disk fails. It is not
-//!   ordered again meanwhile.
+//! - A copy is under way until its target reports the block, until it expires, or until it cannot arrive: its source or its
+//!   target has stopped or lost its disk, or its source has lost the block. It is not ordered again meanwhile.
 //!   If a new plan names another target, it waits for the copy under way.
 //! - Relocations go out after all other copies, and at the rate of `pace`.
 //! - A removal goes out only if the last plan for this replica says so, and the last report of the DataServer shows the
@@ -175,20 +175,26 @@ impl Orders {
     }
 
     /// A DataServer reported `blocks`, which are sorted. Returns how many copies under way have arrived, without relocations:
-    /// these have time.
+    /// these have time. A copy ends if its source does not have the block.
     pub fn reported(&mut self, server: ServerId, blocks: &[u64]) -> usize {
         let mut arrived = 0;
         self.copying.retain(|(to, block), copying| {
-            let has_arrived = *to == server && blocks.binary_search(&block.0).is_ok();
+            let is_there = || blocks.binary_search(&block.0).is_ok();
+            let has_arrived = *to == server && is_there();
             arrived += usize::from(has_arrived && !copying.is_relocation);
-            !has_arrived
+            !has_arrived && (copying.from != server || is_there())
         });
         arrived
     }
 
-    /// The disk of a DataServer has failed: its copies will not arrive. The next plan need not wait until they expire.
+    /// The disk of a DataServer has failed: it takes no copies.
     pub fn disk_failed(&mut self, server: ServerId) {
         self.waiting.retain(|repair| repair.to != server);
+        self.interrupted(server);
+    }
+
+    /// The copies to a DataServer and from it will not arrive. The next plan need not wait until they expire.
+    pub fn interrupted(&mut self, server: ServerId) {
         self.copying
             .retain(|(to, _), copying| *to != server && copying.from != server);
     }

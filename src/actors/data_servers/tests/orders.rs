@@ -271,3 +271,32 @@ async fn a_change_of_status_cancels_the_removal_of_surplus() {
         "garbage stays garbage"
     );
 }
+
+#[actix::test]
+async fn a_copy_that_cannot_arrive_is_ordered_again_at_once() {
+    for (n, blocks) in [(1, vec![7, 8]), (2, vec![])] {
+        for way in ["it stops", "it restarts", "the source loses the block"] {
+            let harness = leader_with_reports().await;
+            harness.fsck(1, &[7], vec![]).await;
+            assert_eq!(harness.orders_for(2, &[]).await, [copy(7)]);
+            harness.fsck(1, &[7], vec![]).await;
+            assert_eq!(harness.counts().await, (1, 0, 0));
+            let (id, connection) = (format!("ds-{n}"), None);
+            let restarted = HeartbeatReceived {
+                connection: 77,
+                ..heartbeat(n, blocks.clone())
+            };
+            match way {
+                "it stops" => harness
+                    .actor
+                    .send(DataServerLeft { id, connection })
+                    .await
+                    .unwrap(),
+                "it restarts" => drop(harness.receive(restarted).await.unwrap()),
+                _ => drop(harness.orders_for(1, &[8]).await),
+            }
+            harness.fsck(1, &[7], vec![]).await;
+            assert_eq!(harness.counts().await, (0, 1, 0), "{n}: {way}");
+        }
+    }
+}
