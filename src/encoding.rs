@@ -11,6 +11,7 @@ use prost::Message;
 use crate::domain::command::Command;
 use crate::domain::state::{BlockRun, ServerMode, ServerStatus};
 
+mod buckets;
 mod commands;
 mod mounts;
 mod operations;
@@ -18,6 +19,10 @@ mod operations;
 mod tests;
 mod users;
 
+pub use self::buckets::{
+    bucket_lock_from_proto, bucket_lock_to_proto, object_lock_to_proto, retention_mode_from_proto,
+    retention_mode_to_proto,
+};
 pub use self::commands::{
     applied_from_proto, applied_to_proto, command_from_proto, command_to_proto, digest, digest_by,
     drop_newer_fields, format_of, refusal_from_proto, refusal_to_proto,
@@ -29,7 +34,9 @@ pub use self::operations::{
     key_from_proto, moment_from_proto, moment_to_proto, operation_from_proto, operation_to_proto,
     target_from_proto,
 };
-pub use self::users::{grant_to_proto, right_from_proto, user_op_from_proto, user_op_to_proto};
+pub use self::users::{
+    grant_from_proto, grant_to_proto, right_from_proto, user_op_from_proto, user_op_to_proto,
+};
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)). `docs/formats.md` says what a change needs.

@@ -192,6 +192,7 @@ async fn serve(
     let store = data_server.store().clone();
     let is_full = servers.check_disk(&store, false).await?;
 
+    let client = client.with_local(data_server.shortcut());
     let made = minfs_s3::make_buckets(&client, "/", &arguments.buckets()).await;
     made.map_err(|error| format!("a bucket cannot be made: {error} (--bucket)"))?;
     let keys = Arc::new(ClusterKeys::new(&client, None).and(credentials.keys(ADMIN)));
@@ -215,9 +216,12 @@ async fn serve(
             )
         })
         .unzip();
-    let mut gateway = tokio::spawn(minfs_s3::serve_monitored(
+    let mut gateway = tokio::spawn(minfs_s3::serve_with(
         listener,
-        monitoring,
+        minfs_s3::Extras {
+            monitoring,
+            trusted_proxies: arguments.proxies.trusted_proxy.clone(),
+        },
         client.clone(),
         keys,
         s3_settings,

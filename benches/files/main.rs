@@ -6,7 +6,7 @@
 //!   many small ones;
 //! - how much a client notices when two new DataServers are filled;
 //! - how many files are written and read in a second, beside SeaweedFS; and how many objects through S3;
-//! - how many ranges of an object are read in a second, beside MinIO.
+//! - how many objects and ranges of one move in a second, beside MinIO.
 //!
 //!     scripts/bench-files.sh
 //!
@@ -18,12 +18,12 @@
 //! size of the files in MiB when the new DataServers come. `MINFS_BENCH_MANY` (3,000) is the number of files that are
 //! written and read. `MINFS_BENCH_OBJECTS` (100,000) is the number of objects that are written through S3 and listed. A part whose
 //! number is 0 is left out. `MINFS_BENCH_SECURED` (3,000) is the number of files in a secured cluster beside an open one.
-//! `MINFS_BENCH_RANGES` (3,000) is the number of range requests in a round.
+//! `MINFS_BENCH_RANGES` (3,000) is the number of range requests in a round of the part with MinIO.
 //! `MINFS_BENCH_CASES` chooses rows by parts of their names, such as `60 kB|1 client`.
 #![allow(clippy::unwrap_used)]
 
+mod minio;
 mod objects;
-mod ranges;
 mod seaweed;
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -102,9 +102,9 @@ async fn measure() {
     }
     let ranges = setting("MINFS_BENCH_RANGES", 3000);
     match std::env::var("MINFS_BENCH_MINIO") {
-        Ok(minio) if ranges > 0 => ranges::measure(&minio, ranges).await,
+        Ok(minio) if ranges > 0 => minio::measure(&minio, ranges).await,
         Ok(_) => (),
-        Err(_) => println!("\nRanges are not measured: MINFS_BENCH_MINIO does not name MinIO's program."),
+        Err(_) => println!("\nMinIO is not measured: MINFS_BENCH_MINIO does not name MinIO's program."),
     }
     let (mib, rounds) = (setting("MINFS_BENCH_MIB", 400), setting("MINFS_BENCH_ROUNDS", 5));
     if rounds > 0 {

@@ -104,6 +104,7 @@ fn record(last: &mut LogId, commands: Vec<Command>) -> LogRecord {
 fn create(path: &str, kind: NewKind) -> Command {
     Command {
         max_file_size: None,
+        tenure: None,
         time_ms: chrono::Utc::now().timestamp_millis(),
         request_id: None,
         digest: 0,

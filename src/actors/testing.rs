@@ -196,6 +196,7 @@ impl TestState {
         disk.index += 1;
         let command = Command {
             max_file_size: None,
+            tenure: None,
             time_ms: 1_700_000_000_000 + disk.index as i64,
             request_id: None,
             digest: 0,

@@ -7,8 +7,10 @@
 //! Invariants:
 //! - Rights belong to paths, and to the present place of a directory. Whoever may not read it now may not read its past.
 //! - Whoever may not see a place gets the same answer whether there is something or not.
+//! - A right that a bucket's policy gives does not hold behind a symbolic link. So a writer cannot make other files public.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::metadata::ANONYMOUS;
 
 use super::command::{Credential, Limit, Refusal, Subject};
 use super::state::{Entry, HIDDEN, Right, User};
@@ -20,6 +22,9 @@ pub const ADMIN: &str = "admin";
 
 /// The first format with users. Before it, there is only [`ADMIN`].
 pub const SINCE_FORMAT: u32 = 8;
+
+/// The owner of what is created without a signature: `nobody` on Linux.
+const NOBODY: u32 = 65_534;
 
 /// What a request may do.
 #[derive(Clone, Debug)]
@@ -39,6 +44,8 @@ struct Granted {
     user: User,
     /// A certificate proves that it is the user, and not only somebody who got a token.
     in_person: bool,
+    /// The same without what policies add, if they add something.
+    own: Option<Access>,
 }
 
 /// How much of a place a request may see.
@@ -86,13 +93,21 @@ impl Access {
             user: name,
             key,
             limits,
+            by_policy,
         } = match subject {
             Subject::Anyone => return Ok(Ok(Access(Scope::Everything))),
             Subject::DataServer => return Ok(Ok(Access(Scope::Rewrites))),
             Subject::User(credential) => credential,
         };
         let refused = |why: String| Ok(Err(Refusal::permission_denied(why)));
-        let Some(mut user) = user(tables, name)? else {
+        let anonymous = (name == ANONYMOUS).then(|| User {
+            name: name.clone(),
+            uid: NOBODY,
+            groups: Vec::new(),
+            grants: Default::default(),
+            keys: Vec::new(),
+        });
+        let Some(mut user) = user(tables, name)?.or(anonymous) else {
             return refused(format!("there is no user {name}"));
         };
         if let Some(id) = key
@@ -111,7 +126,18 @@ impl Access {
             }
         }
         let in_person = key.is_none() && limits.is_empty();
-        Ok(Ok(Access(Scope::Granted(Box::new(Granted { user, in_person })))))
+        let access = |user, own| Access(Scope::Granted(Box::new(Granted { user, in_person, own })));
+        let own = (!by_policy.is_empty()).then(|| access(user.clone(), None));
+        for (path, right) in by_policy {
+            let has = user.grants.entry(path.to_string()).or_insert(*right);
+            *has = (*right).max(*has);
+        }
+        Ok(Ok(access(user, own)))
+    }
+
+    /// Whether a user asks, and not a server or a client of an open cluster.
+    pub(super) fn is_of_user(&self) -> bool {
+        matches!(self.0, Scope::Granted(_))
     }
 
     /// To see that something is there.
@@ -306,6 +332,15 @@ impl Demand<'_> {
     /// Whether it changes nothing.
     pub(super) fn only_reads(self) -> bool {
         matches!(self.need, Need::See | Need::Right(Right::Read))
+    }
+
+    /// The same demand for a place that a symbolic link has led to.
+    pub(super) fn behind_link(self) -> Self {
+        let access = match &self.access.0 {
+            Scope::Granted(granted) => granted.own.as_ref().unwrap_or(self.access),
+            Scope::Everything | Scope::Rewrites => self.access,
+        };
+        Demand { access, ..self }
     }
 
     /// The same demand, but only to see.

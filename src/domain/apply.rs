@@ -20,8 +20,8 @@ use super::tables::{ReadTables, Tables};
 use super::tree::{LastLink, allowed, place_of};
 use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
-    allocations, compose, epoch, expiry, forget, format, in_place, inline, keys, links, locks, namespace,
-    replicas, requests, restore, servers, sessions, users, writes,
+    allocations, bucket_commands, compose, epoch, expiry, forget, format, in_place, inline, keys, links,
+    locks, namespace, object_lock, replicas, requests, restore, servers, sessions, users, writes,
 };
 
 /// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
@@ -30,6 +30,7 @@ use super::{
 /// Only errors of the tables. The caller must then discard the whole batch.
 pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
+    object_lock::tick(tables, command.tenure)?;
     if let Op::Session(group) = &command.op {
         let perform = |tables: &mut T| perform_bounded(tables, command, spent);
         return sessions::once(tables, command, group, perform);
@@ -103,13 +104,13 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Ok(access) => access,
         Err(refusal) => return Ok(Err(refusal)),
     };
+    let began = tables.counters()?.last_stamp;
     match &command.op {
-        Op::Client(op) => perform_with_stamp(tables, command, &access, (command.time_ms, None), op),
+        Op::Client(op) => perform_with_stamp(tables, command, &access, (began, command.time_ms, None), op),
         Op::Group(Group { ops, atomic }) => {
-            let last_stamp = tables.counters()?.last_stamp;
-            let time_ms = last_stamp.ms_for_group(command.time_ms, ops.len() as u64);
+            let time_ms = began.ms_for_group(command.time_ms, ops.len() as u64);
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
-                perform_with_stamp(tables, command, &access, (time_ms, None), op)
+                perform_with_stamp(tables, command, &access, (began, time_ms, None), op)
             };
             match atomic {
                 true => {
@@ -121,7 +122,13 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         }
         Op::Session(group) => {
             let change = |tables: &mut Metered<'_, T>, (op, time): (&ClientOp, &Time)| {
-                perform_with_stamp(tables, command, &access, (command.time_ms, Some(*time)), op)
+                perform_with_stamp(
+                    tables,
+                    command,
+                    &access,
+                    (began, command.time_ms, Some(*time)),
+                    op,
+                )
             };
             perform_each(tables, group.ops.iter().zip(&group.times), change)
         }
@@ -136,7 +143,7 @@ fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    (time_ms, time): (i64, Option<Time>),
+    (began, time_ms, time): (Stamp, i64, Option<Time>),
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -148,6 +155,7 @@ fn perform_with_stamp<T: Tables>(
     let stamp = tables.counters()?.last_stamp.next(time_ms);
     let cause = Cause {
         stamp,
+        began,
         now_ms: command.time_ms,
         time: time.unwrap_or(Time::of_ms(command.time_ms)),
         session: match &command.op {
@@ -220,6 +228,10 @@ fn replaces_parts(command: &Command) -> bool {
             [
                 ClientOp::Compose { .. },
                 ClientOp::Delete { .. } | ClientOp::DeleteForever { .. }
+            ] | [
+                ClientOp::Compose { .. },
+                ClientOp::Delete { .. } | ClientOp::DeleteForever { .. },
+                ClientOp::ChangeVersion(_)
             ]
         )
     };
@@ -395,7 +407,20 @@ fn perform_client_op<T: Tables>(
             key,
             id,
             expired,
-        } => keys::delete_version(tables, cause, (bucket, key), id, *expired),
+            bypass_governance,
+        } => keys::delete_version(tables, cause, (bucket, key), id, (*expired, *bypass_governance)),
+        ClientOp::ConfigureBucket {
+            bucket,
+            access,
+            object_lock,
+        } => bucket_commands::configure(
+            tables,
+            (cause, command.tenure),
+            bucket,
+            access.as_deref(),
+            *object_lock,
+        ),
+        ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, cause, change),
         ClientOp::Stage { file, size, plan } => in_place::stage(tables, cause, file, *size, plan.as_ref()),
         ClientOp::Write(write) => in_place::write(tables, cause, write, command.max_file_size),
         ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),

@@ -6,7 +6,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
 use serde::Deserialize;
 
-use super::state::{Directory, Entry, WITH_VERSIONS};
+use super::state::{BucketLock, Directory, Entry, WITH_VERSIONS};
 use super::tables::ReadTables;
 
 /// The versioning of a bucket that has had it enabled.
@@ -43,11 +43,13 @@ pub(super) fn changes_setting(attribute: &str, old: Option<&[u8]>, new: Option<&
 pub(super) struct Bucket {
     pub(super) inode: InodeId,
     pub(super) versioning: Versioning,
+    pub(super) object_lock: Option<BucketLock>,
     /// The names from the bucket to that name.
     pub(super) names: Vec<String>,
 }
 
-/// The nearest bucket with versioning above `name` in `directory`. The parts of uploads are in none.
+/// The nearest bucket with versioning above `name` in `directory`. One with object lock goes before nearer ones without. The
+/// parts of uploads are in none.
 pub(super) fn bucket_of<T: ReadTables>(
     tables: &T,
     mut directory: InodeId,
@@ -57,24 +59,28 @@ pub(super) fn bucket_of<T: ReadTables>(
     if counters.format < WITH_VERSIONS || !counters.keeps_versions {
         return Ok(None);
     }
-    let mut names = vec![name.to_owned()];
+    let (mut names, mut nearest) = (vec![name.to_owned()], None);
     while names.last().is_some_and(|name| name != UPLOADS)
         && let Some(record) = tables.directory(directory)?
     {
         let entry = tables.entry(record.parent, &record.name)?;
         let entry = entry.filter(|entry| entry.inode == directory);
         if let Some(versioning) = entry.as_ref().and_then(Versioning::of) {
-            names.reverse();
-            return Ok(Some(Bucket {
+            let bucket = Bucket {
                 inode: directory,
                 versioning,
-                names,
-            }));
+                object_lock: record.object_lock,
+                names: names.iter().rev().cloned().collect(),
+            };
+            if bucket.object_lock.is_some() || counters.lock_clock.is_none() {
+                return Ok(Some(bucket));
+            }
+            nearest.get_or_insert(bucket);
         }
         names.push(record.name);
         directory = record.parent;
     }
-    Ok(None)
+    Ok(nearest)
 }
 
 /// The versioning that applies to `name` in `directory`.

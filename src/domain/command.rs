@@ -16,7 +16,10 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use super::state::Tenure;
+
 mod answer;
+mod buckets;
 mod caller;
 mod client;
 mod mounts;
@@ -24,6 +27,7 @@ mod upkeep;
 mod user;
 
 pub use answer::{Applied, Outcome, Refusal, RefusalKind};
+pub use buckets::VersionChange;
 pub use caller::{Caller, Credential, Limit, Subject};
 pub use client::{
     AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Replace,
@@ -45,6 +49,8 @@ pub struct Command {
     pub caller: Caller,
     /// The largest file that it may compose or write, in bytes. The leader fills it in. `None`: no limit.
     pub max_file_size: Option<u64>,
+    /// The leader fills it in, for the clock of object locks.
+    pub tenure: Option<Tenure>,
     /// What to do.
     pub op: Op,
 }
@@ -58,6 +64,7 @@ impl Command {
             digest: 0,
             caller: Caller::default(),
             max_file_size: None,
+            tenure: None,
             op: op.into(),
         }
     }

@@ -138,7 +138,14 @@ pub(super) fn compose<T: Tables>(
     if size > i64::MAX as u64 {
         return Ok(Err(refusals::file_too_large(target).into()));
     }
-    let successor = Successor::of(place.entry.as_ref(), size, checksums, attributes, condition);
+    let successor = Successor::of(
+        cause,
+        place.entry.as_ref(),
+        size,
+        checksums,
+        attributes,
+        condition,
+    );
     // A file that is too large already may be cut, and rewritten.
     if let Some(most) =
         max_size.filter(|most| size > place.entry.as_ref().map_or(0, |old| old.size).max(*most))

@@ -8,6 +8,7 @@ use minfs_proto::refusals;
 
 use super::command::{Applied, Outcome, Refusal, Target};
 use super::names::{forgotten, is_linked};
+use super::object_lock::is_locked;
 use super::past::{Cause, file_past, remove_past};
 use super::pieces::{add_references, remove_references};
 use super::quotas::check_quotas;
@@ -57,6 +58,11 @@ pub(super) fn forget_change<T: Tables>(
     let mut involved = older.iter().map(|older| &older.entry).chain(begun);
     if involved.any(Entry::is_directory) {
         return Ok(Err(refusals::directory_change_forgotten(target).into()));
+    }
+    for entry in older.iter().map(|older| &older.entry).chain(next) {
+        if is_locked(tables, cause.now_ms, entry)? {
+            return Ok(Err(refusals::locked(target).into()));
+        }
     }
     let place = (directory, name.as_str());
     match (newer, present) {

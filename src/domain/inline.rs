@@ -53,6 +53,7 @@ pub(super) fn put<T: Tables>(
     let place = allowed!(place_to_write(tables, cause, target)?);
     allowed!(check_condition(target, &place, new.condition));
     let successor = Successor::of(
+        cause,
         place.entry.as_ref(),
         size,
         new.checksums,

@@ -12,6 +12,7 @@ use super::access::Demand;
 use super::buckets::versioning_at;
 use super::command::{AttributeChange, Handle, Refusal, Target};
 use super::names::{Name, count_deleted, other_names, present_other_names, quotas_of_deleted};
+use super::object_lock::{has_same_metadata, is_locked};
 use super::past::{Cause, retire_as};
 use super::pieces::{add_references, move_references};
 use super::quotas::{Quotas, check_all_bytes, check_quotas};
@@ -175,7 +176,7 @@ pub(super) fn revise<T: Tables>(
         (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &found.entry, revision));
         return tables.put_entry(HIDDEN, &found.name, &entry).map(Ok);
     }
-    let stays = match revision {
+    let stays = match allowed_revision(tables, cause, &found.entry, &entry, revision)? {
         Revision::Content { amends } if !(amends && is_writer(cause, &found.entry)) => {
             what_stays(tables, found.directory, &found.name, Some(&found.entry))?
         }
@@ -192,6 +193,22 @@ pub(super) fn revise<T: Tables>(
     let place = (found.directory, found.name.as_str());
     spread(tables, cause, place, &entry, revision)?;
     revise_name(tables, cause, place, found.entry, entry, revision).map(Ok)
+}
+
+/// A locked version keeps its bytes and its metadata. What may change them makes a new version.
+fn allowed_revision<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    old: &Entry,
+    new: &Entry,
+    revision: Revision,
+) -> Result<Revision, T::Error> {
+    let is_harmless =
+        || revision == Revision::Attributes && has_same_metadata(&old.attributes, &new.attributes);
+    Ok(match is_locked(tables, cause.now_ms, old)? && !is_harmless() {
+        true => Revision::Content { amends: false },
+        false => revision,
+    })
 }
 
 fn growth(old: &Entry, size: u64) -> Growth {
@@ -300,6 +317,7 @@ fn revise_name<T: Tables>(
     revision: Revision,
 ) -> Result<(), T::Error> {
     let (directory, name) = place;
+    let revision = allowed_revision(tables, cause, &old, &entry, revision)?;
     // The open writes of old clients belong to the name.
     if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
         (&mut old.kind, &mut entry.kind)

@@ -11,11 +11,12 @@ use super::buckets::{Versioning, is_folder};
 use super::command::{Applied, Condition, Outcome, Refusal, Target};
 use super::depth::{check_new, place_new_directory};
 use super::names;
+use super::object_lock::{note_lock, now};
 use super::past::{Cause, file_past, retire};
 use super::pieces::add_references;
 use super::quotas::check_quotas;
 use super::replicas::discard_open_writes;
-use super::state::{Attributes, Change, Entry, EntryKind, Origin, Right, Role, Stamp};
+use super::state::{Attributes, Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
 use super::tables::{ReadTables, Tables};
 use super::totals::{Growth, add_totals};
 use super::tree::{LastLink, Place, allowed, place_of};
@@ -25,11 +26,11 @@ use super::writes::check_condition;
 
 /// A key in its bucket.
 pub struct Key {
-    bucket: Entry,
+    pub(super) bucket: Entry,
     /// The names in its path.
     names: Vec<String>,
     /// Its path, for people.
-    target: Target,
+    pub(super) target: Target,
     view: View,
 }
 
@@ -193,6 +194,7 @@ fn put_same_version<T: Tables>(
     };
     add_references(tables, &entry)?;
     tables.put_entry(directory, name, &entry)?;
+    note_lock(tables, directory, &entry)?;
     add_totals(
         tables,
         directory,
@@ -358,7 +360,7 @@ pub(super) fn delete_version<T: Tables>(
     cause: Cause<'_>,
     (bucket, key): (&Target, &str),
     id: &str,
-    expired: bool,
+    (expired, bypass_governance): (bool, bool),
 ) -> Result<Applied, T::Error> {
     let key = allowed!(Key::find(
         tables,
@@ -376,6 +378,13 @@ pub(super) fn delete_version<T: Tables>(
             key.target
         ))));
     };
+    if let Some(mut lock) = version.entry().map(|entry| entry.origin.lock) {
+        lock.retention
+            .take_if(|(mode, _)| bypass_governance && *mode == RetentionMode::Governance);
+        if lock.end().is_after(now(tables, cause.now_ms)?) {
+            return Ok(Err(refusals::locked(&key.target).into()));
+        }
+    }
     let before = versions.next(tables)?.filter(|_| version.is_latest);
     if expired && version.is_latest && (!version.is_marker || before.is_some()) {
         return Ok(Err(refusals::other_version_required(&key.target).into()));

@@ -8,7 +8,7 @@
 //! - [`access`]: who may do what, and where. [`users`]: who there is.
 //! - [`spread`]: failure domains. [`placement`]: which DataServers get the blocks of a file.
 //! - [`tree`]: walks paths. `depth`: how deep they go. `totals`: what directories count. `quotas`: their limits. `buckets`: where
-//!   versioning applies.
+//!   versioning applies. `object_lock`: which versions nobody may remove.
 //! - [`replicas`] and `servers`: the rules of blocks and of DataServers. [`patches`]: blocks that consist of extents.
 //!   [`pieces`]: who has which blocks.
 //! - `thinning`: which versions go early. [`past`]: keeps what was deleted or replaced. [`names`]: hard links and
@@ -22,7 +22,8 @@
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
 //! - `layout`: the blocks of a file while its bytes change. `patching`: their records. `in_place`: the commands for that.
-//! - [`keys`]: the commands that name an object by its key. [`objects`]: lists directories as an object store does.
+//! - [`keys`]: the commands that name an object by its key. `bucket_commands`: those that configure a bucket or lock a version.
+//!   [`objects`]: lists directories as an object store does.
 //! - [`kept_files`]: the files that only snapshots have, and the noncurrent versions of objects.
 //! - [`epoch`]: the jump of all numbers after a recovery.
 //! - [`requests`]: keeps answers for repeats. [`work`]: counts what a command costs.
@@ -40,6 +41,7 @@ mod adoption;
 pub mod allocations;
 pub mod apply;
 pub mod balance;
+mod bucket_commands;
 mod buckets;
 pub mod command;
 mod compose;
@@ -61,6 +63,7 @@ mod links;
 mod locks;
 pub mod names;
 mod namespace;
+mod object_lock;
 pub mod objects;
 pub mod open_writes;
 pub mod past;

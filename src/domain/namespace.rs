@@ -3,7 +3,7 @@
 //! Each rule changes one or two directories, whatever is below them.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::IMPLICIT;
+use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
 use minfs_proto::refusals;
 
 use super::access::Demand;
@@ -13,6 +13,7 @@ use super::depth::{check_move, check_new, place_new_directory, put_in};
 use super::expiry::{Forgotten, forget_name};
 use super::inodes::{Revision, is_short_lived, spread};
 use super::names::{forget_deleted, moved, unlinked};
+use super::object_lock::{check_may_forget, check_none_below, has_same_metadata, is_locked};
 use super::past::{Cause, keep_as_it_was, replace, retire};
 use super::pieces::remove_references;
 use super::quotas::{check_may_end, check_quotas, count_change};
@@ -172,6 +173,15 @@ pub(super) fn check_settings<T: ReadTables>(
                 demand.refusal(&format!("{target}, which the attribute {attribute} needs"))
             ));
         }
+        if attribute == VERSIONING
+            && old != new.as_deref()
+            && tables.counters()?.lock_clock.is_some()
+            && let Some(bucket) = tables.entry(directory, name)?
+            && let Some(record) = tables.directory(bucket.inode)?
+            && record.object_lock.is_some()
+        {
+            return Ok(Err(refusals::lock_needs_versioning(target).into()));
+        }
     }
     Ok(Ok(()))
 }
@@ -214,6 +224,17 @@ pub(super) fn require<T: Tables>(
     })
 }
 
+/// Checks that `entry` may be deleted, replaced or moved, with all that is below it.
+fn check_may_leave<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    allowed!(check_may_end(tables, cause.access, entry, target)?);
+    check_none_below(tables, cause.now_ms, entry, target)
+}
+
 pub(super) fn delete<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -227,7 +248,7 @@ pub(super) fn delete<T: Tables>(
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
         return Ok(Err(refusals::not_empty(target).into()));
     }
-    allowed!(check_may_end(tables, cause.access, &entry, target)?);
+    allowed!(check_may_leave(tables, cause, &entry, target)?);
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
     mark_deleted(tables, cause, (directory, &name), &entry)?;
@@ -250,6 +271,12 @@ pub(super) fn delete_forever<T: Tables>(
     let demand = cause.access.to(Right::Administer);
     let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    allowed!(check_may_forget(
+        tables,
+        cause.now_ms,
+        (place.directory, &place.name),
+        target
+    )?);
     let exists = place.entry.is_some();
     if let Some(entry) = &place.entry {
         allowed!(delete(tables, cause, target, recursive)?);
@@ -317,10 +344,10 @@ pub(super) fn rename<T: Tables>(
     }
     let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
     allowed!(replacement);
-    allowed!(check_may_end(tables, cause.access, &source, from)?);
+    allowed!(check_may_leave(tables, cause, &source, from)?);
     allowed!(check_move(tables, &source, place.directory)?);
     if let Some(old) = &place.entry {
-        allowed!(check_may_end(tables, cause.access, old, to)?);
+        allowed!(check_may_leave(tables, cause, old, to)?);
         if mode == Replace::Exchange {
             allowed!(check_move(tables, old, directory)?);
         }
@@ -498,6 +525,9 @@ pub(super) fn set_attributes<T: Tables>(
     };
     entry.set_mtime(change.mtime_ms.map_or(old.mtime(), Time::of_ms));
     allowed!(set_attributes_of(&mut entry, change));
+    if is_locked(tables, cause.now_ms, &old)? && !has_same_metadata(&old.attributes, &entry.attributes) {
+        return Ok(Err(refusals::locked(target).into()));
+    }
     if let Some(mtime_ms) = change.mtime_ms
         && let Some(record) = tables.directory(entry.inode)?
     {

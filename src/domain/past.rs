@@ -29,6 +29,8 @@ mod older_formats;
 pub(super) struct Cause<'c> {
     /// Its position in the order of all changes.
     pub(super) stamp: Stamp,
+    /// The last stamp before its command.
+    pub(super) began: Stamp,
     /// The leader's clock, Unix milliseconds. After the clock went back, it is behind `stamp`.
     pub(super) now_ms: i64,
     /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.

@@ -10,6 +10,7 @@ use super::buckets::changes_setting;
 use super::command::{Applied, AttributeChange, Outcome, Refusal, Target};
 use super::depth::{check_move, check_new, place_new_directory, put_in};
 use super::names::unlinked;
+use super::object_lock::check_none_below;
 use super::past::{Cause, check_readable, last_that_stood, release, replace, retire};
 use super::pieces::add_references;
 use super::quotas::check_quotas;
@@ -101,6 +102,8 @@ fn put_copy<T: Tables>(
         origin: Origin::default(),
         ..source.clone().without_open_writes()
     };
+    // A copy of a public bucket is private.
+    copy.attributes.access.clear();
     if copy.is_directory() {
         place_new_directory(tables, inode, (directory, &name), cause.time)?;
     }
@@ -279,6 +282,14 @@ fn put_back<T: Tables>(
         false => tables.entry(record.parent, &record.name)?,
     };
     let entry = allowed!(entry.filter(|entry| entry.inode == inode).ok_or_else(not_found));
+    if (record.parent, &record.name) != (place.directory, &place.name) {
+        allowed!(check_none_below(
+            tables,
+            cause.now_ms,
+            &entry,
+            &Target::from(inode)
+        )?);
+    }
     let growth = weight(tables, &entry)?;
     // A retained directory counts where it was.
     let counted = match tables.directory(deletion.top)?.is_some_and(|top| top.retained) {

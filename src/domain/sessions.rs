@@ -25,7 +25,10 @@ const CLEARED_AT_ONCE: u32 = 512;
 
 /// [`Session::user`] and [`Session::credential`].
 fn owner(subject: &Subject) -> (&str, u64) {
-    let Subject::User(Credential { user, key, limits }) = subject else {
+    let Subject::User(Credential {
+        user, key, limits, ..
+    }) = subject
+    else {
         return ("", 0);
     };
     let mut digest = Xxh3::new();

@@ -10,6 +10,7 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 mod blocks;
 mod limits;
 mod mounts;
+mod object_lock;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -19,6 +20,9 @@ pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UNDELIVERE
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_MOUNTS, Writer,
+};
+pub use object_lock::{
+    BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
 };
 pub use user::{Key, Right, User};
 pub use version::{Adoption, Origin, Role, WITH_VERSIONS};
@@ -263,6 +267,9 @@ pub struct Attributes {
     pub atime: Option<Time>,
     /// What an empty file is, if not a regular one.
     pub special: Option<Special>,
+    /// The policy and the ACL of a bucket. No extended attribute, because those are copied, and older formats let any writer
+    /// set them.
+    pub access: Vec<u8>,
 }
 
 impl Attributes {
@@ -281,6 +288,7 @@ impl Attributes {
             mtime_ns: 0,
             atime: None,
             special: None,
+            access: Vec::new(),
         }
     }
 
@@ -329,6 +337,10 @@ pub struct Directory {
     pub height: u64,
     /// The past of its children is readable from here on: it has expired earlier than that of others.
     pub horizon: Stamp,
+    /// It is a bucket with object lock.
+    pub object_lock: Option<BucketLock>,
+    /// No version below it is locked from this time on. Locks may have ended earlier.
+    pub locked_until: LockTime,
 }
 
 impl Directory {
@@ -351,6 +363,8 @@ impl Directory {
             quotas: 0,
             height: 0,
             horizon: Stamp::default(),
+            object_lock: None,
+            locked_until: LockTime::default(),
         }
     }
 
@@ -538,6 +552,8 @@ pub struct Counters {
     pub sessions: u64,
     /// How many numbers of patched blocks are used or skipped.
     pub patched_blocks: u64,
+    /// `None`: no bucket has ever had object lock.
+    pub lock_clock: Option<LockClock>,
 }
 
 impl Default for Counters {
@@ -561,6 +577,7 @@ impl Default for Counters {
             latest_horizon: Stamp::default(),
             sessions: 0,
             patched_blocks: 0,
+            lock_clock: None,
         }
     }
 }

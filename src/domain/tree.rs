@@ -97,6 +97,11 @@ pub fn place_of<T: ReadTables>(
 ) -> Result<Result<Place, Missing>, T::Error> {
     let mut walk = Walk::new(target);
     let found = walk.go(tables, demand, at, last_link)?;
+    let demand = if walk.links > 0 {
+        demand.behind_link()
+    } else {
+        demand
+    };
     let is_met = match &found {
         Err(Missing::Denied(_)) => return Ok(found),
         _ if demand.is_unlimited() => true,

@@ -6,7 +6,7 @@
 //! - While versioning is suspended, a new object or delete marker takes the place of the version `null`.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, NULL};
+use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
 
 use super::buckets::{
     Bucket, Versioning, bucket_of, has_objects, id_of_gateway, is_folder, is_null, versioning_at,
@@ -14,9 +14,12 @@ use super::buckets::{
 use super::command::AttributeChange;
 use super::expiry::{expire_if_passed, strip};
 use super::names::forgotten;
+use super::object_lock::{default_lock, note_lock, now};
 use super::past::{Cause, file_past, keep_as_it_was, release, remove_past};
 use super::replicas::discard_open_writes;
-use super::state::{Change, Directory, Entry, EntryKind, Origin, PastEntry, Role, Stamp, WITH_VERSIONS};
+use super::state::{
+    Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp, WITH_VERSIONS,
+};
 use super::tables::{ReadTables, Tables};
 use super::totals::{Growth, add_totals, weight};
 use super::tree::is_in_tree;
@@ -42,6 +45,16 @@ pub(super) fn store<T: Tables>(
         Some(_) => !change.extended.contains_key(ATTRIBUTES),
         None => bucket.versioning == Versioning::Enabled,
     });
+    entry.origin.lock = ObjectLock::default();
+    if let Some(settings) = bucket.as_ref().and_then(|bucket| bucket.object_lock)
+        && entry.is_file()
+    {
+        // No attribute that a writer has left at this name may take the version's id or its role.
+        entry.origin.has_id = true;
+        entry.attributes.extended.remove(MARKED);
+        entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
+        note_lock(tables, directory, entry)?;
+    }
     note_versioning(tables, entry)?;
     tables.put_entry(directory, name, entry)?;
     if let Some(bucket) = bucket.as_mut().filter(|_| is_folder(entry)) {
@@ -99,6 +112,7 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
         inode,
         versioning: Versioning::Suspended,
         mut names,
+        ..
     } = bucket
     else {
         return Ok(());
@@ -206,13 +220,15 @@ fn as_past<T: Tables>(
             file_of_folder(entry, until)
         }
     };
+    // A request may name any directory as the bucket, also one without versioning.
+    let kept = view.only_kept || entry.origin.lock != ObjectLock::default();
     let past = PastEntry {
         entry,
         until,
         ended_by: Change::Deleted,
         caller: cause.caller.to_owned(),
         role: Role {
-            kept: view.only_kept,
+            kept,
             no_marker: record.deleted.is_none(),
             ..Role::default()
         },
@@ -231,6 +247,7 @@ pub(super) fn file_of_folder(folder: &Entry, since: Stamp) -> Entry {
         ..folder.clone()
     };
     file.attributes.mode &= 0o666;
+    file.attributes.access.clear();
     file.attributes.extended.retain(|name, _| name == ATTRIBUTES);
     file
 }

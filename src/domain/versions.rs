@@ -313,7 +313,8 @@ impl Versions {
     pub fn find<T: ReadTables>(&mut self, tables: &T, id: &str) -> Result<Option<Version>, T::Error> {
         let stamp = stamp_of(id).map(Stamp);
         while let Some(version) = self.next(tables)? {
-            if version.id == id || Some(version.stored) == stamp {
+            // A writer can store any id as that of the release 0.3.0. It must not hide another version.
+            if stamp.map_or(version.id == id, |stamp| version.stored == stamp) {
                 return Ok(Some(version));
             }
         }
@@ -375,6 +376,10 @@ fn place_of_version<T: ReadTables>(
     stored: Stamp,
 ) -> Result<Result<Place, Refusal>, T::Error> {
     let (start, names) = behind_links(tables, demand, target)?;
+    let demand = match names.len() < target.path.names().count() {
+        true => demand.behind_link(),
+        false => demand,
+    };
     if !demand.is_met(tables, start, &names.join("/"), None)? {
         return Ok(Err(demand.refusal(target)));
     }

@@ -128,7 +128,7 @@ fn of_entry(entry: &Entry) -> u64 {
         EntryKind::Symlink { target } => target.len() / 4,
         EntryKind::Directory => 0,
     };
-    (extended + content) as u64
+    (extended + content + entry.attributes.access.len() / 112) as u64
 }
 
 fn of_past(past: &PastEntry) -> u64 {

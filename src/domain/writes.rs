@@ -14,6 +14,7 @@ use super::command::{Applied, AttributeChange, Condition, MAX_REPLICAS, Outcome,
 use super::inodes::{Revision, check_other_names, spread};
 use super::names::unlinked;
 use super::namespace::set_attributes_of;
+use super::object_lock::{has_same_metadata, is_locked};
 use super::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
 use super::patches::stored_runs;
 use super::pieces::runs_of_file;
@@ -21,8 +22,8 @@ use super::placement::blocks_in;
 use super::quotas::{Claim, check_claim, release};
 use super::replicas::{discard_open_writes, discard_run};
 use super::state::{
-    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, Origin, Piece, Right,
-    Role, Stamp, Time, UsedRun, WITH_LIMITS, WITH_MOUNTS, WriteState,
+    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, ObjectLock, Origin,
+    Piece, Right, Role, Stamp, Time, UsedRun, WITH_LIMITS, WITH_MOUNTS, WriteState,
 };
 use super::tables::{ReadTables, Tables};
 use super::thinning::is_unseen;
@@ -82,7 +83,7 @@ pub(super) fn finalize<T: Tables>(
         None => check_unchanged(target, size, old),
     });
     let successor = match ended {
-        Some(_) => Successor::of(old, size, checksums, attributes, content.condition),
+        Some(_) => Successor::of(cause, old, size, checksums, attributes, content.condition),
         None => Successor::Modified,
     };
     if let Err(refusal) = check_growth(tables, &place, size, successor, Claim::of(ended.iter()))? {
@@ -98,6 +99,12 @@ pub(super) fn finalize<T: Tables>(
         )?);
     }
     let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
+    if let Some(old) = old.filter(|_| ended.is_none())
+        && is_locked(tables, cause.now_ms, old)?
+        && (old.kind != entry.kind || !has_same_metadata(&old.attributes, &entry.attributes))
+    {
+        return Ok(Err(refusals::locked(target).into()));
+    }
     let first = match ended {
         Some(used) => {
             let first = used.run.first;
@@ -125,6 +132,7 @@ pub(super) enum Successor<'a> {
 impl<'a> Successor<'a> {
     /// That of a write with blocks of its own.
     pub(super) fn of(
+        cause: Cause<'_>,
         old: Option<&Entry>,
         size: u64,
         checksums: &Checksums,
@@ -139,7 +147,13 @@ impl<'a> Successor<'a> {
                 && (had.md5.is_empty() || had.md5 == checksums.md5)
                 && had.crc32c.is_none_or(|had| checksums.crc32c == Some(had));
             let keeps_the_rest = change.mtime_ms == Some(old.mtime_ms) && change.extended.is_empty();
-            old.needs_rewrite() && condition == Condition::Version(old.since) && is_same && keeps_the_rest
+            // Nobody can check that the bytes are the same. So no user rewrites a version with a lock.
+            let is_trusted = old.origin.lock == ObjectLock::default() || !cause.access.is_of_user();
+            old.needs_rewrite()
+                && condition == Condition::Version(old.since)
+                && is_same
+                && keeps_the_rest
+                && is_trusted
         });
         match is_rewrite {
             true => Successor::Rewritten,
@@ -453,6 +467,7 @@ fn is_placeholder<T: ReadTables>(
         && old.attributes.extended.is_empty()
         && old.stored() == cause.stamp.before();
     Ok(old.pieces().is_empty()
+        && old.origin.lock == ObjectLock::default()
         && (is_unseen(tables, place, old.first(), cause.stamp)?
             || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }

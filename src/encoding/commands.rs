@@ -1,6 +1,7 @@
 //! Commands and their answers to and from the messages of `raft.proto`.
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::MAX_NAME_BYTES;
 use minfs_proto::raft as pb;
@@ -23,7 +24,9 @@ use crate::domain::command::{
     Applied, Caller, ClientOp, Command, Credential, Group, NewKind, Op, Orphan, Outcome, Part, Refusal,
     RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
-use crate::domain::state::{SessionId, Stamp, WITH_LIMITS, WITH_MOUNTS, WITH_VERSIONS};
+use crate::domain::state::{
+    SessionId, Stamp, Tenure, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
+};
 use crate::domain::tables::ExpiryKey;
 
 /// Since this format, commands and records have the CRC-32C of a file's content, files can get more or fewer replicas, and
@@ -49,6 +52,7 @@ pub fn command_to_proto(command: &Command) -> pb::Command {
         caller: command.caller.name.clone(),
         subject: subject_to_proto(&command.caller.subject),
         max_file_size: command.max_file_size.unwrap_or(0),
+        tenure: command.tenure.map(|Tenure { term, ms }| pb::Tenure { term, ms }),
         op: Some(op_to_proto(&command.op)),
     }
 }
@@ -68,12 +72,17 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
 
 /// The oldest format that has this command. A server that reads only older ones cannot apply it.
 pub fn format_of(command: &Command) -> u32 {
-    let of_subject = match command.caller.subject {
+    let of_subject = match &command.caller.subject {
         Subject::Anyone => OLDEST_FORMAT,
+        Subject::User(own) if own.user == ANONYMOUS || !own.by_policy.is_empty() => WITH_OBJECT_LOCK,
         Subject::User(_) | Subject::DataServer => SINCE_FORMAT,
     };
     let of_limit = command.max_file_size.map_or(OLDEST_FORMAT, |_| WITH_LIMITS);
-    format_of_op(&command.op).max(of_subject).max(of_limit)
+    let of_tenure = command.tenure.map_or(OLDEST_FORMAT, |_| WITH_OBJECT_LOCK);
+    format_of_op(&command.op)
+        .max(of_subject)
+        .max(of_limit)
+        .max(of_tenure)
 }
 
 fn format_of_op(op: &Op) -> u32 {
@@ -114,6 +123,7 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
         user,
         key: None,
         limits,
+        ..
     }) = &command.caller.subject
         && format < SINCE_FORMAT
         && user == ADMIN
@@ -141,6 +151,12 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
             kind: NewKind::Special(_),
             ..
         } => WITH_MOUNTS,
+        ClientOp::ConfigureBucket { .. }
+        | ClientOp::ChangeVersion(_)
+        | ClientOp::DeleteVersion {
+            bypass_governance: true,
+            ..
+        } => WITH_OBJECT_LOCK,
         ClientOp::Abandon { .. } => WITH_LIMITS,
         ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
             WITH_VERSIONS
@@ -322,6 +338,7 @@ pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> 
             subject: subject_from_proto(command.subject)?,
         },
         max_file_size: (command.max_file_size != 0).then_some(command.max_file_size),
+        tenure: command.tenure.map(|pb::Tenure { term, ms }| Tenure { term, ms }),
         op: op_from_proto(op)?,
     })
 }

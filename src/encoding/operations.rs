@@ -12,6 +12,9 @@ use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation as P;
 
+use super::buckets::{
+    bucket_lock_to_proto, configure_from_proto, version_change_from_proto, version_change_to_proto,
+};
 use super::mounts::{
     create_special_from_proto, handle_from_proto, handle_to_proto, lock_from_proto, mount_op_to_proto,
     set_inode_from_proto, special_to_proto, write_from_proto, write_to_proto,
@@ -192,12 +195,24 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             key,
             id,
             expired,
+            bypass_governance,
         } => P::DeleteVersion(v1::DeleteVersion {
             bucket: target(bucket),
             key: key.clone(),
             id: id.clone(),
             expired: *expired,
+            bypass_governance: *bypass_governance,
         }),
+        ClientOp::ConfigureBucket {
+            bucket,
+            access,
+            object_lock,
+        } => P::ConfigureBucket(v1::ConfigureBucket {
+            bucket: target(bucket),
+            access: access.clone(),
+            object_lock: object_lock.map(bucket_lock_to_proto),
+        }),
+        ClientOp::ChangeVersion(change) => P::ChangeVersion(version_change_to_proto(change)),
         ClientOp::Stage { file, size, plan } => P::Stage(v1::Stage {
             file: handle_to_proto(file),
             size: *size,
@@ -309,7 +324,10 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
                 _ => return Err(invalid(format!("a version id has 1 to {MAX_KEY_BYTES} bytes"))),
             },
             expired: delete.expired,
+            bypass_governance: delete.bypass_governance,
         },
+        P::ConfigureBucket(configure) => configure_from_proto(configure)?,
+        P::ChangeVersion(change) => ClientOp::ChangeVersion(Box::new(version_change_from_proto(change)?)),
         P::CreateSpecial(create) => create_special_from_proto(create)?,
         P::Stage(stage) => ClientOp::Stage {
             file: handle_from_proto(stage.file)?,

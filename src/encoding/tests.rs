@@ -232,6 +232,7 @@ fn commands_for_old_members_have_no_crc32c() {
 fn command_by(caller: Caller, op: Op) -> Command {
     Command {
         max_file_size: None,
+        tenure: None,
         time_ms: 1,
         request_id: None,
         digest: 0,
@@ -245,7 +246,12 @@ fn user(name: &str, limits: Vec<Limit>) -> Caller {
     let key = None;
     Caller {
         name: user.clone(),
-        subject: Subject::User(Credential { user, key, limits }),
+        subject: Subject::User(Credential {
+            user,
+            key,
+            limits,
+            by_policy: Vec::new(),
+        }),
     }
 }
 

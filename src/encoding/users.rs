@@ -25,6 +25,14 @@ pub fn grant_to_proto(path: &str, right: Right) -> pb::Grant {
     }
 }
 
+/// Decodes a right at a path.
+///
+/// # Errors
+/// When the path is not valid, or the right is unknown.
+pub fn grant_from_proto(grant: &pb::Grant) -> Result<(CleanPath, Right), DecodeError> {
+    Ok((path(&grant.path)?, right_from_proto(grant.right)?))
+}
+
 /// Decodes a right.
 ///
 /// # Errors
@@ -107,10 +115,19 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
     match subject {
         Subject::Anyone => None,
         Subject::DataServer => Some(raft::Subject::default()),
-        Subject::User(Credential { user, key, limits }) => Some(raft::Subject {
+        Subject::User(Credential {
+            user,
+            key,
+            limits,
+            by_policy,
+        }) => Some(raft::Subject {
             user: user.clone(),
             key: key.clone().unwrap_or_default(),
             limits: limits.iter().map(limit).collect(),
+            by_policy: by_policy
+                .iter()
+                .map(|(path, right)| grant_to_proto(path.as_str(), *right))
+                .collect(),
         }),
     }
 }
@@ -120,7 +137,13 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
 /// # Errors
 /// When a limit is unknown: to ignore it would allow too much.
 pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subject, DecodeError> {
-    let Some(raft::Subject { user, key, limits }) = subject else {
+    let Some(raft::Subject {
+        user,
+        key,
+        limits,
+        by_policy,
+    }) = subject
+    else {
         return Ok(Subject::Anyone);
     };
     if user.is_empty() {
@@ -136,5 +159,6 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         user,
         key: Some(key).filter(|key| !key.is_empty()),
         limits: limits.into_iter().map(limit).collect::<Result<_, _>>()?,
+        by_policy: by_policy.iter().map(grant_from_proto).collect::<Result<_, _>>()?,
     }))
 }

@@ -144,6 +144,7 @@ fn commands() -> Vec<Vec<u8>> {
     ];
     let more = more.map(|op| Command {
         max_file_size: None,
+        tenure: None,
         time_ms: i64::MAX,
         request_id: Some(RequestId::new(b"request").unwrap()),
         digest: 0,

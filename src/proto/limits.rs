@@ -27,3 +27,9 @@ pub const MAX_RANGES: usize = 1024;
 
 /// The most hard links of a file.
 pub const MAX_NAMES: usize = 1024;
+
+/// The most bytes of [`Node::access`](crate::v1::Node::access).
+pub const MAX_ACCESS_BYTES: usize = 48 << 10;
+
+/// The longest retention, as in AWS.
+pub const MAX_RETENTION_YEARS: u32 = 100;

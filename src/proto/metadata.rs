@@ -46,3 +46,13 @@ pub const TARGET: &str = "minfs-target";
 
 /// The value of [`USER`] for what a gateway does for all buckets, such as lifecycle rules. No user can have this name.
 pub const GATEWAY_ITSELF: &str = "(gateway)";
+
+/// The value of [`USER`] for a request to a gateway that nobody has signed. No user can have this name.
+pub const ANONYMOUS: &str = "(anonymous)";
+
+/// From a gateway, up to [`MAX_BY_POLICY`] times: a [`Grant`](crate::admin::Grant) that a bucket's policy or an ACL gives to this
+/// request. It does not hold behind a symbolic link.
+pub const BY_POLICY: &str = "minfs-by-policy-bin";
+
+/// A copy has a source and a target.
+pub const MAX_BY_POLICY: usize = 2;

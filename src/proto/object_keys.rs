@@ -50,6 +50,9 @@ pub fn expires_versions(lifecycle: &[u8]) -> bool {
 /// version id there, too.
 pub const ATTRIBUTES: &str = "s3";
 
+/// The fields of [`ATTRIBUTES`] that may change while a version is locked, or noncurrent.
+pub const CHANGING_FIELDS: [&str; 2] = ["acl", "tags"];
+
 /// The extended attribute of a file that a gateway of the release 0.3.0 creates and deletes at once, to get a delete marker.
 pub const MARKED: &str = "s3.marked";
 

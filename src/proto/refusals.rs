@@ -98,6 +98,12 @@ wordings! {
         NotSupported: link_with_versioning(path) = "a bucket with versioning cannot have hard links: {path}";
         NotSupported: has_no_content(path) = "only a regular file has content: {path}";
 
+        ObjectLocked: locked(path) = "a retention or a legal hold protects it: {path}";
+        ObjectLocked: locked_below(path) = "a retention or a legal hold protects an object in it: {path}";
+        ObjectLocked: retention_stays(path) = "this retention can only be extended: {path}";
+        NotSupported: no_object_lock(path) = "the bucket has no object lock: {path}";
+        NotSupported: lock_needs_versioning(path) = "object lock needs versioning to be enabled: {path}";
+
         TooFewDataServers: too_few_healthy(need, have) = "need {need} healthy DataServers, have {have}";
         TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
         NoSpace: too_few_with_space(need, have, healthy, full) =

@@ -16,6 +16,7 @@ use crate::encoding;
 mod extents;
 mod mounts;
 mod names;
+mod object_lock;
 mod users;
 
 pub use extents::{decode_extents, encode_extents};
@@ -168,6 +169,8 @@ struct CountersRecord {
     sessions: u64,
     #[prost(uint64, tag = "24")]
     patched_blocks: u64,
+    #[prost(message, optional, tag = "25")]
+    lock_clock: Option<object_lock::ClockRecord>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -423,6 +426,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         latest_horizon,
         sessions,
         patched_blocks,
+        lock_clock,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -443,6 +447,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         latest_horizon: latest_horizon.0,
         sessions,
         patched_blocks,
+        lock_clock: lock_clock.map(Into::into),
     })
 }
 
@@ -466,6 +471,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         latest_horizon,
         sessions,
         patched_blocks,
+        lock_clock,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -488,6 +494,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         latest_horizon: Stamp(latest_horizon),
         sessions,
         patched_blocks,
+        lock_clock: lock_clock.map(Into::into),
     })
 }
 

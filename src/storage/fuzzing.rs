@@ -208,6 +208,7 @@ pub(crate) fn sample_commands() -> Vec<Command> {
     ops.into_iter()
         .map(|op| Command {
             max_file_size: None,
+            tenure: None,
             time_ms: 1_700_000_000_000,
             request_id: None,
             digest: 0,

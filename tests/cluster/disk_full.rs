@@ -329,6 +329,7 @@ async fn a_full_state_refuses_new_files_until_some_are_deleted() {
 fn files(index: u64) -> LogRecord {
     let commands = (0..200).map(|number| Command {
         max_file_size: None,
+        tenure: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

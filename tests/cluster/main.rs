@@ -62,6 +62,7 @@ mod retries;
 mod revocation;
 mod rights;
 mod s3;
+mod s3_access;
 mod s3_differential;
 mod s3_guards;
 mod s3_versions;

@@ -98,6 +98,7 @@ fn go_astray(data: &Path) -> u64 {
     let last = storage.progress().unwrap().applied.unwrap();
     let command = Command {
         max_file_size: None,
+        tenure: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

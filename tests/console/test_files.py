@@ -157,6 +157,21 @@ class Files(Case):
         part = self.page.request.get(f"{self.servers.url}download?path={self.dir}/a.js", headers={"Range": "bytes=2-4"})
         self.assertEqual((part.status, part.body()), (206, b"ert"))
 
+    def test_a_folder_is_made_public_and_private_again(self):
+        self.servers.fill(self.dir, {"open/a": "public", "b": "private"})
+        self.open(self.dir)
+        self.press("Share open")
+        self.answer("Make public")
+        self.expect_text("#public", "public: read")
+        self.open(self.dir)
+        self.expect_text("table.files .tag", "public: read")
+        self.press("Share open")
+        url, stranger = self.page.locator("#public-url").text_content(), self.new_page().request
+        until("the gateway knows it", lambda: stranger.get(f"{url}a").body() == b"public")
+        self.assertEqual(stranger.get(url.replace("/open/", "/b")).status, 403)
+        self.answer("Make private")
+        until("the gateway knows it", lambda: stranger.get(f"{url}a").status == 403)
+
     def test_a_shared_link_gives_one_file_until_it_ends(self):
         self.servers.fill(self.dir, {"a": "shared", "b": "private"})
         key = self.servers.add_user("sharer", f"read {self.dir}")

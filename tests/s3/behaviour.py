@@ -105,7 +105,7 @@ def test_ranges(bucket):
     put(bucket, "empty")
     refused("InvalidRange", 416, S3.get_object, Bucket=bucket, Key="empty", Range="bytes=0-3")
     part = dict(Bucket=bucket, Key="big", PartNumber=2)
-    refused("InvalidPartNumber", 416, S3.get_object, **part)
+    refused("InvalidPart", 400, S3.get_object, **part)
     refused("InvalidRequest", 400, S3.get_object, Range="bytes=0-3", **part)
 
 
@@ -551,7 +551,7 @@ def test_a_bucket_is_empty_when_all_listed_versions_are_deleted(bucket):
 
 def test_buckets(bucket):
     assert bucket in [one["Name"] for one in S3.list_buckets()["Buckets"]]
-    refused("BucketAlreadyOwnedByYou", 409, S3.create_bucket, Bucket=bucket)
+    refused("BucketAlreadyOwnedByYou", 409, S3.create_bucket, Bucket=bucket, ObjectLockEnabledForBucket=True)
     put(bucket, "d/x")
     refused("BucketNotEmpty", 409, S3.delete_bucket, Bucket=bucket)
     S3.delete_object(Bucket=bucket, Key="d/x")

@@ -11,6 +11,7 @@ from moto.s3 import exceptions, models
 from moto.s3.models import FakeBucket, FakeDeleteMarker, S3Backend
 from moto.s3.responses import S3Response
 from moto.server import ThreadedMotoServer
+from werkzeug.datastructures import Headers
 
 
 def start():
@@ -130,4 +131,50 @@ def a_copy_has_a_condition_and_no_marker_as_its_source(original, response):
     target = response.backend.get_object(response.bucket_name, response.parse_key_name())
     if source and target and response.headers.get("If-None-Match") == "*":
         raise exceptions.PreconditionFailed("If-None-Match")
+    return original(response)
+
+
+@corrects(S3Response, "put_object")
+def a_put_compares_the_etag_of_if_none_match(original, response):
+    present = response.backend.get_object(response.bucket_name, response.parse_key_name())
+    if present and response.headers.get("If-None-Match") == present.etag:
+        raise exceptions.PreconditionFailed("If-None-Match")
+    return original(response)
+
+
+@corrects(S3Response, "put_object_acl")
+def an_acl_is_of_a_version(_original, response):
+    named_version(response).set_acl(response._acl_from_headers(response.headers))
+    return 200, {}, ""
+
+
+@corrects(S3Response, "get_object_acl")
+def an_acl_names_no_version(original, response):
+    status, _, body = original(response)
+    return status, {}, body
+
+
+@corrects(S3Response, "put_object_legal_hold")
+def a_legal_hold_is_of_a_version(original, response):
+    named_version(response)
+    return original(response)
+
+
+@corrects(S3Response, "put_object_retention")
+def a_retention_only_grows_unless_governance_is_bypassed(original, response):
+    version, (mode, until) = named_version(response), response._mode_until_from_body()
+    grows = version.lock_mode is None or (mode == version.lock_mode and until[:19] >= version.lock_until[:19])
+    if not grows and (version.lock_mode, bypasses(response)) != ("GOVERNANCE", True):
+        raise Refused(403, "AccessDenied")
+    return original(response)
+
+
+def bypasses(response):
+    return response.headers.get("X-Amz-Bypass-Governance-Retention") == "true"
+
+
+@corrects(S3Response, "delete_object")
+def false_bypasses_nothing(original, response):
+    name = "x-amz-bypass-governance-retention"
+    response.headers = Headers([(key, value) for key, value in response.headers.items() if key.lower() != name or bypasses(response)])
     return original(response)

@@ -8,13 +8,17 @@ differences.
 import argparse
 import collections
 import dataclasses
+import datetime
+import functools
 import hashlib
+import json
 import os
 import random
 import sys
 import uuid
 
 import boto3
+from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
@@ -22,6 +26,8 @@ from botocore.exceptions import ClientError
 KEYS = ["a", "a/", "a/b", "a/b/", "a/b/c", "a.b", "a0", "b", "b/c", "a//b", "a/%self", "é +&"]
 # An object of up to 16 KiB takes another way through the gateway than a larger one.
 SIZES = [0, 0, 5, 5, 300, 20_000]
+MODES = ["GOVERNANCE", "GOVERNANCE", "COMPLIANCE"]
+BLOCKS = ["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -69,8 +75,13 @@ class Sequence:
         self.versions = {key: ["null"] for key in self.keys}
         self.etags = {key: [etag_of(b"never stored")] for key in self.keys}
         weights = {self.put: 8, self.copy: 4, self.multipart: 2, self.delete: 6, self.delete_many: 1}
-        weights |= {self.tag: 1, self.read: 6, self.list: 4, self.configure: 2}
-        if self.chance(0.4):
+        weights |= {self.tag: 1, self.read: 6, self.list: 4, self.configure: 2, self.publish: 5}
+        self.has_lock = seed % 3 == 2
+        if self.has_lock:
+            self.set_versioning("Enabled")
+            self.add("put_object_lock_configuration", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+            weights[self.lock] = 10
+        elif self.chance(0.4):
             self.set_versioning("Enabled")
         # Else most copies and reads would find nothing.
         for key in self.keys[1:]:
@@ -108,8 +119,11 @@ class Sequence:
 
     def put(self, key):
         content = self.content(SIZES)
-        condition = self.random.choice([{}, {}, {}, {}, {"IfNoneMatch": "*"}, {"IfMatch": self.some_etag(key)}])
-        self.add("put_object", Key=key, Body=content, **self.description(), **condition)
+        conditions = [{"IfNoneMatch": "*"}, {"IfNoneMatch": self.some_etag(key)}, {"IfMatch": self.some_etag(key)}]
+        more = self.random.choice([{}, {}, {}, {}, {"ACL": "public-read"}, *conditions])
+        if self.has_lock and self.chance(0.4):
+            more = more | {"ObjectLockMode": self.random.choice(MODES), "ObjectLockRetainUntilDate": self.date()}
+        self.add("put_object", Key=key, Body=content, **self.description(), **more)
         self.etags[key].append(etag_of(content.bytes()))
         self.wrote(key)
 
@@ -148,11 +162,55 @@ class Sequence:
                 self.wrote(one["Key"])
 
     def tag(self, key):
-        # Only the current version: the gateway gives no other tags to an earlier one.
+        version = self.perhaps_version(key)
         if self.chance(0.7):
-            self.add("put_object_tagging", Key=key, Tagging={"TagSet": [{"Key": "at", "Value": str(len(self.steps))}]})
+            tags = {"TagSet": [{"Key": "at", "Value": str(len(self.steps))}]}
+            self.add("put_object_tagging", Key=key, **version, Tagging=tags)
         else:
-            self.add("delete_object_tagging", Key=key)
+            self.add("delete_object_tagging", Key=key, **version)
+
+    def publish(self, key):
+        """Changes who may read, and looks at it."""
+        canned = self.random.choice(["private", "public-read", "authenticated-read"])
+        kind = self.random.choice(["object", "object", "policy", "policy", "bucket", "settings"])
+        if kind == "object":
+            version = self.perhaps_version(key)
+            self.add("put_object_acl", Key=key, **version, ACL=canned)
+            self.add("get_object_acl", Key=key, **version)
+        elif kind == "policy":
+            if self.chance(0.7):
+                self.add("policy", keys=key[: self.random.randint(0, len(key))] + "*")
+            else:
+                self.add("delete_bucket_policy")
+            self.add("get_bucket_policy")
+        elif kind == "bucket":
+            self.add("put_bucket_acl", ACL=canned)
+            self.add("get_bucket_acl")
+        else:
+            # moto only stores these, so they go before they have an effect.
+            block = {name: self.chance(0.5) for name in BLOCKS}
+            self.add("put_public_access_block", PublicAccessBlockConfiguration=block)
+            self.add("put_bucket_ownership_controls", OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]})
+            for verb in ("get", "delete", "get"):
+                self.add(f"{verb}_public_access_block")
+                self.add(f"{verb}_bucket_ownership_controls")
+        self.add("stranger", Key=self.random.choice(self.keys))
+
+    def date(self):
+        return datetime.datetime(self.random.randint(2090, 2093), 1, 1, tzinfo=datetime.UTC)
+
+    def lock(self, key):
+        at = {"Key": key, "VersionId": self.random.choice(self.versions[key][-3:])}
+        bypass = {"BypassGovernanceRetention": self.chance(0.4)}
+        kind = self.random.choice(["retention", "hold", "delete"])
+        if kind == "retention":
+            wanted = {"Mode": self.random.choice(MODES), "RetainUntilDate": self.date()}
+            self.add("put_object_retention", **at, **bypass, Retention=wanted)
+        elif kind == "hold":
+            self.add("put_object_legal_hold", **at, LegalHold={"Status": self.random.choice(["ON", "OFF"])})
+        else:
+            self.add("delete_object", **at, **bypass)
+        self.add("head_object", **at)
 
     def read(self, key):
         call = self.random.choice(["get_object", "get_object", "head_object", "get_object_tagging"])
@@ -171,7 +229,7 @@ class Sequence:
         self.add("pages", of=call, size=self.random.choice([1, 2, 3, 1000]), **more)
 
     def configure(self, _key):
-        if self.chance(0.3):
+        if self.has_lock or self.chance(0.3):
             self.add("put_bucket_tagging", Tagging={"TagSet": [{"Key": "at", "Value": str(len(self.steps))}]})
         else:
             self.set_versioning("Suspended" if self.versioning == "Enabled" or self.chance(0.2) else "Enabled")
@@ -203,6 +261,7 @@ class Side:
     """One implementation with a new bucket. It turns answers into values that both sides must agree on."""
 
     FIELDS = ["ETag", "VersionId", "DeleteMarker", "CopySourceVersionId", "Metadata", "ContentRange", "TagSet"]
+    FIELDS += ["ObjectLockMode", "ObjectLockRetainUntilDate", "OwnershipControls", "PublicAccessBlockConfiguration"]
 
     def __init__(self, client, is_peer):
         self.s3, self.is_peer = client, is_peer
@@ -224,7 +283,7 @@ class Side:
                 found["DeleteMarker"] = response["HTTPHeaders"].get("x-amz-delete-marker")
             return found
         self.has_versioning |= step.call == "put_bucket_versioning"
-        if step.call == "pages":
+        if step.call in ("pages", "stranger"):
             return answer
         if step.call == "delete_objects":
             return self.deleted(step, answer)
@@ -255,12 +314,18 @@ class Side:
     def compared(self, step, answer):
         answer |= answer.get("CopyObjectResult", {})
         found = {name: answer[name] for name in self.FIELDS if answer.get(name)}
-        if step.call != "put_bucket_tagging":  # AWS documents both 200 and 204
+        if step.call not in ("put_bucket_tagging", "policy"):  # AWS documents both 200 and 204
             found["status"] = answer["ResponseMetadata"]["HTTPStatusCode"]
         for name in ("VersionId", "CopySourceVersionId"):
             found[name] = self.named(found.get(name))
         if step.call in ("get_object", "head_object"):
             found |= {name: answer[name] for name in ("ContentLength", "ContentType")}
+        if answer.get("ObjectLockLegalHoldStatus") == "ON":
+            found["hold"] = True
+        if "Policy" in answer:
+            found["Policy"] = answer["Policy"].replace(self.bucket, "BUCKET")
+        if "Grants" in answer:
+            found["Grants"] = sorted((one["Grantee"].get("URI", "owner"), one["Permission"]) for one in answer["Grants"])
         if "Body" in answer:
             found["Body"] = etag_of(answer["Body"].read())
         if "ETag" in found and step.call != "multipart":
@@ -280,6 +345,17 @@ class Side:
                 self.note(step, one["Key"], one.get("DeleteMarkerVersionId"))
                 found[one["Key"]] = one.get("DeleteMarker", False), self.named(one.get("DeleteMarkerVersionId"))
         return found
+
+    def policy(self, Bucket, keys):
+        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{Bucket}/{keys}"}
+        return self.s3.put_bucket_policy(Bucket=Bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+
+    def stranger(self, **arguments):
+        """What a request without a signature gets. moto tells everybody that a key is missing."""
+        try:
+            return {"Body": etag_of(client(self.s3.meta.endpoint_url).get_object(**arguments)["Body"].read())}
+        except ClientError:
+            return {"error": "refused"}
 
     def copy(self, CopySource, **arguments):
         return self.s3.copy_object(CopySource=CopySource | {"Bucket": self.bucket}, **arguments)
@@ -357,8 +433,9 @@ def shrunk(clients, difference):
     return difference
 
 
-def client(endpoint, key, secret):
-    config = Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"})
+@functools.cache
+def client(endpoint, key=None, secret=None):
+    config = Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, signature_version=None if key else UNSIGNED)
     keys = {"aws_access_key_id": key, "aws_secret_access_key": secret}
     return boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1", config=config, **keys)
 

@@ -14,56 +14,64 @@ from botocore.exceptions import ClientError
 
 IMPLEMENTED = """
     AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload DeleteBucket DeleteBucketCors
-    DeleteBucketLifecycle DeleteBucketTagging DeleteObject DeleteObjectTagging DeleteObjects GetBucketAcl GetBucketCors
-    GetBucketEncryption GetBucketLifecycle GetBucketLifecycleConfiguration GetBucketLocation GetBucketOwnershipControls
-    GetBucketPolicy GetBucketReplication GetBucketTagging GetBucketVersioning GetBucketWebsite GetObject GetObjectAcl
-    GetObjectAttributes GetObjectLockConfiguration GetObjectTagging GetPublicAccessBlock HeadBucket HeadObject ListBuckets
-    ListMultipartUploads ListObjectVersions ListObjects ListObjectsV2 ListParts PutBucketAcl PutBucketCors PutBucketLifecycle
-    PutBucketLifecycleConfiguration PutBucketTagging PutBucketVersioning PutObject PutObjectAcl PutObjectTagging UploadPart
-    UploadPartCopy
+    DeleteBucketLifecycle DeleteBucketOwnershipControls DeleteBucketPolicy DeleteBucketTagging DeleteObject DeleteObjectTagging
+    DeleteObjects DeletePublicAccessBlock GetBucketAcl GetBucketCors GetBucketEncryption GetBucketLifecycle
+    GetBucketLifecycleConfiguration GetBucketLocation GetBucketOwnershipControls GetBucketPolicy GetBucketPolicyStatus
+    GetBucketReplication GetBucketTagging GetBucketVersioning GetBucketWebsite GetObject GetObjectAcl GetObjectAttributes
+    GetObjectLegalHold GetObjectLockConfiguration GetObjectRetention GetObjectTagging GetPublicAccessBlock HeadBucket HeadObject
+    ListBuckets ListMultipartUploads ListObjectVersions ListObjects ListObjectsV2 ListParts PutBucketAcl PutBucketCors
+    PutBucketLifecycle PutBucketLifecycleConfiguration PutBucketOwnershipControls PutBucketPolicy PutBucketTagging
+    PutBucketVersioning PutObject PutObjectAcl PutObjectLegalHold PutObjectLockConfiguration PutObjectRetention PutObjectTagging
+    PutPublicAccessBlock RenameObject UploadPart UploadPartCopy
 """.split()
 
 # A member is `Name`, or `Parent.Name` inside a body. `Operation:` before it counts only for that operation.
 
-# They are carried out, or they have no meaning where nothing is locked, archived, annotated or paid for.
+# They are carried out, or they have no meaning where nothing is archived, annotated or paid for.
 ACCEPTED = """
     ACL AnnotationDirective Body Bucket BucketRegion BypassGovernanceRetention CacheControl ChecksumAlgorithm ChecksumCRC32
     ChecksumCRC32C ChecksumCRC64NVME ChecksumMD5 ChecksumMode ChecksumSHA1 ChecksumSHA256 ChecksumSHA512 ChecksumType
-    ChecksumXXHASH128 ChecksumXXHASH3 ChecksumXXHASH64 ContentDisposition ContentEncoding ContentLanguage ContentLength
-    ContentMD5 ContentType ContinuationToken CopySource CopySourceIfMatch CopySourceIfModifiedSince CopySourceIfNoneMatch
-    CopySourceIfUnmodifiedSince CopySourceRange Delimiter EncodingType Expires FetchOwner IfMatch IfModifiedSince IfNoneMatch
-    IfUnmodifiedSince Key KeyMarker Marker MaxBuckets MaxKeys MaxParts MaxUploads Metadata MetadataDirective MpuObjectSize
-    ObjectAttributes OptionalObjectAttributes PartNumber PartNumberMarker Prefix Range RequestPayer ResponseCacheControl
-    ResponseContentDisposition ResponseContentEncoding ResponseContentLanguage ResponseContentType ResponseExpires StartAfter
-    StorageClass Tagging TaggingDirective TransitionDefaultMinimumObjectSize UploadId UploadIdMarker VersionId VersionIdMarker
-    WebsiteRedirectLocation
+    ChecksumXXHASH128 ChecksumXXHASH3 ChecksumXXHASH64 ClientToken ConfirmRemoveSelfBucketAccess ContentDisposition
+    ContentEncoding ContentLanguage ContentLength ContentMD5 ContentType ContinuationToken CopySource CopySourceIfMatch
+    CopySourceIfModifiedSince CopySourceIfNoneMatch CopySourceIfUnmodifiedSince CopySourceRange Delimiter DestinationIfMatch
+    DestinationIfModifiedSince DestinationIfNoneMatch DestinationIfUnmodifiedSince EncodingType ExpectedBucketOwner
+    ExpectedSourceBucketOwner Expires FetchOwner GrantFullControl GrantRead GrantReadACP GrantWrite GrantWriteACP IfMatch
+    IfMatchLastModifiedTime IfMatchSize IfModifiedSince IfNoneMatch IfUnmodifiedSince Key KeyMarker Marker MaxBuckets MaxKeys
+    MaxParts MaxUploads Metadata MetadataDirective MpuObjectSize ObjectAttributes ObjectLockEnabledForBucket
+    ObjectLockLegalHoldStatus ObjectLockMode ObjectLockRetainUntilDate ObjectOwnership OptionalObjectAttributes PartNumber
+    PartNumberMarker Policy Prefix Range RenameSource RequestPayer ResponseCacheControl ResponseContentDisposition
+    ResponseContentEncoding ResponseContentLanguage ResponseContentType ResponseExpires SourceIfMatch SourceIfModifiedSince
+    SourceIfNoneMatch SourceIfUnmodifiedSince StartAfter StorageClass Tagging TaggingDirective Token
+    TransitionDefaultMinimumObjectSize UploadId UploadIdMarker VersionId VersionIdMarker WebsiteRedirectLocation
+    WriteOffsetBytes
 
     AbortIncompleteMultipartUpload.DaysAfterInitiation And.ObjectSizeGreaterThan And.ObjectSizeLessThan And.Prefix
     CORSRules.AllowedHeaders CORSRules.AllowedMethods CORSRules.AllowedOrigins CORSRules.ExposeHeaders CORSRules.ID
-    CORSRules.MaxAgeSeconds CreateBucketConfiguration.LocationConstraint Delete.Quiet Expiration.Date Expiration.Days
-    Expiration.ExpiredObjectDeleteMarker Filter.ObjectSizeGreaterThan Filter.ObjectSizeLessThan Filter.Prefix
-    Grantee.DisplayName Grantee.EmailAddress Grantee.ID Grantee.Type Grantee.URI Grants.Permission
-    NoncurrentVersionExpiration.NewerNoncurrentVersions NoncurrentVersionExpiration.NoncurrentDays Objects.ETag Objects.Key
-    Objects.VersionId Owner.DisplayName Owner.ID Parts.ChecksumCRC32 Parts.ChecksumCRC32C Parts.ChecksumCRC64NVME
-    Parts.ChecksumSHA1 Parts.ChecksumSHA256 Parts.ETag Parts.PartNumber Rules.ID Rules.Prefix Rules.Status Tag.Key Tag.Value
-    TagSet.Key TagSet.Value Tags.Key Tags.Value VersioningConfiguration.Status
+    CORSRules.MaxAgeSeconds CreateBucketConfiguration.LocationConstraint DefaultRetention.Days DefaultRetention.Mode
+    DefaultRetention.Years Delete.Quiet Expiration.Date Expiration.Days Expiration.ExpiredObjectDeleteMarker
+    Filter.ObjectSizeGreaterThan Filter.ObjectSizeLessThan Filter.Prefix Grantee.DisplayName Grantee.EmailAddress Grantee.ID
+    Grantee.Type Grantee.URI Grants.Permission LegalHold.Status NoncurrentVersionExpiration.NewerNoncurrentVersions
+    NoncurrentVersionExpiration.NoncurrentDays ObjectLockConfiguration.ObjectLockEnabled Objects.ETag Objects.Key
+    Objects.LastModifiedTime Objects.Size Objects.VersionId Owner.DisplayName Owner.ID Parts.ChecksumCRC32 Parts.ChecksumCRC32C
+    Parts.ChecksumCRC64NVME Parts.ChecksumSHA1 Parts.ChecksumSHA256 Parts.ETag Parts.PartNumber
+    PublicAccessBlockConfiguration.BlockPublicAcls PublicAccessBlockConfiguration.BlockPublicPolicy
+    PublicAccessBlockConfiguration.IgnorePublicAcls PublicAccessBlockConfiguration.RestrictPublicBuckets Retention.Mode
+    Retention.RetainUntilDate Rules.ID Rules.ObjectOwnership Rules.Prefix Rules.Status Tag.Key Tag.Value TagSet.Key TagSet.Value
+    Tags.Key Tags.Value VersioningConfiguration.Status
 """.split()
 
 REFUSED = """
     BucketKeyEnabled BucketNamespace CopySourceSSECustomerAlgorithm CopySourceSSECustomerKey CopySourceSSECustomerKeyMD5
-    ExpectedBucketOwner ExpectedSourceBucketOwner GrantFullControl GrantRead GrantReadACP GrantWrite GrantWriteACP
-    IfMatchInitiatedTime IfMatchLastModifiedTime IfMatchSize MFA ObjectLockEnabledForBucket ObjectLockEventHold
-    ObjectLockEventHoldDurationDays ObjectLockEventHoldDurationYears ObjectLockLegalHoldStatus ObjectLockMode
-    ObjectLockRetainUntilDate ObjectOwnership SSECustomerAlgorithm SSECustomerKey SSECustomerKeyMD5 SSEKMSEncryptionContext
-    SSEKMSKeyId ServerSideEncryption WriteOffsetBytes
+    IfMatchInitiatedTime MFA ObjectLockEventHold ObjectLockEventHoldDurationDays ObjectLockEventHoldDurationYears
+    SSECustomerAlgorithm SSECustomerKey SSECustomerKeyMD5 SSEKMSEncryptionContext SSEKMSKeyId ServerSideEncryption
 
     Bucket.DataRedundancy Bucket.Type CreateBucket:Tags.Key CreateBucket:Tags.Value Location.Name Location.Type
     NoncurrentVersionTransition.NewerNoncurrentVersions NoncurrentVersionTransition.NoncurrentDays
     NoncurrentVersionTransition.StorageClass NoncurrentVersionTransitions.NewerNoncurrentVersions
-    NoncurrentVersionTransitions.NoncurrentDays NoncurrentVersionTransitions.StorageClass Objects.LastModifiedTime Objects.Size
-    Parts.ChecksumMD5 Parts.ChecksumSHA512 Parts.ChecksumXXHASH128 Parts.ChecksumXXHASH3 Parts.ChecksumXXHASH64 Transition.Date
-    Transition.Days Transition.StorageClass Transitions.Date Transitions.Days Transitions.StorageClass
-    VersioningConfiguration.MFADelete
+    NoncurrentVersionTransitions.NoncurrentDays NoncurrentVersionTransitions.StorageClass Parts.ChecksumMD5 Parts.ChecksumSHA512
+    Parts.ChecksumXXHASH128 Parts.ChecksumXXHASH3 Parts.ChecksumXXHASH64 Transition.Date Transition.Days Transition.StorageClass
+    Transitions.Date Transitions.Days Transitions.StorageClass VersioningConfiguration.MFADelete
+    DefaultEventHold.Days DefaultEventHold.Years EventHoldDuration.Days EventHoldDuration.Years Retention.EventHold
 """.split()
 
 WALKER = client(retries={"total_max_attempts": 1}, parameter_validation=False, inject_host_prefix=False)
@@ -140,7 +148,7 @@ def test_an_operation_that_is_not_implemented_changes_nothing(bucket):
     before = state(known)
     assert set(IMPLEMENTED) <= set(MODEL.operation_names)
     others = sorted(set(MODEL.operation_names) - set(IMPLEMENTED))
-    assert "RenameObject" in others, "botocore is older than the one that scripts/setup.sh installs"
+    assert "RenameObject" in MODEL.operation_names, "botocore is older than the one that scripts/setup.sh installs"
     for operation in others:
         for name in (bucket, empty, missing):
             assert answer(operation, known | {"Bucket": name}) == "NotImplemented", operation
@@ -155,7 +163,7 @@ def test_each_member_of_an_input_is_accepted_or_refused(bucket):
         for path in members(MODEL.operation_model(operation).input_shape):
             name = ".".join(path[-2:])
             if name in REFUSED or f"{operation}:{name}" in REFUSED:
-                if (code := answer(operation, known, path)) not in ("NotImplemented", "AccessControlListNotSupported"):
+                if (code := answer(operation, known, path)) != "NotImplemented":
                     wrong.append(f"{operation}:{name} is not refused: {code}")
             elif name not in ACCEPTED:
                 wrong.append(f"{operation}:{name} is in no list")

@@ -9,6 +9,7 @@ import concurrent.futures
 import datetime
 import hashlib
 import http.client
+import itertools
 import json
 import os
 import urllib.parse
@@ -97,12 +98,12 @@ def test_what_aws_invents_next_year_is_refused(bucket):
         ("PUT", "/k?versionId=null", {}), ("PUT", "/k", {"x-amz-sdk-checksum-algorithm": "NEW"}),
         ("PUT", "/k", {"x-amz-checksum-new": "AA=="}), ("GET", "/k?torrent=1", {}), ("GET", "?list-type=3", {}),
         ("PUT", "/k", {"x-amz-copy-source": f"{bucket}/k", "x-amz-copy-source-range": "bytes=0-1"}),
-        ("PUT", "-new", {"x-amz-acl": "public-read"}),
+        ("PUT", "-new", {"x-amz-bucket-namespace": "new"}),
     ]
     for method, path, headers in requests:
         assert send(method, bucket + path, headers).status == 501, (method, path, headers)
     assert send("PUT", f"{bucket}/k", {"Content-Range": "bytes 1-1/8"}, b"x").status == 400
-    assert "x-amz-write-offset-bytes" in unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-write-offset-bytes=8")).message
+    assert "x-amz-new" in unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-new=8")).message
     assert post(bucket, {"key": "k", "x-amz-new": "1"}).status == 501
     assert post(bucket, {"key": "k", "acl": "public-read"}).code == "AccessControlListNotSupported"
     assert send("POST", f"{bucket}?delete", body=b"<Delete><Object><Key>k</Key></Object><DryRun/></Delete>").status == 501
@@ -349,6 +350,87 @@ def test_a_mistake_of_the_caller_is_no_error_of_the_server(_):
         assert send("PUT", f"links/{key}", body=b"x").status < 500, key
     rules = [{"AllowedMethods": ["GET"], "AllowedOrigins": ["o" * 1000]}] * 100
     refused("MetadataTooLarge", 400, ONCE.put_bucket_cors, Bucket="links", CORSConfiguration={"CORSRules": rules})
+
+
+def test_an_append_needs_the_size_and_keeps_the_rest(bucket):
+    at, whole = {"Bucket": bucket, "Key": "log"}, b"first"
+    refused("NoSuchKey", 404, ONCE.put_object, **at, Body=b"x", WriteOffsetBytes=5)
+    etags = {ONCE.put_object(**at, Body=whole, WriteOffsetBytes=0, Metadata={"a": "b"})["ETag"]}
+    for more in (b"second", os.urandom(300_000), b"last"):
+        answer = ONCE.put_object(**at, Body=more, WriteOffsetBytes=len(whole))
+        whole += more
+        etags.add(answer["ETag"])
+        assert (answer["Size"], answer["ETag"]) == (len(whole), S3.head_object(**at)["ETag"])
+    for offset in (0, len(whole) - 1, len(whole) + 1):
+        refused("InvalidWriteOffset", 400, ONCE.put_object, **at, Body=b"x", WriteOffsetBytes=offset)
+    refused("BadDigest", 400, ONCE.put_object, **at, Body=b"x", WriteOffsetBytes=len(whole), ContentMD5=encoded(bytes(16)))
+    assert (content(bucket, "log"), S3.head_object(**at)["Metadata"], len(etags)) == (whole, {"a": "b"}, 4)
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        sent = pool.map(lambda _: send("PUT", f"{bucket}/log", {"x-amz-write-offset-bytes": str(len(whole))}, b"once"), range(4))
+        assert sorted(answer.status for answer in sent) == [200, 400, 400, 400]
+    assert content(bucket, "log") == whole + b"once"
+
+
+def test_a_rename_moves_one_object_in_one_step(bucket):
+    etag = S3.put_object(Bucket=bucket, Key="a", Body=b"moved", Metadata={"a": "b"})["ETag"]
+    put(bucket, "taken", "dir/x", body=b"other")
+    for condition in ({"DestinationIfNoneMatch": "*"}, {"DestinationIfMatch": etag}, {"SourceIfMatch": '"other"'}):
+        refused("PreconditionFailed", 412, S3.rename_object, Bucket=bucket, Key="taken", RenameSource="a", **condition)
+    way = ["a", "a/b c+", "dir", "taken"]
+    for source, key in itertools.pairwise(way):
+        for _ in range(2):
+            S3.rename_object(Bucket=bucket, Key=key, RenameSource=urllib.parse.quote(f"/{bucket}/{source}"), ClientToken=key[0])
+    refused("NoSuchKey", 404, S3.rename_object, Bucket=bucket, Key="taken", RenameSource="dir")
+    answer = S3.get_object(Bucket=bucket, Key="taken")
+    assert (answer["Body"].read(), answer["ETag"], answer["Metadata"]) == (b"moved", etag, {"a": "b"})
+    assert keys(bucket)[0] == ["dir/x", "taken"]
+
+
+def test_content_of_unknown_length_is_stored_and_verified(bucket):
+    for size in (0, 5, 700_000):
+        body = os.urandom(size)
+        for signed, status in ((body, 200), (b"other", 400)):
+            request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/{size}/{status}", {}, signed)
+            botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(request)
+            assert unsigned("PUT", request.url, request.headers.items(), iter([body[:3], body[3:]])).status == status
+        assert content(bucket, f"{size}/200") == body
+    assert keys(bucket)[0] == ["0/200", "5/200", "700000/200"]
+
+
+def test_details_of_the_api_reference(bucket):
+    at = {"Bucket": bucket, "Key": "a"}
+    etag = S3.put_object(**at, Body=b"content", Tagging="a=b&c=d")["ETag"]
+    refused("PreconditionFailed", 412, S3.put_object, **at, IfNoneMatch=etag)
+    S3.put_object(**at, Body=b"content", Tagging="a=b&c=d", IfNoneMatch='"other"')
+    S3.create_bucket(Bucket=bucket)
+    refused("BucketAlreadyOwnedByYou", 409, S3.create_bucket, Bucket=bucket, ACL="public-read")
+    assert S3.get_object_attributes(**at, ObjectAttributes=["ETag"])["ETag"] == etag.strip('"')
+    refused("InvalidPart", 400, S3.get_object, **at, PartNumber=2)
+    head = send("HEAD", f"{bucket}/a?response-content-type=text%2Fx").headers
+    assert (head["x-amz-tagging-count"], head["Content-Type"]) == ("2", "text/x")
+    same = send("GET", f"{bucket}/a", {"If-None-Match": etag})
+    assert (same.status, same.headers["ETag"], same.headers["Last-Modified"]) == (304, etag, head["Last-Modified"])
+    listed = S3.list_objects_v2(Bucket=bucket, ContinuationToken="")
+    assert (listed["ContinuationToken"], listed["KeyCount"]) == ("", 1)
+    assert send("PUT", f"{bucket}/a", {"Content-MD5": ""}, b"x").code == "InvalidDigest"
+    upload = S3.create_multipart_upload(**at)["UploadId"]
+    S3.upload_part(**at, UploadId=upload, PartNumber=1, Body=b"content")
+    parts = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber></Part></CompleteMultipartUpload>"
+    assert b"<Location>https://" in send("POST", f"{bucket}/a?uploadId={upload}", {"X-Forwarded-Proto": "https"}, parts).body
+
+    old = client(signature_version="s3")
+    assert [one["Key"] for one in old.list_objects(Bucket=bucket)["Contents"]] == ["a"]
+    refused("AccessDenied", 403, old.delete_public_access_block, Bucket=bucket)
+    for headers, code in [({"Authorization": "AWS nonsense"}, "InvalidArgument"), ({"Authorization": ""}, "AccessDenied"),
+                          ({"Authorization": "AWS a:b"}, "AccessDenied"),
+                          ({"Authorization": "AWS a:b", "Date": PAST}, "RequestTimeTooSkewed")]:
+        assert unsigned("GET", f"/{bucket}/a", headers).code == code, headers
+
+    for condition in ({"IfMatchSize": 1}, {"IfMatchLastModifiedTime": PAST}):
+        refused("PreconditionFailed", 412, S3.delete_object, **at, **condition)
+    for _ in range(2):
+        S3.delete_object(**at, IfMatchSize=7)
+    assert keys(bucket)[0] == []
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ use minfs_client::files::Files;
 use minfs_client::names::escape_typed;
 use minfs_daemon::addresses::{DATA_SERVER, parse_server, split_list};
 use minfs_daemon::values::{accept_home, accept_homes, any_duration, check_unambiguous, parse_rate};
+use minfs_security::old_clients::parse_network;
 
 use super::attributes::{Chmod, Chown};
 use super::backup::BackupCommand;
@@ -28,6 +29,7 @@ use super::mount::Mount;
 use super::nodes::{Ln, Rm};
 use super::past::{Log, Restore, Snapshot};
 use super::profile::ProfileCommand;
+use super::public::Public;
 use super::ready::Ready;
 use super::rename::Mv;
 use super::s3::S3;
@@ -133,6 +135,10 @@ pub(super) enum Command {
     /// The link leads to the S3 gateway, and is signed with an S3 key: it has the rights of that key, and ends with it. The key
     /// is that of --key-file, or of MINFS_ACCESS_KEY and MINFS_SECRET_KEY, or that of the AWS CLI if it has an endpoint, too.
     Share(Share),
+    /// Show or switch what anybody can read through S3, without a key (anonymous access)
+    ///
+    /// --on and --off change the policy of the bucket, and need the right to administer it. Gateways know it within a second.
+    Public(Public),
     /// Show all attributes of a path, also extended attributes and the metadata of S3
     Stat(Stat),
     /// Rename files and directories, or move them into a directory
@@ -435,6 +441,14 @@ pub(super) enum Command {
     },
 }
 
+/// The option `--trusted-proxy`.
+#[derive(Debug, Clone, Args)]
+pub struct Proxies {
+    /// Address or network of a proxy whose X-Forwarded-For and X-Forwarded-Proto count in bucket policies; may be repeated
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
+    pub trusted_proxy: Vec<minfs_s3::IpNet>,
+}
+
 /// The options of `minfs server`.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArguments {
@@ -473,6 +487,9 @@ pub struct ServerArguments {
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
     pub domain: Vec<String>,
+    /// The proxies before the gateway.
+    #[command(flatten)]
+    pub proxies: Proxies,
     /// Also mount all files at this directory, which is created if it is missing
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,

@@ -35,7 +35,7 @@ Go back in time
 Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console
-  init-cluster set up a secured cluster
+  init-cluster set up a secured cluster   public       S3 without a key
 Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication

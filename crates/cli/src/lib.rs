@@ -3,7 +3,7 @@
 //! The crate [`minfs_client`] talks to the servers. This crate turns the answers into text or JSON. There is
 //! one file per group of commands: `list` (ls), `find`, `stat`, `nodes` (mkdir, touch, rm, ln), `rename` (mv), `attributes`
 //! (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit` (append,
-//! truncate, join), `copy` (cp, sync, migrate), `share`, `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
+//! truncate, join), `copy` (cp, sync, migrate), `share`, `public`, `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
 //! `members` and `data_servers` (node), `users` (user, token), `security`, `init_cluster`, `backup`, `s3`, `mount`, `ready`,
 //! `profile`, `help` (completions, man-pages), and `shell`, which runs the others.
 //! `connection` finds the cluster, `moment` reads the option `--at`, `stand_ins` says where the past is not exact, `paths` reads
@@ -45,6 +45,7 @@ mod paths;
 mod pattern;
 mod profile;
 mod progress;
+mod public;
 mod ready;
 mod rename;
 mod replicas;
@@ -494,6 +495,7 @@ impl Session {
             Command::Touch { paths } => nodes::touch(client, out, &paths).await,
             Command::Ls(ls) => ls.run(client, out).await,
             Command::Find(find) => find.run(client, out).await,
+            Command::Public(public) => public.run(client, out).await,
             Command::Share(share) => share.run(client, &self.settings, out).await,
             Command::Stat(stat) => stat.run(client, out).await,
             Command::Mv(mv) => mv.run(client, out).await,

@@ -13,6 +13,7 @@ use super::find::Find;
 use super::list::Ls;
 use super::nodes::{Ln, Rm};
 use super::past::{Log, Restore};
+use super::public::Public;
 use super::s3::S3;
 use super::share::Share;
 use super::stat::Stat;
@@ -130,6 +131,7 @@ impl Command {
             Command::Chown(chown) => chown.paths.paths.iter_mut().collect(),
             Command::Replicas { path, .. } | Command::Fsck { path, .. } => path.iter_mut().collect(),
             Command::Restore(Restore { path, to, .. }) => [path].into_iter().chain(to).collect(),
+            Command::Public(Public { path, root, .. }) => [root].into_iter().chain(path).collect(),
             Command::Share(Share { path, root, .. }) => vec![path, root],
             Command::Stat(Stat { path, .. })
             | Command::Log(Log { path })

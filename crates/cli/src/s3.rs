@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use minfs_client::Client;
 use minfs_daemon::{addresses, monitoring};
-use minfs_s3::{Settings, serve_monitored};
+use minfs_s3::{Extras, Settings, serve_with};
 use minfs_security::Mode;
 use serde_json::json;
 
-use super::arguments::Buckets;
+use super::arguments::{Buckets, Proxies};
 use super::output::Output;
 use super::security::ADMINISTRATOR;
 use super::{Exit, Failure, door};
@@ -29,6 +29,8 @@ pub(super) struct S3 {
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
     domain: Vec<String>,
+    #[command(flatten)]
+    proxies: Proxies,
     /// The region that the gateway reports
     #[arg(long, value_name = "NAME", default_value = "us-east-1")]
     region: String,
@@ -79,7 +81,11 @@ impl S3 {
             &document,
             format!("serving S3 on {}://{address}", security.http_scheme()),
         )?;
-        serve_monitored(listener, monitoring, client.clone(), keys, settings, stop).await;
+        let extras = Extras {
+            monitoring,
+            trusted_proxies: self.proxies.trusted_proxy,
+        };
+        serve_with(listener, extras, client.clone(), keys, settings, stop).await;
         record.flush();
         Ok(Exit::Ok)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use minfs_client::proto::v1::RetentionMode;
 use minfs_client::{Client, Kind, Moment, Node};
 use minfs_s3::Described;
 use serde_json::json;
@@ -47,6 +48,7 @@ impl Stat {
             for (name, value) in [
                 ("extended", json!(extended(&node))),
                 ("s3", json!(Described::of(&node))),
+                ("lock", json!(lock(&node, |ms| out.style().time(ms)))),
             ] {
                 if value != json!({}) {
                     document[name] = value;
@@ -62,6 +64,7 @@ impl Stat {
 
 fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: bool) {
     let modified = out.style().time(entry.mtime_ms);
+    let lock = lock(node, |ms| out.style().time(ms));
     let mut field = |name: &str, value: String| {
         out.line(printable(&format!("{:9} {value}", format!("{name}:"))));
     };
@@ -107,6 +110,9 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
             field("quota", format!("{limit} {what}"));
         }
     }
+    for (name, value) in lock {
+        field("lock", format!("{name}={value}"));
+    }
     let s3 = Described::of(node);
     if let Some(etag) = s3.etag {
         field("etag", etag);
@@ -123,6 +129,37 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
     for (name, value) in extended(node) {
         field("xattr", format!("{name}={value}"));
     }
+}
+
+/// The object lock of a file, or that of a bucket with its default. `time` writes Unix milliseconds.
+fn lock(node: &Node, time: impl Fn(i64) -> String) -> BTreeMap<&'static str, String> {
+    let name = |mode| match mode {
+        RetentionMode::None => "none".to_owned(),
+        RetentionMode::Governance => "governance".to_owned(),
+        RetentionMode::Compliance => "compliance".to_owned(),
+    };
+    let (mut fields, object) = (BTreeMap::new(), node.object_lock.unwrap_or_default());
+    if let Some(retention) = object.retention {
+        fields.extend([
+            ("mode", name(retention.mode())),
+            ("until", time(retention.until_ms)),
+        ]);
+    }
+    fields.extend(
+        object
+            .legal_hold
+            .map(|is_on| ("legal_hold", if is_on { "on" } else { "off" }.to_owned())),
+    );
+    if let Some(bucket) = node.bucket_lock {
+        fields.insert("default", name(bucket.mode()));
+        let period = [("days", bucket.days), ("years", bucket.years)].into_iter();
+        fields.extend(
+            period
+                .filter(|(_, count)| *count > 0)
+                .map(|(unit, count)| (unit, count.to_string())),
+        );
+    }
+    fields
 }
 
 /// The extended attributes that are not the gateway's record of an object. A value that is no text is written as `getfattr` does.

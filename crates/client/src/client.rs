@@ -4,13 +4,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use minfs_proto::admin::Grant;
 use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Tls, Token};
+use prost::Message;
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::metadata::{Ascii, Binary, MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
+use super::LocalDataServer;
 use super::endpoints::{self, Source};
 use super::moment::Moment;
 use super::retry::{self, OperationKind};
@@ -68,10 +71,13 @@ pub struct Client {
     moment: Moment,
     /// See [`Client::acting_for`].
     acts_for: Option<MetadataValue<Ascii>>,
+    /// See [`Client::with_rights_by_policy`].
+    by_policy: Vec<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
     /// See [`Client::on_stand_in`].
     pub(super) stand_ins: Option<Observer>,
+    local: Option<Arc<dyn LocalDataServer>>,
     inner: Arc<Inner>,
 }
 
@@ -110,8 +116,10 @@ impl Client {
         Ok(Self {
             moment: Moment::PRESENT,
             acts_for: None,
+            by_policy: Vec::new(),
             is_linearizable: false,
             stand_ins: None,
+            local: None,
             inner: Arc::new(Inner {
                 source,
                 servers,
@@ -174,6 +182,29 @@ impl Client {
         }
     }
 
+    /// The same client for a gateway whose user has these rights beside its own, because the policy or an ACL of a bucket allows the
+    /// request. They do not hold behind a symbolic link. The servers take two at most.
+    pub fn with_rights_by_policy(&self, grants: &[Grant]) -> Self {
+        let value = |grant: &Grant| MetadataValue::from_bytes(&grant.encode_to_vec());
+        Self {
+            by_policy: grants.iter().map(value).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// The same client, whose files take a shortcut to this DataServer.
+    pub fn with_local(&self, data_server: Arc<dyn LocalDataServer>) -> Self {
+        Self {
+            local: Some(data_server),
+            ..self.clone()
+        }
+    }
+
+    /// The shortcut to the DataServer at `address`.
+    pub(crate) fn local(&self, address: &str) -> Option<&dyn LocalDataServer> {
+        self.local.as_deref().filter(|local| local.address() == address)
+    }
+
     /// The same client, whose reads see every acknowledged change, whatever the servers' setting `reads` says.
     pub fn linearizable(&self) -> Self {
         Self {
@@ -196,6 +227,9 @@ impl Client {
             headers.insert(metadata::USER, user.clone());
             if let Ok(process) = MetadataValue::try_from(minfs_security::this_process()) {
                 headers.insert(metadata::PROCESS, process);
+            }
+            for grant in &self.by_policy {
+                headers.append_bin(metadata::BY_POLICY, grant.clone());
             }
         }
         request

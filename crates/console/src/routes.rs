@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, Result};
 use crate::pages::{
-    assets, axis, backups, cluster, content, edit, file, folder, login, restore, servers, share, storage,
-    upload, users,
+    assets, axis, backups, cluster, content, edit, file, folder, login, public, restore, servers, share,
+    storage, upload, users,
 };
 use crate::response::{self, Response, redirect};
 use crate::visit::{Request, Visit};
@@ -146,6 +146,7 @@ async fn change(visit: &Visit) -> Result<Response> {
         "undelete" => edit::undelete(visit).await,
         "prepare-upload" => upload::prepare(visit).await,
         "restore" => restore::restore(visit).await,
+        "public" => public::switch(visit).await,
         "share" => share::link(visit).await,
         "drain" | "maintenance" => servers::change(visit).await,
         "users" | "keys" => users::change(visit).await,

@@ -5,11 +5,15 @@
 //!
 //! Invariant: a ticket stores no more than its limit, however often it is used. A block that is here is not stored again, and few
 //! calls write one block at once.
+//!
+//! Without tickets, a client may overwrite or delete a block, as old clients expect. Not in a cluster that uses object lock.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use minfs_client::Client;
 use minfs_daemon::record::{Author, Recorder};
 use minfs_proto::direct_reads::MAX_TICKET;
 use minfs_proto::ids::BlockId;
@@ -25,6 +29,9 @@ use super::surplus::Surplus;
 /// The most calls that write the same block at once. A client may try again before its last call has ended here.
 pub(super) const MAX_WRITES_OF_A_BLOCK: usize = 4;
 
+/// How long a MetaServer may take to say whether a block is immutable.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The number of calls that write each block.
 type Writing = Arc<Mutex<HashMap<BlockId, usize>>>;
 
@@ -35,6 +42,27 @@ pub(super) struct Guard {
     pub record: Recorder,
     pub writing: Writing,
     pub surplus: Surplus,
+    pub immutable: Immutable,
+}
+
+/// Knows the blocks that object lock may need. Clones share the connection.
+#[derive(Clone, Default)]
+pub(super) struct Immutable(Arc<OnceLock<Client>>);
+
+impl Immutable {
+    /// From now on it asks the MetaServers of `client`.
+    pub fn connect(&self, client: &Client) {
+        self.0.get_or_init(|| client.with_timeout(QUESTION_TIMEOUT));
+    }
+
+    /// Without an answer it is not: a DataServer works on while no MetaServer does.
+    pub async fn contains(&self, block: BlockId) -> bool {
+        let Some(client) = self.0.get() else {
+            return false;
+        };
+        let sizes = client.block_sizes(vec![block.0]).await;
+        sizes.is_ok_and(|sizes| sizes.iter().any(|size| size.is_immutable))
+    }
 }
 
 impl Guard {
@@ -101,7 +129,7 @@ impl Guard {
             .then(|| Claim::new(&self.writing, block))
             .transpose()?;
         let mut stored = None;
-        if self.needs_ticket(caller) && store.has(block) {
+        if store.has(block) && (self.needs_ticket(caller) || self.immutable.contains(block).await) {
             let store = store.clone();
             match blocking(move || store.read(block)).await? {
                 Ok(reader) => stored = Some(reader),

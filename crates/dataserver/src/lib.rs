@@ -6,7 +6,8 @@
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
 //! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
 //! 4. `incoming`, `shares`, `admission`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
-//!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents
+//!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
+//!    client in the same process
 //! 5. `identity`, `owning_cluster`, `blank`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
@@ -28,6 +29,7 @@ mod heartbeat;
 mod identity;
 mod incoming;
 mod liveness;
+mod local;
 mod members;
 mod meta_servers;
 mod monitoring;
@@ -168,6 +170,15 @@ impl DataServer {
         Box::pin(Self::starting(settings, owner))
     }
 
+    /// For [`Client::with_local`](minfs_client::Client::with_local). Whoever has it can read all blocks.
+    pub fn shortcut(&self) -> Arc<dyn minfs_client::LocalDataServer> {
+        Arc::new(local::Local {
+            address: self.addr.clone(),
+            store: self.store.clone(),
+            blank: self.blank.clone(),
+        })
+    }
+
     async fn starting(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
             (false, _) => Source::Servers(meta_servers::recall(&settings.data_dir, &settings.metaservers)),
@@ -247,6 +258,7 @@ impl DataServer {
         );
         service.blank = blank.clone();
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
+        let immutable = service.guard.immutable.clone();
         let (stop_serving, stopped) = oneshot::channel();
         let ports = Ports::new();
         if !settings.legacy_networks.is_empty() {
@@ -285,6 +297,7 @@ impl DataServer {
             tickets,
             members,
             surplus,
+            immutable,
             assembler,
             store: store.clone(),
             orders,

@@ -282,6 +282,10 @@ impl DataServerService for Service {
             .guard
             .check(caller.as_ref(), &ticket, Operation::Delete, id)?;
         let _permit = permit(&self.deletes, "blocks are being deleted")?;
+        if self.store.has(block) && self.guard.immutable.contains(block).await {
+            let why = format!("a file has block {block}, and the cluster uses object lock");
+            return Err(Status::permission_denied(why));
+        }
         // Deleting a missing block succeeds.
         let deleted = self.store.delete(block).await;
         deleted.map_err(|e| Status::internal(format!("block {block} cannot be deleted: {e}")))?;

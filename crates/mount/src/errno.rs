@@ -39,7 +39,7 @@ fn of_reason(reason: Reason) -> Errno {
         Reason::FormatNotRaised => Errno::EROFS,
         Reason::StaleHandle => Errno::ESTALE,
         Reason::TooManyNames => Errno::EMLINK,
-        Reason::NotSupported => Errno::EPERM,
+        Reason::NotSupported | Reason::ObjectLocked => Errno::EPERM,
         _ => Errno::EIO,
     }
 }

@@ -12,6 +12,10 @@ use crate::handlers::properties::{headers_of, metadata_in};
 use crate::http::form::Form;
 use crate::http::operations::LIFECYCLE_ELEMENTS;
 use crate::http::xml::plain_xml;
+use crate::policy::access::{Access, Stored, Verdict};
+use crate::policy::actions::Action;
+use crate::policy::conditions::Fact;
+use crate::policy::document::{Policy, Question, Statement};
 use crate::store::attributes::{Attributes, MAX_PARTS, PART_SIZES, etag_of};
 use crate::store::rules::{DAY_MS, Expiration, RawRules, Rule};
 use crate::store::settings::{BucketSettings, bucket_attributes};
@@ -20,10 +24,11 @@ use crate::store::uploads::{UPLOAD, Upload};
 type Target = fn(&[u8]);
 
 /// All targets, by name.
-pub const TARGETS: [(&str, Target); 3] = [
+pub const TARGETS: [(&str, Target); 4] = [
     ("form", form),
     ("attributes", attributes),
     ("lifecycle", lifecycle),
+    ("policy", policy),
 ];
 
 /// The body of a form with the boundary `x`. s3s checks the policy with the fields as they are written again, so these must be
@@ -140,6 +145,31 @@ fn deletes_nothing_at_once(rule: &Rule) {
         Some(Expiration::ExpiredDeleteMarker) | None => {}
     }
     assert!(rule.upload_days != Some(0) && rule.noncurrent.is_none_or(|noncurrent| noncurrent.days > 0));
+}
+
+/// A policy for the bucket `b`. One that is accepted can be read when it is stored, and it lets strangers in only by `*`.
+fn policy(data: &[u8]) {
+    let text = String::from_utf8_lossy(data).into_owned();
+    let Ok(policy) = Policy::new(&text, Some("b")) else {
+        return;
+    };
+    let stored = Stored {
+        policy: Some(text.clone()),
+        ..Stored::default()
+    };
+    let access = Access::of(&stored.bytes());
+    assert_eq!(
+        (&access.stored, access.policy.statements.len()),
+        (&stored, policy.statements.len())
+    );
+    let question = Question {
+        user: None,
+        action: Action::GetObject,
+        resource: "b/key",
+        facts: &|_| Fact::Values(text.split('"').take(50).map(str::to_owned).collect()),
+    };
+    let is_for_everybody = policy.statements.iter().any(Statement::is_for_everybody);
+    assert!(is_for_everybody || access.decide(&question, None) != Verdict::Allow);
 }
 
 #[cfg(test)]

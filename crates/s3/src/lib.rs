@@ -9,11 +9,13 @@
 //!
 //! 1. `settings`: what a gateway serves, and what it may take
 //! 2. `memory`: the budgets for the memory of requests
-//! 3. `store`: buckets and objects as directories and files, without a type of s3s
-//! 4. `handlers`: one function for each operation of S3, by subject
-//! 5. `http`: connections, monitoring, hosts and signatures
-//! 6. [`presign`]: signs links, for `minfs share`
-//! 7. `fuzzing`: the fuzz targets, which no server contains
+//! 3. `policy`: what the policy and the ACLs of a bucket say about a request
+//! 4. `store`: buckets and objects as directories and files, without a type of s3s
+//! 5. `handlers`: one function for each operation of S3, by subject
+//! 6. `http`: connections, monitoring, hosts and signatures
+//! 7. [`presign`]: signs links, for `minfs share`
+//! 8. [`public`]: shows and switches what is public, for `minfs public` and the console
+//! 9. `fuzzing`: the fuzz targets, which no server contains
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
 
@@ -22,7 +24,9 @@ pub mod fuzzing;
 mod handlers;
 mod http;
 mod memory;
+mod policy;
 pub mod presign;
+pub mod public;
 mod settings;
 mod store;
 #[cfg(test)]
@@ -32,6 +36,7 @@ mod tests;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+pub use ipnet::IpNet;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
@@ -74,13 +79,30 @@ pub async fn serve(
     settings: Settings,
     stop: impl Future<Output = ()> + Send,
 ) {
-    serve_monitored(listener, None, client, keys, settings, Box::pin(stop)).await;
+    serve_with(
+        listener,
+        Extras::default(),
+        client,
+        keys,
+        settings,
+        Box::pin(stop),
+    )
+    .await;
 }
 
-/// The same. Until `stop` completes, `monitoring` serves `/metrics`, `/live` and `/ready`.
-pub fn serve_monitored(
+/// What a gateway can have beside its [`Settings`].
+#[derive(Debug, Default)]
+pub struct Extras {
+    /// Serves `/metrics`, `/live` and `/ready`.
+    pub monitoring: Option<TcpListener>,
+    /// The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` count for the conditions of bucket policies.
+    pub trusted_proxies: Vec<IpNet>,
+}
+
+/// The same as [`serve`], with `extras`.
+pub fn serve_with(
     listener: TcpListener,
-    monitoring: Option<TcpListener>,
+    extras: Extras,
     client: Client,
     keys: Arc<dyn Keys>,
     settings: Settings,
@@ -106,10 +128,11 @@ pub fn serve_monitored(
         memory: Arc::default(),
         store,
         tls,
+        trusted_proxies: extras.trusted_proxies,
     };
     Box::pin(async move {
         let lifecycle = tokio::spawn(store::lifecycle::run(gateway.store.own_session()));
-        http::server::serve(listener, monitoring, Arc::new(gateway), stop).await;
+        http::server::serve(listener, extras.monitoring, Arc::new(gateway), stop).await;
         lifecycle.abort();
     })
 }

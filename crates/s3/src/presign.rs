@@ -8,6 +8,8 @@ use ring::hmac;
 
 use minfs_client::keys::AccessKey;
 
+use crate::store::checksums::hex;
+
 /// The longest time for which S3 accepts a link.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -60,8 +62,4 @@ impl Link<'_> {
             .fold(format!("AWS4{}", key.secret).into_bytes(), sign);
         format!("{path}?{query}&X-Amz-Signature={}", hex(&sign(key, &signed)))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -16,8 +16,11 @@ const MESSAGE: &[u8] = b"this process";
 
 /// What only this process can say.
 pub fn this_process() -> String {
-    let tag = KEY.as_ref().map(|key| hmac::sign(key, MESSAGE));
-    tag.map_or(String::new(), |tag| crate::token::to_hex(tag.as_ref()))
+    static SAID: LazyLock<String> = LazyLock::new(|| {
+        let tag = KEY.as_ref().map(|key| hmac::sign(key, MESSAGE));
+        tag.map_or(String::new(), |tag| crate::token::to_hex(tag.as_ref()))
+    });
+    SAID.clone()
 }
 
 /// Whether this process said it. Compares in constant time.

@@ -110,6 +110,7 @@ fn fixture(last: u64) -> Fixture {
     for index in 1..=last {
         let command = Command {
             max_file_size: None,
+            tenure: None,
             time_ms: 1,
             request_id: None,
             digest: 0,

@@ -26,6 +26,7 @@ use tonic::server::NamedService;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::backend::Backend;
+use super::by_policy::ByPolicy;
 use super::call::{Asker, Call, Deadline};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
@@ -73,11 +74,14 @@ where
         // Calls of other services, such as reflection, need no more than an identity.
         let rule = rpc.map_or(Rule::User, rule_of);
         let claim = claim_of(&mut request, self.backend.settings.security.required);
+        let is_from_gateway = matches!(claim, Claim::UserOfGateway(_)) && !needs_root(rule);
+        let by_policy = ByPolicy::of(request.headers(), is_from_gateway);
         let needs_state = matches!(claim, Claim::Token(..)) || needs_root(rule) && claim.may_lack_rights();
         if !needs_state {
             let asker = self.backend.admit(rule, claim);
             return Either::Left(match asker {
-                Ok(asker) => {
+                Ok(mut asker) => {
+                    by_policy.apply_to(&mut asker.subject);
                     request.extensions_mut().insert(asker);
                     Either::Left(self.service.call(request))
                 }
@@ -92,7 +96,8 @@ where
         let (deadline, address) = (request.extensions().get().copied(), Call::address_of(&request));
         Either::Right(Box::pin(async move {
             match backend.verify(rule, claim, deadline, address).await {
-                Ok(asker) => {
+                Ok(mut asker) => {
+                    by_policy.apply_to(&mut asker.subject);
                     request.extensions_mut().insert(asker);
                     service.call(request).await
                 }
@@ -379,6 +384,7 @@ impl Backend {
             user: token.user().to_owned(),
             key: Some(token.key().to_owned()),
             limits: limits.collect::<Result<_, Failure>>()?,
+            by_policy: Vec::new(),
         }))
     }
 

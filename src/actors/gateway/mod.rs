@@ -39,6 +39,7 @@ mod about;
 mod admission;
 mod backend;
 mod blocks;
+mod by_policy;
 mod call;
 mod cluster;
 mod files;

@@ -160,6 +160,12 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
             format!("{}/{key}?versionId={id}", path(bucket)),
             None,
         ),
+        ClientOp::ConfigureBucket { bucket, .. } => ("configure_bucket", path(bucket), None),
+        ClientOp::ChangeVersion(change) => (
+            "change_version",
+            format!("{}/{}?versionId={}", path(&change.bucket), change.key, change.id),
+            None,
+        ),
         ClientOp::CreateSnapshot { name, .. } => ("create_snapshot", name.clone(), None),
         ClientOp::DeleteSnapshot { name } => ("delete_snapshot", name.clone(), None),
         ClientOp::Allocate { target, .. } => ("allocate", path(target), None),

@@ -15,7 +15,7 @@ use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::actors::unix_ms;
 use crate::config::ReadMode;
 use crate::domain::command::{AllocationPlan, ClientOp, Command, Outcome, Refusal};
-use crate::domain::state::WITH_LIMITS;
+use crate::domain::state::{Tenure, WITH_LIMITS, WITH_OBJECT_LOCK};
 use crate::encoding::{drop_newer_fields, encode_batch, format_of};
 use crate::raft::types::{Batch, BatchOutcome};
 
@@ -70,7 +70,9 @@ impl RaftNodeActor {
             let now = Instant::now();
             let (planner, term) = (&mut self.planner, self.leadership.borrow().term);
             let (format, max_file_size) = (*self.format.borrow(), self.settings.max_file_size);
+            let ms = now.saturating_duration_since(self.in_role_since).as_millis() as u64;
             let mut batch = self.queue.next_batch(now, |command| {
+                command.tenure = (format >= WITH_OBJECT_LOCK).then_some(Tenure { term, ms });
                 drop_newer_fields(command, format);
                 command.max_file_size =
                     (format >= WITH_LIMITS && command.op.decides_size()).then_some(max_file_size);

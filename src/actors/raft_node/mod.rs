@@ -85,6 +85,8 @@ pub struct RaftNodeActor {
     costs: ApplyCosts,
     /// Batches of proposals that were sent and are not answered.
     in_flight: usize,
+    /// When this node got its present role in the present term.
+    in_role_since: Instant,
     reads: ReadQueue,
     space: ClusterSpace,
     /// Nothing is sent before [`RETRY_DELAY`] is over or leadership changes.
@@ -116,6 +118,7 @@ impl RaftNodeActor {
             queue: Queue::default(),
             costs: ApplyCosts::default(),
             in_flight: 0,
+            in_role_since: Instant::now(),
             reads: ReadQueue::default(),
             space: ClusterSpace::new(space),
             retry_delayed: false,
@@ -345,6 +348,9 @@ impl Handler<LeadershipChanged> for RaftNodeActor {
         log_role_change(&before, &now);
         if before.is_leader() != now.is_leader() {
             self.space.set_leading(now.is_leader(), Instant::now());
+        }
+        if (before.term, before.role) != (now.term, now.role) {
+            self.in_role_since = Instant::now();
         }
         self.leadership.send_replace(now);
         self.retry_delayed = false;

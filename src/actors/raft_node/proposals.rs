@@ -70,6 +70,7 @@ impl Proposal {
             digest: 0,
             caller,
             max_file_size: None,
+            tenure: None,
             op,
         };
         let proposal = Proposal {

@@ -40,6 +40,7 @@ fn entry(index: u64, paths: &[&str]) -> Entry {
         .iter()
         .map(|path| Command {
             max_file_size: None,
+            tenure: None,
             time_ms: 1,
             request_id: None,
             digest: 0,
@@ -65,6 +66,7 @@ fn snapshot_entry(index: u64, name: &str) -> Entry {
     };
     let command = Command {
         max_file_size: None,
+        tenure: None,
         time_ms: 1,
         request_id: None,
         digest: 0,

@@ -2,6 +2,8 @@
 
 use minfs_proto::path::CleanPath;
 
+use crate::domain::state::Right;
+
 /// Who asks for a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
@@ -52,6 +54,8 @@ pub struct Credential {
     pub key: Option<String>,
     /// What the token leaves of the user's rights.
     pub limits: Vec<Limit>,
+    /// What policies and ACLs of buckets add to them for this request, as a gateway has found.
+    pub by_policy: Vec<(CleanPath, Right)>,
 }
 
 /// Something that a token does not allow, although its user may do it.

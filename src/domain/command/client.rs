@@ -6,8 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
-use super::{Handle, MountOp, Target, Write};
-use crate::domain::state::{Checksums, Quota, Special, Stamp};
+use super::{Handle, MountOp, Target, VersionChange, Write};
+use crate::domain::state::{BucketLock, Checksums, Quota, Special, Stamp};
 
 /// A change that a client asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -202,7 +202,20 @@ pub enum ClientOp {
         id: String,
         /// A lifecycle rule asks for it: the present object must not change, and the content stays in the past.
         expired: bool,
+        /// A retention in this mode is not in the way.
+        bypass_governance: bool,
     },
+    /// Changes the settings of a bucket that are no extended attributes. What is `None` stays as it is.
+    ConfigureBucket {
+        /// Its directory.
+        bucket: Target,
+        /// See [`Attributes::access`](crate::domain::state::Attributes::access).
+        access: Option<Vec<u8>>,
+        /// Enables object lock for ever.
+        object_lock: Option<BucketLock>,
+    },
+    /// Changes the lock of a version, or the tags or the ACL of a noncurrent one.
+    ChangeVersion(Box<VersionChange>),
     /// Allocates blocks for bytes that a [`ClientOp::Write`] of the file will name.
     Stage {
         /// The file.
@@ -341,6 +354,9 @@ impl ClientOp {
             | ClientOp::CreateSnapshot { .. } => true,
             ClientOp::Write(write) => !write.ranges.is_empty(),
             ClientOp::Mount(op) => op.grows_state(),
+            // In a full cluster, a bucket can still be made private, and a version can still be locked.
+            ClientOp::ConfigureBucket { .. } => false,
+            ClientOp::ChangeVersion(change) => change.field.is_some(),
             ClientOp::Delete { .. }
             | ClientOp::DeleteForever { .. }
             | ClientOp::ForgetChange { .. }
@@ -365,6 +381,10 @@ impl ClientOp {
             }
             ClientOp::Write(write) => write.size_hint(),
             ClientOp::Mount(op) => op.size_hint(),
+            ClientOp::ConfigureBucket { bucket, access, .. } => {
+                bucket.size_hint() + access.as_ref().map_or(0, Vec::len)
+            }
+            ClientOp::ChangeVersion(change) => change.size_hint(),
             ClientOp::Create {
                 target,
                 kind,

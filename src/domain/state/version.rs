@@ -3,7 +3,7 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::MARKED;
 
-use super::{Attributes, Change, Entry, EntryKind, PastEntry, Stamp, Time, Writer};
+use super::{Attributes, Change, Entry, EntryKind, ObjectLock, PastEntry, Stamp, Time, Writer};
 
 /// The first format in which versions of objects stay, and in which the past knows what it has thinned out.
 pub const WITH_VERSIONS: u32 = 11;
@@ -21,6 +21,8 @@ pub struct Origin {
     pub ctime: Option<Time>,
     /// The session that has written this content.
     pub writer: Option<Writer>,
+    /// What protects this version.
+    pub lock: ObjectLock,
 }
 
 impl Entry {
@@ -53,6 +55,7 @@ impl Entry {
         Origin {
             stored: Some(self.stored()),
             has_id: self.origin.has_id,
+            lock: self.origin.lock,
             ..Origin::default()
         }
     }

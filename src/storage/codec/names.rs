@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::v1;
 use prost::Message;
 
 use super::mounts::TimeRecord;
+use super::object_lock::LockRecord;
 use super::{USUAL_BLOCK_SIZE, decode, encode, required};
 use crate::domain::state::{
     Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Reserved,
     Role, SessionId, Stamp, Time, Totals, Writer,
 };
-use crate::encoding::{special_from_proto, special_to_proto};
+use crate::encoding::{
+    DecodeError, bucket_lock_from_proto, bucket_lock_to_proto, special_from_proto, special_to_proto,
+};
 use crate::storage::StorageError;
 
 /// Leaves out what is usual, because there may be a billion of them.
@@ -85,6 +89,10 @@ struct EntryRecord {
     writer: u64,
     #[prost(bool, tag = "27")]
     is_new: bool,
+    #[prost(message, optional, tag = "28")]
+    lock: Option<LockRecord>,
+    #[prost(bytes = "vec", tag = "29")]
+    access: Vec<u8>,
 }
 
 /// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
@@ -185,13 +193,24 @@ struct DirectoryRecord {
     open_bytes: u64,
     #[prost(uint64, tag = "19")]
     open_writes: u64,
-    /// Since format 13, like the next two.
+    /// Since format 13, like all that follow.
     #[prost(uint32, tag = "20")]
     mtime_ns: u32,
     #[prost(bool, tag = "21")]
     mtime_is_set: bool,
     #[prost(uint64, optional, tag = "22")]
     subdirectories: Option<u64>,
+    #[prost(message, optional, tag = "23")]
+    object_lock: Option<v1::BucketLock>,
+    #[prost(message, optional, tag = "24")]
+    locked_until: Option<LockRecord>,
+}
+
+fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
+    part.map_err(|source| StorageError::Decode {
+        what: what.to_owned(),
+        source,
+    })
 }
 
 fn entry_to_record(entry: &Entry) -> EntryRecord {
@@ -204,6 +223,7 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         mtime_ns,
         atime,
         special,
+        access,
     } = &entry.attributes;
     let (special, device) = special_to_proto(*special);
     let mut record = EntryRecord {
@@ -225,6 +245,8 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         device,
         writer: entry.origin.writer.map_or(0, |writer| writer.session.0),
         is_new: entry.origin.writer.is_some_and(|writer| writer.is_new),
+        lock: LockRecord::of(entry.origin.lock),
+        access: access.clone(),
         ..EntryRecord::default()
     };
     match &entry.kind {
@@ -297,12 +319,11 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             extended: record.extended,
             mtime_ns: record.mtime_ns,
             atime: record.atime.map(Time::from),
-            special: special_from_proto(record.special, record.device).map_err(|source| {
-                StorageError::Decode {
-                    what: "directory entry".to_owned(),
-                    source,
-                }
-            })?,
+            special: decoded(
+                "directory entry",
+                special_from_proto(record.special, record.device),
+            )?,
+            access: record.access,
         },
         kind,
         origin: Origin {
@@ -314,6 +335,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
                 session: SessionId(record.writer),
                 is_new: record.is_new,
             }),
+            lock: decoded("directory entry", record.lock.unwrap_or_default().lock())?,
         },
     })
 }
@@ -452,6 +474,8 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         quotas,
         height,
         horizon,
+        object_lock,
+        locked_until,
     } = directory;
     encode(&DirectoryRecord {
         parent: parent.0,
@@ -476,6 +500,8 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         mtime_ns: *mtime_ns,
         mtime_is_set: *mtime_is_set,
         subdirectories: *subdirectories,
+        object_lock: object_lock.map(bucket_lock_to_proto),
+        locked_until: LockRecord::of_time(*locked_until),
     })
 }
 
@@ -516,5 +542,10 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
         quotas: record.quotas,
         height: record.height,
         horizon: Stamp(record.horizon),
+        object_lock: decoded(
+            "directory",
+            record.object_lock.map(bucket_lock_from_proto).transpose(),
+        )?,
+        locked_until: record.locked_until.unwrap_or_default().time(),
     })
 }

@@ -253,6 +253,7 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
                 key: "k".to_owned(),
                 id: "v".to_owned(),
                 expired: true,
+                bypass_governance: false,
             },
             // 20 delete_version { 1 bucket, 2 key, 3 id, 4 expired }
             [vec![0xa2], nested(0x01, &[first, b"\x12\x01k\x1a\x01v\x20\x01"])].concat(),
@@ -684,6 +685,7 @@ fn the_encoding_of_users_in_log_entries_does_not_change() {
         user: "bert".to_owned(),
         key: Some("K".to_owned()),
         limits: vec![Limit::Below(path("/a")), Limit::ReadOnly, Limit::Until(150)],
+        by_policy: Vec::new(),
     });
     // 23 subject { 1 user, 2 key, 3 limits { 1 below, 2 read_only, 3 until_ms } }
     let limits = [

@@ -128,6 +128,7 @@ impl Player {
     fn command(&mut self, request_id: Option<RequestId>, caller: Caller, op: Op) {
         let command = Command {
             max_file_size: None,
+            tenure: None,
             time_ms: self.now,
             request_id,
             digest: encoding::digest(&op),

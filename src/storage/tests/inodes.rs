@@ -184,7 +184,12 @@ fn quota(raw: &str, bytes: u64) -> Op {
 
 fn user(name: &str, limits: Vec<Limit>) -> Subject {
     let (user, key) = (name.to_owned(), None);
-    Subject::User(Credential { user, key, limits })
+    Subject::User(Credential {
+        user,
+        key,
+        limits,
+        by_policy: Vec::new(),
+    })
 }
 
 impl Rig {

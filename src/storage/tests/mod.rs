@@ -156,6 +156,7 @@ fn id(text: &str) -> RequestId {
 fn at(time_ms: i64, op: Op) -> Command {
     Command {
         max_file_size: None,
+        tenure: None,
         time_ms,
         request_id: None,
         digest: 0,
@@ -167,6 +168,7 @@ fn at(time_ms: i64, op: Op) -> Command {
 fn with_id(name: &str, time_ms: i64, op: Op) -> Command {
     Command {
         max_file_size: None,
+        tenure: None,
         time_ms,
         request_id: Some(id(name)),
         digest: encoding::digest(&op),

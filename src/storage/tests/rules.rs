@@ -656,6 +656,7 @@ fn names_and_paths_of_maximum_length_can_be_stored() {
     assert_eq!(deep.len(), 4096);
     let command = Command {
         max_file_size: None,
+        tenure: None,
         time_ms: 1,
         request_id: Some(RequestId::new(&[0xff; RequestId::MAX_BYTES]).unwrap()),
         digest: 0,

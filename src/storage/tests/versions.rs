@@ -13,6 +13,7 @@ use crate::domain::objects::{Position, Question, What, list};
 use crate::domain::state::{Quota, WITH_VERSIONS};
 use crate::domain::versions::{View, place_at};
 
+mod locks;
 mod random;
 
 /// A version id, and the size. `None`: a delete marker.
@@ -74,6 +75,7 @@ fn delete_version(key: &str, id: &str, expired: bool) -> Op {
         key: key.to_owned(),
         id: id.to_owned(),
         expired,
+        bypass_governance: false,
     })
 }
 

@@ -43,7 +43,8 @@ fn argument_kind(command: &str, number: usize) -> ArgumentKind {
         ("put" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
         ("put" | "mirror" | "diff", 1) | ("get", 0) => ArgumentKind::Remote,
         (
-            "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share",
+            "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share"
+            | "public",
             0,
         ) => ArgumentKind::Remote,
         ("mkdir" | "touch" | "rm" | "cat" | "ls" | "mv" | "ln" | "du", _) => ArgumentKind::Remote,

@@ -51,7 +51,9 @@ pub use self::open_writes::writes_given_up;
 pub use self::read::{BlockPlace, Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::temporary::Preserve;
-pub use self::write::{Begun, Committed, Destination, Patch, Staged, Stored, WriteOptions, Writer, Written};
+pub use self::write::{
+    Appended, Begun, Committed, Destination, Patch, Staged, Stored, WriteOptions, Writer, Written,
+};
 use super::Client;
 
 /// Limits of a transfer.

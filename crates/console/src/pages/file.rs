@@ -10,6 +10,7 @@ use similar::{ChangeTag, TextDiff};
 use super::content::Media;
 use super::folder::icon_of;
 use super::notice::Notice;
+use super::public::Lookup;
 use crate::failure::{Failure, Result};
 use crate::listing::Pair;
 use crate::place::{Place, encode};
@@ -52,6 +53,8 @@ struct File<'a> {
     is_stand_in: bool,
     size: String,
     modified: Time,
+    /// What everybody may do with it.
+    public: String,
     /// `text`, the word of a [`Media`], or empty.
     preview: &'static str,
     text: String,
@@ -83,6 +86,7 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
         token: visit.token(),
         notice: Notice::of(visit.params(), place),
         icon: icon_of(node),
+        public: Lookup::at(visit, place).await?.tag(place, pair.node()),
         item: encode(&encode(&node.name)),
         existed,
         is_stand_in: place.at.stand_in(node).is_some(),

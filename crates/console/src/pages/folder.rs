@@ -9,6 +9,7 @@ use minfs_client::{Kind, Node};
 use super::content::Media;
 use super::file;
 use super::notice::Notice;
+use super::public::Lookup;
 use crate::failure::Result;
 use crate::listing::{Listing, Next, Pair, Since, is_folder};
 use crate::place::{Place, encode};
@@ -43,10 +44,12 @@ struct Row {
     since: &'static str,
     /// The version of that moment is not kept.
     is_stand_in: bool,
+    /// What everybody may do with it.
+    public: String,
 }
 
 impl Row {
-    fn new(folder: &Place, pair: &Pair) -> Row {
+    fn new(folder: &Place, pair: &Pair, lookup: &Lookup<'_>) -> Row {
         let node = pair.node();
         let place = match pair.then() {
             Some(_) => folder.child(&node.name),
@@ -72,6 +75,11 @@ impl Row {
             modified: (node.version != 0).then_some(Time(node.mtime_ms)),
             since: if folder.is_past() { pair.since().word() } else { "" },
             is_stand_in: place.at.stand_in(node).is_some(),
+            public: if folder.is_past() {
+                String::new()
+            } else {
+                lookup.tag(&place, node)
+            },
             place,
         }
     }
@@ -95,6 +103,7 @@ struct Folder<'a> {
     existed: bool,
     exists: bool,
     summary: String,
+    public: String,
     filter: &'a str,
     only_changes: bool,
     rows: Vec<Row>,
@@ -151,6 +160,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
         Listing::new(visit.client(), sides, after, batch),
         Instant::now() + search,
     );
+    let lookup = Lookup::at(visit, place).await?;
     let (mut rows, wanted) = (Vec::<Row>::new(), filter.to_lowercase());
     let next = loop {
         match listing.next(Some(deadline)).await? {
@@ -158,7 +168,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
             Next::Pair(pair) => {
                 let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
                 if pair.node().name.to_lowercase().contains(&wanted) && !(only_changes && is_unchanged) {
-                    rows.push(Row::new(place, &pair));
+                    rows.push(Row::new(place, &pair, &lookup));
                 }
             }
             Next::Late(behind) => break Some(behind),
@@ -185,6 +195,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
         summary: pair.now().map(summary).unwrap_or_default(),
         filter,
         only_changes,
+        public: lookup.tag(place, pair.node()),
         rows,
         next: next.map(|behind| format!("{first}&after={}", encode(&behind))),
         first: (!after.is_empty()).then_some(first),

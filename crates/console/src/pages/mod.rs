@@ -12,6 +12,7 @@ pub(crate) mod folder;
 pub(crate) mod login;
 pub(crate) mod metrics;
 pub(crate) mod notice;
+pub(crate) mod public;
 pub(crate) mod restore;
 pub(crate) mod servers;
 pub(crate) mod share;

@@ -3,10 +3,12 @@
 use askama::Template;
 use http::StatusCode;
 use minfs_client::proto::address::HostPort;
-use minfs_client::proto::object_keys::{is_bucket_name, key_of};
 use minfs_client::{Client, Kind, Moment};
+use minfs_s3::public::{Public, place_of};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::content;
+use super::public::Lookup;
 use crate::failure::{Failure, Result};
 use crate::place::{Place, encode};
 use crate::response::Response;
@@ -14,6 +16,8 @@ use crate::signature::{Purpose, Signer};
 use crate::text::{Time, quoted};
 use crate::tree::present_moment;
 use crate::visit::{Request, Visit};
+
+const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 const MAX_LIFETIME_MS: i64 = 30 * 24 * 3_600_000;
 
@@ -23,19 +27,45 @@ struct Share<'a> {
     place: &'a Place,
     token: &'a str,
     link: Option<(String, Time)>,
+    /// What everybody may do through S3, and its URL there.
+    public: Option<(Public, String)>,
 }
 
-fn page(visit: &Visit, place: &Place, link: Option<(String, Time)>) -> Result<Response> {
-    let token = visit.token();
+async fn page(visit: &Visit, place: &Place, link: Option<(String, Time)>) -> Result<Response> {
+    let (token, node) = (visit.token(), place.stat(visit.client()).await?);
+    let public = Lookup::at(visit, place).await?.public(place, &node);
+    let at = place_of(
+        &visit.request.console.settings.s3_root,
+        place.path.as_str(),
+        node.kind() == Kind::Directory,
+    );
+    let url = at.map(|(bucket, key)| {
+        let name = bucket.rsplit('/').next().unwrap_or_default();
+        let key = Vec::from_iter(
+            key.split('/')
+                .map(|part| utf8_percent_encode(part, IN_URL).to_string()),
+        );
+        format!(
+            "{}/{name}/{}",
+            endpoint(visit).trim_end_matches('/'),
+            key.join("/")
+        )
+    });
+    let public = public.zip(url);
     visit.page(
         "files",
         &format!("Share {}", place.title()),
-        &Share { place, token, link },
+        &Share {
+            place,
+            token,
+            link,
+            public,
+        },
     )
 }
 
 pub(crate) async fn form(visit: &Visit) -> Result<Response> {
-    page(visit, &visit.params().place(visit.client()).await?, None)
+    page(visit, &visit.params().place(visit.client()).await?, None).await
 }
 
 /// What a link's signature covers.
@@ -75,7 +105,7 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
         "{url}&signature={}",
         visit.identity.signer.sign(Purpose::Share, &url)
     );
-    page(visit, &place, Some((url, Time(until))))
+    page(visit, &place, Some((url, Time(until)))).await
 }
 
 /// Reads with the rights that the link's user has now.
@@ -109,17 +139,20 @@ struct Connect<'a> {
     has_s3: bool,
 }
 
-pub(crate) fn commands(visit: &Visit) -> Result<Response> {
-    let (place, settings) = (visit.params().present_place()?, &visit.request.console.settings);
-    let endpoint = settings.s3_endpoint.clone().unwrap_or_else(|| {
+/// The URL of the S3 gateway.
+fn endpoint(visit: &Visit) -> String {
+    let settings = &visit.request.console.settings;
+    settings.s3_endpoint.clone().unwrap_or_else(|| {
         let host = visit.request.host();
         let host = HostPort::split(host).map_or(host, |address| address.host);
-        format!(
-            "{}://{host}:{}",
-            visit.client().options().tls.mode().http_scheme(),
-            settings.s3_port
-        )
-    });
+        let scheme = visit.client().options().tls.mode().http_scheme();
+        format!("{scheme}://{host}:{}", settings.s3_port)
+    })
+}
+
+pub(crate) fn commands(visit: &Visit) -> Result<Response> {
+    let (place, settings) = (visit.params().present_place()?, &visit.request.console.settings);
+    let endpoint = endpoint(visit);
     let mut commands = Vec::new();
     let prefix = prefix_of(place.path.as_str(), &settings.s3_root);
     if let Some(prefix) = &prefix {
@@ -158,16 +191,11 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
 
 /// `bucket/key/` of a folder. `None`: S3 does not reach it.
 fn prefix_of(path: &str, root: &str) -> Option<String> {
-    let below = format!("{}/", path.trim_end_matches('/'));
-    let below = below
-        .strip_prefix(root.trim_end_matches('/'))?
-        .strip_prefix('/')?;
-    match below.split_once('/') {
-        None => Some(String::new()),
-        Some((bucket, _)) if !is_bucket_name(bucket) => None,
-        Some((bucket, "")) => Some(format!("{bucket}/")),
-        Some((bucket, rest)) => Some(format!("{bucket}/{}/", key_of(rest)?)),
+    if path.trim_end_matches('/') == root.trim_end_matches('/') {
+        return Some(String::new());
     }
+    let (bucket, prefix) = place_of(root, path, true)?;
+    Some(format!("{}/{prefix}", bucket.rsplit('/').next()?))
 }
 
 #[cfg(test)]

@@ -1,115 +1,330 @@
-//! Access control lists. There is only the private one.
+//! Access control lists (ACLs) of buckets and objects.
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::call::Call;
+use crate::handlers::asker::Asker;
+use crate::handlers::call::{ANY_OWNER, Call};
+use crate::handlers::errors::{custom_error, not_implemented};
 use crate::handlers::fields::{owner, text_of};
-use crate::store::objects::Find;
-use crate::store::versions;
+use crate::policy::access::Stored;
+use crate::policy::acl::{self, Acl, ObjectAcl};
+use crate::policy::actions::Action;
+use crate::store::{access, buckets, fields};
 
-/// The only access control list: everything is the owner's. Who may do what is decided by the grants of MinFS.
-fn private() -> (Option<Owner>, Option<Grants>) {
-    let Owner { display_name, id } = owner();
-    let grant = Grant {
-        grantee: Some(Grantee {
-            display_name,
-            email_address: None,
-            id,
-            type_: Type::from_static(Type::CANONICAL_USER),
-            uri: None,
-        }),
-        permission: Some(Permission::from_static(Permission::FULL_CONTROL)),
-    };
-    (Some(owner()), Some(vec![grant]))
-}
+/// The most grants of a list, as in AWS.
+const MAX_GRANTS: usize = 100;
 
-/// Accepts the canned lists that give nobody else access.
-pub(crate) fn check_acl(headers: &HeaderMap, has_others: bool) -> S3Result<()> {
-    let mut grants = headers
-        .iter()
-        .filter(|(name, _)| name.as_str().starts_with("x-amz-grant-"));
-    let has_others = has_others || grants.any(|(_, grantees)| !grantees.is_empty());
-    match text_of(headers, "x-amz-acl").as_deref() {
-        None | Some("private" | "bucket-owner-full-control" | "bucket-owner-read") if !has_others => Ok(()),
-        _ => Err(s3_error!(
-            AccessControlListNotSupported,
-            "MinFS has no access control lists but private: give users grants instead"
+const GROUPS: [(acl::Grantee, &str); 3] = [
+    (
+        acl::Grantee::Everybody,
+        "http://acs.amazonaws.com/groups/global/AllUsers",
+    ),
+    (
+        acl::Grantee::Users,
+        "http://acs.amazonaws.com/groups/global/AuthenticatedUsers",
+    ),
+    (
+        acl::Grantee::LogDelivery,
+        "http://acs.amazonaws.com/groups/s3/LogDelivery",
+    ),
+];
+
+/// Each with its name in XML, and its header.
+const PERMISSIONS: [(acl::Permission, &str, &str); 5] = [
+    (acl::Permission::Read, Permission::READ, "x-amz-grant-read"),
+    (acl::Permission::Write, Permission::WRITE, "x-amz-grant-write"),
+    (
+        acl::Permission::ReadAcp,
+        Permission::READ_ACP,
+        "x-amz-grant-read-acp",
+    ),
+    (
+        acl::Permission::WriteAcp,
+        Permission::WRITE_ACP,
+        "x-amz-grant-write-acp",
+    ),
+    (
+        acl::Permission::FullControl,
+        Permission::FULL_CONTROL,
+        "x-amz-grant-full-control",
+    ),
+];
+
+/// `kind`: `id`, `uri` or `emailAddress`.
+fn grantee(kind: &str, value: &str) -> S3Result<acl::Grantee> {
+    match kind.to_ascii_lowercase().as_str() {
+        "id" => Ok(acl::Grantee::User(value.to_owned())),
+        "uri" => {
+            let group = GROUPS.into_iter().find(|(_, uri)| *uri == value);
+            group
+                .map(|(group, _)| group)
+                .ok_or_else(|| s3_error!(InvalidArgument, "there is no group {value}"))
+        }
+        "emailaddress" => Err(s3_error!(
+            UnresolvableGrantByEmailAddress,
+            "users have no e-mail address: give the name of one as id"
         )),
+        _ => Err(s3_error!(InvalidArgument, "a grantee is id=USER or uri=GROUP")),
     }
 }
 
-/// Whether a list names somebody beside the owner.
-fn gives_access(policy: Option<&AccessControlPolicy>) -> bool {
-    let grants = policy.iter().flat_map(|policy| policy.grants.iter().flatten());
-    let mut ids = grants.map(|grant| grant.grantee.as_ref().and_then(|grantee| grantee.id.as_ref()));
-    let new_owner = policy.and_then(|policy| policy.owner.as_ref()?.id.as_ref());
-    let ours = owner().id;
-    ids.any(|id| id != ours.as_ref()) || new_owner.is_some_and(|id| Some(id) != ours.as_ref())
+/// The list in the headers of a request. `None`: they have none.
+pub(crate) fn acl_in(headers: &HeaderMap) -> S3Result<Option<Acl>> {
+    let mut grants = Vec::new();
+    for (permission, _, header) in PERMISSIONS {
+        for named in text_of(headers, header).iter().flat_map(|list| list.split(',')) {
+            let (kind, value) = named.split_once('=').unwrap_or_default();
+            grants.push((grantee(kind.trim(), value.trim().trim_matches('"'))?, permission));
+        }
+    }
+    match text_of(headers, "x-amz-acl") {
+        None => Ok(Some(Acl(grants)).filter(|acl| !acl.0.is_empty())),
+        Some(_) if !grants.is_empty() => Err(s3_error!(
+            InvalidRequest,
+            "a request has a canned ACL or grants, not both"
+        )),
+        Some(name) => match Acl::canned(&name) {
+            None => Err(s3_error!(InvalidArgument, "there is no canned ACL {name}")),
+            canned => Ok(canned),
+        },
+    }
+}
+
+/// The list that a request sets for something of this `owner`.
+fn acl_of(headers: &HeaderMap, body: Option<AccessControlPolicy>, owner: &str) -> S3Result<Acl> {
+    let body = match (acl_in(headers)?, body) {
+        (Some(acl), None) => return Ok(acl),
+        (None, Some(body)) => body,
+        (Some(_), Some(_)) => {
+            return Err(s3_error!(
+                UnexpectedContent,
+                "an ACL is in the headers or in the body"
+            ));
+        }
+        (None, None) => return Err(s3_error!(MissingSecurityHeader, "the request has no ACL")),
+    };
+    if body
+        .owner
+        .and_then(|named| named.id)
+        .is_some_and(|id| id != owner && id != ANY_OWNER)
+    {
+        return Err(s3_error!(
+            AccessDenied,
+            "an ACL cannot change the owner, who is {owner}"
+        ));
+    }
+    let grants = body.grants.into_iter().flatten().map(|grant| {
+        let malformed = || {
+            s3_error!(
+                MalformedACLError,
+                "a grant has one grantee and one of the five permissions"
+            )
+        };
+        let named = grant.permission.as_ref().map(Permission::as_str);
+        let permission = PERMISSIONS.into_iter().find(|(_, name, _)| Some(*name) == named);
+        let Grantee {
+            id,
+            uri,
+            email_address,
+            ..
+        } = grant.grantee.ok_or_else(malformed)?;
+        let grantee = match (id, uri, email_address) {
+            (Some(id), None, _) => grantee("id", &id),
+            (None, Some(uri), None) => grantee("uri", &uri),
+            (None, None, Some(address)) => grantee("emailAddress", &address),
+            _ => Err(malformed()),
+        };
+        Ok((grantee?, permission.ok_or_else(malformed)?.0))
+    });
+    grants.collect::<S3Result<_>>().map(Acl)
+}
+
+/// The same list in its stored form, if all whom it names exist.
+pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result<Acl> {
+    if acl.0.len() > MAX_GRANTS {
+        return Err(s3_error!(
+            MalformedACLError,
+            "an ACL has {MAX_GRANTS} grants at most"
+        ));
+    }
+    let mut names = Vec::new();
+    for (grantee, _) in &mut acl.0 {
+        match grantee {
+            acl::Grantee::User(name) if name == owner || name == ANY_OWNER => *grantee = acl::Grantee::Owner,
+            acl::Grantee::User(name) => names.push(name.clone()),
+            _ => (),
+        }
+    }
+    match call.unknown_user(names).await? {
+        Some(name) => Err(s3_error!(InvalidArgument, "there is no user {name}")),
+        None => Ok(acl),
+    }
+}
+
+/// Checks that the settings of a bucket let it, or one of its objects, have this list.
+fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
+    if acl.names_others() && !bucket.has_acls() {
+        return Err(s3_error!(
+            AccessControlListNotSupported,
+            "the bucket has the object ownership BucketOwnerEnforced: use a policy"
+        ));
+    }
+    match acl.is_public() && bucket.block().block_public_acls {
+        true => Err(s3_error!(
+            AccessDenied,
+            "the public access block of the bucket has BlockPublicAcls"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// What an object stores for this list.
+pub(crate) fn for_object(bucket: &Stored, object: (&str, &str), acl: Acl) -> S3Result<Option<ObjectAcl>> {
+    check_allowed(bucket, &acl)?;
+    let lets_change = |(grantee, permission): &(acl::Grantee, _)| {
+        *grantee == acl::Grantee::Everybody
+            && [acl::Permission::WriteAcp, acl::Permission::FullControl].contains(permission)
+    };
+    match acl.0.iter().any(lets_change) {
+        true => Err(not_implemented(
+            "WRITE_ACP or FULL_CONTROL of an object for AllUsers",
+        )),
+        false => Ok(bucket.for_object(object.0, object.1, acl)),
+    }
+}
+
+/// A bucket is its own bucket: the canned lists that name the owner of that mean nothing.
+pub(crate) fn for_bucket(mut acl: Acl) -> Acl {
+    acl.0.retain(|(grantee, _)| *grantee != acl::Grantee::BucketOwner);
+    acl
+}
+
+pub(crate) fn acl_in_the_way() -> S3Error {
+    let why = "with the object ownership BucketOwnerEnforced, the ACL of a bucket must be private";
+    custom_error(
+        "InvalidBucketAclWithObjectOwnership",
+        StatusCode::BAD_REQUEST,
+        why,
+    )
+}
+
+fn grants_of(acl: Acl, owner: &str, bucket_owner: &str) -> Grants {
+    let grants = acl.0.into_iter();
+    let grants = grants.filter(|(grantee, _)| *grantee != acl::Grantee::BucketOwner || owner != bucket_owner);
+    let grant = |(grantee, permission)| {
+        let uri = GROUPS.into_iter().find(|(group, _)| *group == grantee);
+        let id = match grantee {
+            acl::Grantee::Owner => Some(owner.to_owned()),
+            acl::Grantee::BucketOwner => Some(bucket_owner.to_owned()),
+            acl::Grantee::User(name) => Some(name),
+            acl::Grantee::Everybody | acl::Grantee::Users | acl::Grantee::LogDelivery => None,
+        };
+        let name = PERMISSIONS.into_iter().find(|(known, ..)| *known == permission);
+        Grant {
+            grantee: Some(Grantee {
+                type_: Type::from_static(if id.is_some() {
+                    Type::CANONICAL_USER
+                } else {
+                    Type::GROUP
+                }),
+                display_name: id.clone(),
+                email_address: None,
+                id,
+                uri: uri.map(|(_, uri)| uri.to_owned()),
+            }),
+            permission: name.map(|(_, name, _)| Permission::from_static(name)),
+        }
+    };
+    grants.map(grant).collect()
 }
 
 pub(crate) async fn get_bucket_acl(
     call: &Call,
     request: S3Request<GetBucketAclInput>,
 ) -> S3Result<S3Response<GetBucketAclOutput>> {
-    call.session.bucket_node(&request.input.bucket).await?;
-    let (owner, grants) = private();
-    Ok(S3Response::new(GetBucketAclOutput { owner, grants }))
+    let bucket = &request.input.bucket;
+    let acl = buckets::settings_of(&call.session, bucket)
+        .await?
+        .access
+        .stored
+        .acl;
+    let name = call.owners(bucket).await?.of_bucket();
+    Ok(S3Response::new(GetBucketAclOutput {
+        grants: Some(grants_of(acl, &name, &name)),
+        owner: Some(owner(&name)),
+    }))
 }
 
 pub(crate) async fn put_bucket_acl(
     call: &Call,
     request: S3Request<PutBucketAclInput>,
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
-    let input = request.input;
-    call.session.bucket_node(&input.bucket).await?;
-    check_acl(
-        &request.headers,
-        gives_access(input.access_control_policy.as_ref()),
-    )?;
+    let (input, bucket) = (request.input.access_control_policy, &request.input.bucket);
+    let present = buckets::settings_of(&call.session, bucket)
+        .await?
+        .access
+        .stored
+        .acl;
+    let owner = call.owners(bucket).await?.of_bucket();
+    let acl = for_bucket(resolved(call, acl_of(&request.headers, input, &owner)?, &owner).await?);
+    // Programs set `private` as a matter of course, also for users who do not administer the bucket.
+    if !(acl.is_private() && present.is_private()) {
+        let set = |stored: &mut Stored| check_allowed(stored, &acl).map(|()| stored.acl = acl.clone());
+        access::change(&call.session, bucket, set).await?;
+    }
     Ok(S3Response::new(PutBucketAclOutput {}))
 }
 
 pub(crate) async fn get_object_acl(
-    call: &Call,
+    asker: Asker,
     request: S3Request<GetObjectAclInput>,
 ) -> S3Result<S3Response<GetObjectAclOutput>> {
-    let input = request.input;
-    let version = input.version_id.as_deref();
-    versions::existing(
-        &call.session,
-        &input.bucket,
-        &input.key,
-        version,
-        Find::Attributes,
-    )
-    .await?;
-    let (owner, grants) = private();
+    let GetObjectAclInput {
+        bucket,
+        key,
+        version_id,
+        ..
+    } = &request.input;
+    let (call, object) = asker
+        .object(Action::GetObjectAcl, (bucket, key), version_id.as_deref())
+        .await?;
+    let (owners, settings) = (call.owners(bucket).await?, call.session.bucket(bucket).await?);
+    let acl = settings
+        .access
+        .stored
+        .of_object(bucket, key, object.attributes.acl.as_ref());
+    let name = owners.of_object(object.node.uid, &object.attributes);
     Ok(S3Response::new(GetObjectAclOutput {
-        owner,
-        grants,
+        grants: Some(grants_of(acl, &name, &owners.of_bucket())),
+        owner: Some(owner(&name)),
         request_charged: None,
     }))
 }
 
 pub(crate) async fn put_object_acl(
-    call: &Call,
+    asker: Asker,
     request: S3Request<PutObjectAclInput>,
 ) -> S3Result<S3Response<PutObjectAclOutput>> {
     let input = request.input;
-    let version = input.version_id.as_deref();
-    versions::existing(
-        &call.session,
-        &input.bucket,
-        &input.key,
-        version,
-        Find::Attributes,
+    let at = (input.bucket.as_str(), input.key.as_str());
+    let (call, object) = asker
+        .object(Action::PutObjectAcl, at, input.version_id.as_deref())
+        .await?;
+    let owner = call
+        .owners(at.0)
+        .await?
+        .of_object(object.node.uid, &object.attributes);
+    let acl = resolved(
+        &call,
+        acl_of(&request.headers, input.access_control_policy, &owner)?,
+        &owner,
     )
     .await?;
-    check_acl(
-        &request.headers,
-        gives_access(input.access_control_policy.as_ref()),
-    )?;
+    let acl = for_object(&call.session.bucket(at.0).await?.access.stored, at, acl)?;
+    if acl != object.attributes.acl {
+        fields::set_field(&call.session, at, &object, ("acl", fields::json_of(acl))).await?;
+    }
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }

@@ -4,20 +4,25 @@ use minfs_client::proto::object_keys::is_bucket_name;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::acl::{acl_in, acl_in_the_way, for_bucket, resolved};
+use crate::handlers::asker::Asker;
 use crate::handlers::call::Call;
 use crate::handlers::fields::{owner, time_of_change};
+use crate::handlers::policy::ownership_named;
+use crate::policy::access::Stored;
 use crate::settings::DEFAULT_REGION;
 use crate::store::buckets;
+use crate::store::error::StoreError;
 use crate::store::settings::Versioning;
 
 /// The most buckets of one answer, as in AWS.
 const MAX_BUCKETS: i32 = 10_000;
 
 pub(crate) async fn list_buckets(
-    call: &Call,
+    asker: Asker,
     request: S3Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
-    let input = request.input;
+    let (call, input) = (asker.as_user()?, request.input);
     let most = match input.max_buckets.unwrap_or(MAX_BUCKETS) {
         most @ 1.. => most.min(MAX_BUCKETS).unsigned_abs() as usize,
         _ => return Err(s3_error!(InvalidArgument, "max-buckets must be more than 0")),
@@ -45,16 +50,31 @@ pub(crate) async fn list_buckets(
     Ok(S3Response::new(ListBucketsOutput {
         buckets: Some(buckets),
         continuation_token: last.filter(|_| has_more),
-        owner: Some(owner()),
+        owner: Some(owner(&call.session.user)),
         prefix: input.prefix,
     }))
 }
 
+/// Whether creating a bucket again succeeds. In AWS it does for its owner in the default region. Here it never changes a setting.
+async fn is_as_wanted(call: &Call, bucket: &str, wanted: &Stored, has_lock: bool) -> S3Result<bool> {
+    let present = match buckets::settings_of(&call.session, bucket).await {
+        // A file has its name.
+        Err(StoreError::NoSuchBucket(_)) => return Ok(false),
+        present => present?,
+    };
+    let stored = &present.access.stored;
+    Ok(call.settings.region == DEFAULT_REGION
+        && stored.acl == wanted.acl
+        && (wanted.ownership.is_none() || stored.ownership == wanted.ownership)
+        && (present.has_object_lock || !has_lock)
+        && call.owners(bucket).await?.of_bucket() == call.session.user)
+}
+
 pub(crate) async fn create_bucket(
-    call: &Call,
+    asker: Asker,
     request: S3Request<CreateBucketInput>,
 ) -> S3Result<S3Response<CreateBucketOutput>> {
-    let input = request.input;
+    let (call, input) = (asker.as_user()?, request.input);
     let bucket = input.bucket.as_str();
     // Each part of the name must be able to stand in a host name.
     if !s3s::path::check_bucket_name(bucket) || bucket.contains(".-") || bucket.contains("-.") {
@@ -63,8 +83,24 @@ pub(crate) async fn create_bucket(
             "not a valid name for a new bucket: {bucket}"
         ));
     }
-
-    buckets::create_bucket(&call.session, bucket).await?;
+    let named = |name: ObjectOwnership| {
+        let unknown = || s3_error!(InvalidArgument, "there is no object ownership {}", name.as_str());
+        ownership_named(name.as_str()).ok_or_else(unknown)
+    };
+    let acl = acl_in(&request.headers)?.unwrap_or_default();
+    let access = Stored {
+        acl: for_bucket(resolved(&call, acl, &call.session.user).await?),
+        ownership: input.object_ownership.map(named).transpose()?,
+        ..Stored::default()
+    };
+    if !access.has_acls() && access.acl.names_others() {
+        return Err(acl_in_the_way());
+    }
+    let has_lock = input.object_lock_enabled_for_bucket == Some(true);
+    match buckets::create_bucket(&call.session, bucket, &access, has_lock).await {
+        Err(StoreError::BucketExists(_)) if is_as_wanted(&call, bucket, &access, has_lock).await? => (),
+        created => created?,
+    }
     Ok(S3Response::new(CreateBucketOutput {
         location: Some(format!("/{bucket}")),
     }))

@@ -3,14 +3,20 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
+use minfs_client::proto::metadata::ANONYMOUS;
+use minfs_security::Mode;
 
-use crate::handlers::fields::url_encoded;
+use crate::handlers::fields::{text_of, url_encoded};
 use crate::memory::Reserved;
 use crate::settings::Settings;
+use crate::store::attributes::Attributes;
+use crate::store::known::Users;
 use crate::store::objects::Object;
 use crate::store::session::Session;
+use crate::store::settings::BucketSettings;
 
-/// Who calls, and which gateway.
+/// Who calls, and which gateway. A handler gets it from [`Asker`](super::asker::Asker), when its request is allowed.
+#[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) session: Session,
     pub(crate) settings: Arc<Settings>,
@@ -18,6 +24,41 @@ pub(crate) struct Call {
     pub(crate) memory: Reserved,
     /// The host of the request names the bucket: `photos.localhost`.
     pub(crate) is_virtual_host: bool,
+    /// The headers behind the content.
+    pub(crate) trailers: Option<Trailers>,
+}
+
+/// The value of a header behind the content, when that has been read.
+pub(crate) type Trailers = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
+
+/// What releases up to 0.3.0 call the owner of everything. Programs may still name it.
+pub(crate) const ANY_OWNER: &str = "minfs";
+
+/// Names the owners of a bucket and of its objects.
+pub(crate) struct Owners {
+    users: Arc<Users>,
+    bucket: Arc<BucketSettings>,
+    /// An open cluster does not know the user of the gateway's key. Everything is that user's then.
+    only: Option<String>,
+}
+
+impl Owners {
+    pub(crate) fn of_bucket(&self) -> String {
+        self.with_uid(self.bucket.uid)
+    }
+
+    pub(crate) fn of_object(&self, uid: u32, attributes: &Attributes) -> String {
+        match &attributes.owner {
+            _ if !self.bucket.access.stored.has_acls() => self.of_bucket(),
+            Some(name) => name.clone(),
+            None => self.with_uid(uid),
+        }
+    }
+
+    fn with_uid(&self, uid: u32) -> String {
+        let name = self.only.as_deref().or(self.users.with_uid(uid));
+        name.map_or_else(|| uid.to_string(), str::to_owned)
+    }
 }
 
 /// The memory for the addresses and the ticket of a block, in bytes.
@@ -27,6 +68,39 @@ const BYTES_PER_BLOCK: usize = 1024;
 const USUAL_BLOCKS: usize = 32;
 
 impl Call {
+    /// The user. `None`: the request is not signed.
+    pub(crate) fn user(&self) -> Option<&str> {
+        Some(self.session.user.as_str()).filter(|user| *user != ANONYMOUS)
+    }
+
+    pub(crate) async fn owners(&self, bucket: &str) -> s3s::S3Result<Owners> {
+        let (bucket, mut users) = (
+            self.session.bucket(bucket).await?,
+            self.session.store.users().await?,
+        );
+        let is_unknown = |users: &Users| self.user().is_some_and(|user| !users.has(user));
+        // A user may be a moment old.
+        if is_unknown(&users) && self.session.client().options().tls.mode() != Mode::Off {
+            users = self.session.store.present_users().await?;
+        }
+        Ok(Owners {
+            only: is_unknown(&users).then(|| self.session.user.clone()),
+            users,
+            bucket,
+        })
+    }
+
+    /// The first of these names that is not that of a user.
+    pub(crate) async fn unknown_user(&self, names: Vec<String>) -> s3s::S3Result<Option<String>> {
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let users = self.session.store.present_users().await?;
+        Ok(names
+            .into_iter()
+            .find(|name| !users.has(name) && Some(name.as_str()) != self.user()))
+    }
+
     /// Reserves memory for the list of an object's blocks and their extents.
     ///
     /// # Errors
@@ -46,13 +120,27 @@ impl Call {
     /// Where an object is, on the host of the request with these headers.
     pub(crate) fn url_of(&self, headers: &HeaderMap, bucket: &str, key: &str) -> Option<String> {
         let host = headers.get(header::HOST)?.to_str().ok()?;
-        let scheme = self.session.client().options().tls.mode().http_scheme();
+        // Whoever lies here only gets a wrong answer.
+        let scheme = forwarded_scheme(headers);
+        let scheme = scheme.unwrap_or(self.session.client().options().tls.mode().http_scheme());
         let key = url_encoded(key);
         Some(match self.is_virtual_host {
             true => format!("{scheme}://{host}/{key}"),
             false => format!("{scheme}://{host}/{bucket}/{key}"),
         })
     }
+}
+
+/// With which scheme the client has reached a proxy, as the proxy says.
+fn forwarded_scheme(headers: &HeaderMap) -> Option<&'static str> {
+    let said = text_of(headers, "x-forwarded-proto").or_else(|| {
+        let forwarded = text_of(headers, "forwarded")?.to_ascii_lowercase();
+        Some(forwarded.split_once("proto=")?.1.to_owned())
+    })?;
+    let first = said.split([',', ';']).next()?.trim_matches([' ', '"']);
+    ["http", "https"]
+        .into_iter()
+        .find(|scheme| scheme.eq_ignore_ascii_case(first))
 }
 
 /// The answer to a form sends the browser to another page.

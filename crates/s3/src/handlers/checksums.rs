@@ -88,13 +88,3 @@ pub(crate) fn checksum_fields(checksum: Option<StoredChecksum>) -> Checksum {
     *field = Some(checksum.value);
     sums
 }
-
-/// The same for `GetObjectAttributes`, where the value has no number of parts.
-pub(crate) fn checksum_attribute(checksum: StoredChecksum) -> Checksum {
-    let checksum_type = Some(ChecksumType::from_static(kind_of(&checksum)));
-    let value = checksum.value.split('-').next().unwrap_or_default().to_owned();
-    Checksum {
-        checksum_type,
-        ..checksum_fields(Some(StoredChecksum { value, ..checksum }))
-    }
-}

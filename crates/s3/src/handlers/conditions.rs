@@ -47,7 +47,7 @@ fn seconds_in(date: &str) -> Option<i64> {
         .map(seconds)
 }
 
-fn seconds(time: Timestamp) -> i64 {
+pub(crate) fn seconds(time: Timestamp) -> i64 {
     OffsetDateTime::from(time).unix_timestamp()
 }
 
@@ -57,15 +57,12 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
 }
 
 /// What a write expects at its key.
-pub(crate) fn expected_by(headers: &HeaderMap) -> S3Result<Expected> {
-    match (if_match(headers), text_of(headers, "if-none-match").as_deref()) {
-        (None, None) => Ok(Expected::Anything),
-        (None, Some("*")) => Ok(Expected::Nothing),
-        (Some(wanted), None) => Ok(Expected::Object(wanted)),
-        (_, Some(_)) => Err(s3_error!(
-            NotImplemented,
-            "a write can have the condition If-Match, or If-None-Match with *"
-        )),
+pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
+    let unwanted = text_of(headers, "if-none-match").map(|list| etags_in(&list, Comparison::Weak));
+    match (if_match(headers), unwanted) {
+        (None, None) => Expected::Anything,
+        (None, Some(ETags::Any)) => Expected::Nothing,
+        (wanted, unwanted) => Expected::Tagged(wanted, unwanted),
     }
 }
 
@@ -92,18 +89,15 @@ pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) ->
     })
 }
 
-/// Checks the conditions for the source of a copy.
-pub(crate) fn check_source(headers: &HeaderMap, source: &Object) -> S3Result<()> {
+/// Checks the conditions for the source of a copy, or for one end of a rename. `prefix`: as in [`is_modified`].
+pub(crate) fn check_all(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<()> {
     // No standard says to ignore these dates.
-    for name in [
-        "x-amz-copy-source-if-modified-since",
-        "x-amz-copy-source-if-unmodified-since",
-    ] {
-        if text_of(headers, name).is_some_and(|date| seconds_in(&date).is_none()) {
-            return Err(s3_error!(InvalidArgument, "{name} is not a date of HTTP"));
+    for name in ["if-modified-since", "if-unmodified-since"] {
+        if text_of(headers, &format!("{prefix}{name}")).is_some_and(|date| seconds_in(&date).is_none()) {
+            return Err(s3_error!(InvalidArgument, "{prefix}{name} is not a date of HTTP"));
         }
     }
-    match is_modified(headers, "x-amz-copy-source-", source)? {
+    match is_modified(headers, prefix, object)? {
         true => Ok(()),
         false => Err(StoreError::ConditionFailed.into()),
     }

@@ -41,16 +41,9 @@ macro_rules! never_set {
 never_set! {
     get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput,
         "ServerSideEncryptionConfigurationNotFoundError";
-    get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput,
-        "OwnershipControlsNotFoundError";
-    get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput, "NoSuchBucketPolicy";
     get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput,
         "ReplicationConfigurationNotFoundError";
     get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput, "NoSuchWebsiteConfiguration";
-    get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput,
-        "ObjectLockConfigurationNotFoundError";
-    get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput,
-        "NoSuchPublicAccessBlockConfiguration";
 }
 
 pub(crate) async fn get_bucket_cors(

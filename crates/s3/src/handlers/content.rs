@@ -14,14 +14,14 @@ use md5::{Digest, Md5};
 use minfs_client::files::Files;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
-use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, TrailingHeaders, s3_error};
+use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, s3_error};
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
-use crate::handlers::call::Call;
+use crate::handlers::call::{Call, Trailers};
 use crate::handlers::checksums::{algorithm_of, checksums_in};
 use crate::handlers::errors::{Failed, custom_error, error};
 use crate::handlers::fields::text_of;
-use crate::store::checksums::{StoredChecksum, Summing};
+use crate::store::checksums::{StoredChecksum, Summing, hex};
 use crate::store::write::{Content, MAX_PUT};
 
 /// What the client says about the content, in headers before or behind it.
@@ -31,11 +31,11 @@ pub(crate) struct Announced {
     /// Each with its value, if that comes before the content.
     checksums: Vec<(Summing, Option<String>)>,
     /// What comes behind the content.
-    trailer: Option<TrailingHeaders>,
+    trailer: Option<Trailers>,
 }
 
 impl Announced {
-    pub(crate) fn new(headers: &HeaderMap, trailer: Option<TrailingHeaders>) -> Self {
+    pub(crate) fn new(headers: &HeaderMap, trailer: Option<Trailers>) -> Self {
         let mut checksums: Vec<(Summing, Option<String>)> = Vec::new();
         // Some clients name the algorithm, and send the value as well.
         let mut add = |algorithm: &str, value: Option<String>| {
@@ -56,7 +56,8 @@ impl Announced {
             add(algorithm, None);
         }
         Self {
-            md5: text_of(headers, "content-md5"),
+            md5: text_of(headers, "content-md5")
+                .or_else(|| headers.contains_key("content-md5").then(String::new)),
             checksums,
             trailer,
         }
@@ -73,11 +74,7 @@ impl Announced {
     /// Verifies the checksums of a body that is not content.
     pub(crate) fn verify_whole(mut self, body: &[u8]) -> S3Result<()> {
         self.add(body);
-        let md5: String = Md5::digest(body)
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        self.verify(&md5).map(drop)
+        self.verify(&hex(&Md5::digest(body))).map(drop)
     }
 
     fn add(&mut self, bytes: &[u8]) {
@@ -98,16 +95,13 @@ impl Announced {
             if digest.len() != 16 {
                 return Err(s3_error!(InvalidDigest, "Content-MD5 is not valid: {md5}"));
             }
-            let sent: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-            if sent != arrived_md5 {
+            if hex(&digest) != arrived_md5 {
                 let why = "the content has another MD5 than Content-MD5 says";
                 return Err(error(S3ErrorCode::BadDigest, why));
             }
         }
         let behind = |algorithm: &str| {
-            let name = format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase());
-            let read = |headers: &HeaderMap| Some(headers.get(name)?.to_str().ok()?.to_owned());
-            trailer.as_ref()?.read(read)?
+            trailer.as_ref()?(&format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase()))
         };
         let mut kept = None;
         for (summing, sent) in checksums {
@@ -159,16 +153,19 @@ pub(crate) async fn whole_body(
 
 /// The length of the content, when all transfer encodings are removed. `announced`: the header `Content-Length`, which programs
 /// leave out when they send content in chunks.
-///
-/// # Errors
-/// `MissingContentLength`
-fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>) -> S3Result<u64> {
+fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>) -> Option<u64> {
     let of_chunks = || content.map_or(Some(0), |content| content.remaining_length().exact());
-    let length = match announced {
+    match announced {
         Some(length) => u64::try_from(length).ok(),
         None => of_chunks().map(|length| length as u64),
-    };
-    length.ok_or_else(|| s3_error!(MissingContentLength, "the length of the content is missing"))
+    }
+}
+
+fn too_large() -> S3Error {
+    s3_error!(
+        EntityTooLarge,
+        "one request can have {MAX_PUT} bytes of content: use more parts"
+    )
 }
 
 /// So many bytes count as progress.
@@ -181,8 +178,9 @@ const STEPS: u32 = 6;
 /// for a whole block, so it ends earlier if others wait for memory.
 pub(crate) struct Arriving {
     blob: StreamingBlob,
-    /// In bytes.
-    size: u64,
+    /// In bytes: what the client has announced, and what has arrived.
+    size: Option<u64>,
+    total: u64,
     announced: Announced,
     stall: Duration,
     files: Arc<Files>,
@@ -197,24 +195,22 @@ impl Arriving {
     /// `length`: the header `Content-Length`.
     ///
     /// # Errors
-    /// `MissingContentLength`, `EntityTooLarge`.
+    /// `EntityTooLarge`
     pub(crate) fn new(
         call: &Call,
         blob: Option<StreamingBlob>,
         length: Option<i64>,
-        announced: Announced,
+        headers: &HeaderMap,
     ) -> S3Result<Self> {
-        let size = length_of(length, blob.as_ref())?;
-        if size > MAX_PUT {
-            return Err(s3_error!(
-                EntityTooLarge,
-                "one request can have {MAX_PUT} bytes of content: use more parts"
-            ));
+        let size = length_of(length, blob.as_ref());
+        if size > Some(MAX_PUT) {
+            return Err(too_large());
         }
         Ok(Self {
             blob: blob.unwrap_or_else(|| Body::empty().into()),
             size,
-            announced,
+            total: 0,
+            announced: Announced::new(headers, call.trailers.clone()),
             stall: call.settings.stall,
             files: call.session.files.clone(),
             arrived: 0,
@@ -246,7 +242,7 @@ impl Arriving {
 impl Content for Arriving {
     type Error = Failed;
 
-    fn size(&self) -> u64 {
+    fn size(&self) -> Option<u64> {
         self.size
     }
 
@@ -269,6 +265,10 @@ impl Stream for Arriving {
         };
         self.stop_waiting();
         if let Some(Ok(bytes)) = &next {
+            self.total += bytes.len() as u64;
+            if self.total > MAX_PUT {
+                return Poll::Ready(Some(Err(Failed(too_large()))));
+            }
             self.announced.add(bytes);
             self.arrived += bytes.len();
             if self.arrived >= PROGRESS {
@@ -283,12 +283,16 @@ impl Stream for Arriving {
 pub(crate) fn of_body(failure: &StdError) -> S3Error {
     let why = failure.to_string();
     if why.contains("Sha256Mismatch") {
-        let why = "the content has another SHA-256 than x-amz-content-sha256 says";
-        return custom_error("XAmzContentSHA256Mismatch", http::StatusCode::BAD_REQUEST, why);
+        return other_sha256();
     }
     let code = match why.contains("SignatureMismatch") {
         true => S3ErrorCode::SignatureDoesNotMatch,
         false => S3ErrorCode::IncompleteBody,
     };
     error(code, format!("the content cannot be read: {why}"))
+}
+
+pub(crate) fn other_sha256() -> S3Error {
+    let why = "the content has another SHA-256 than x-amz-content-sha256 says";
+    custom_error("XAmzContentSHA256Mismatch", http::StatusCode::BAD_REQUEST, why)
 }

@@ -4,18 +4,19 @@ use std::time::SystemTime;
 
 use http::HeaderMap;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::call::Call;
+use crate::handlers::asker::Asker;
 use crate::handlers::checksums::checksum_fields;
-use crate::handlers::conditions::{check_source, expected_by};
+use crate::handlers::conditions::{check_all, expected_by};
 use crate::handlers::errors::not_implemented;
 use crate::handlers::fields::time_of_change;
-use crate::handlers::properties::attributes_of;
+use crate::handlers::properties::new_object;
+use crate::policy::actions::Action;
 use crate::store::attributes::Attributes;
-use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
-use crate::store::{copy, copy_part, versions};
+use crate::store::session::ByPolicy;
+use crate::store::{copy, copy_part};
 
 /// The bucket, the key and the version that a copy is made from.
 fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
@@ -29,18 +30,24 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
     }
 }
 
-/// Finds the source of a copy, and checks the conditions for it. Also returns the id of its version, if it has one.
+/// Finds the source of a copy, and checks the conditions for it. Also returns the right that a policy gives for it, and the id of
+/// its version, if it has one.
 async fn source(
-    call: &Call,
+    asker: &Asker,
     source: &CopySource,
     headers: &HeaderMap,
     what: Find,
-) -> S3Result<(Object, Option<String>)> {
+) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    let versioning = call.session.bucket(bucket).await?.versioning;
-    let object = match versions::existing(&call.session, bucket, key, version, what).await {
-        // Not `MethodNotAllowed`, as for a read: the method is about the target.
-        Err(StoreError::IsDeleteMarker { key, id }) => {
+    let (call, object) = match asker
+        .in_source(bucket)
+        .await?
+        .object(&[Action::GetObject], key, version, what)
+        .await
+    {
+        // Not as for a read: the method is about the target.
+        Err(failure) if *failure.code() == S3ErrorCode::MethodNotAllowed => {
+            let id = version.unwrap_or_default();
             return Err(s3_error!(
                 InvalidRequest,
                 "a delete marker cannot be copied: version {id} of {key}"
@@ -48,12 +55,13 @@ async fn source(
         }
         found => found?,
     };
-    check_source(headers, &object)?;
+    let versioning = call.session.bucket(bucket).await?.versioning;
+    check_all(headers, "x-amz-copy-source-", &object)?;
     call.reserve_for(&object)?;
     let version = version
         .map(str::to_owned)
         .or_else(|| object.version_id(versioning));
-    Ok((object, version))
+    Ok((call.session.by_policy, object, version))
 }
 
 /// Whether a directive says that the copy gets what the request has, not what the source has.
@@ -65,8 +73,12 @@ fn is_replaced(what: &str, directive: Option<&str>) -> S3Result<bool> {
     }
 }
 
-/// The headers, the metadata and the tags of a copy.
-fn attributes_of_copy(input: &CopyObjectInput, headers: &HeaderMap, source: &Object) -> S3Result<Attributes> {
+/// What is stored with a copy. `sent`: what the request says.
+fn attributes_of_copy(
+    input: &CopyObjectInput,
+    mut sent: Attributes,
+    source: &Object,
+) -> S3Result<Attributes> {
     let has_new_metadata = is_replaced(
         "metadata",
         input.metadata_directive.as_ref().map(MetadataDirective::as_str),
@@ -75,7 +87,6 @@ fn attributes_of_copy(input: &CopyObjectInput, headers: &HeaderMap, source: &Obj
         "tagging",
         input.tagging_directive.as_ref().map(TaggingDirective::as_str),
     )?;
-    let mut sent = attributes_of(headers, input.metadata.clone().filter(|_| has_new_metadata))?;
     if !has_new_metadata {
         // They are not metadata, so the directive is not about them.
         sent.headers.retain(|name, _| name.starts_with("x-amz-"));
@@ -87,7 +98,11 @@ fn attributes_of_copy(input: &CopyObjectInput, headers: &HeaderMap, source: &Obj
             "an object can only be copied to itself with new metadata, tags or another storage class"
         ));
     }
-    let mut attributes = source.attributes.clone();
+    let mut attributes = Attributes {
+        acl: sent.acl,
+        owner: sent.owner,
+        ..source.attributes.clone()
+    };
     if has_new_metadata {
         (attributes.headers, attributes.metadata) = (sent.headers, sent.metadata);
     } else {
@@ -100,26 +115,32 @@ fn attributes_of_copy(input: &CopyObjectInput, headers: &HeaderMap, source: &Obj
 }
 
 pub(crate) async fn copy_object(
-    call: &Call,
+    asker: Asker,
     request: S3Request<CopyObjectInput>,
 ) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
 
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
-    call.session.bucket(bucket).await?;
+    let directive = input.metadata_directive.as_ref().map(MetadataDirective::as_str);
+    let metadata = input
+        .metadata
+        .clone()
+        .filter(|_| directive == Some(MetadataDirective::REPLACE));
+    let (call, sent, lock) = new_object(&asker, (bucket, key), &request.headers, metadata).await?;
     let what = input
         .checksum_algorithm
         .as_ref()
         .map_or(Find::Attributes, |_| Find::Content);
-    let (source, copy_source_version_id) = source(call, &input.copy_source, &request.headers, what).await?;
-    let expected = expected_by(&request.headers)?;
-    let attributes = attributes_of_copy(&input, &request.headers, &source)?;
+    let (to_read, source, copy_source_version_id) =
+        source(&asker, &input.copy_source, &request.headers, what).await?;
+    let expected = expected_by(&request.headers);
+    let attributes = attributes_of_copy(&input, sent, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let stored = copy::copy(
-        &call.session,
+        &call.session.with(to_read),
         &source,
         (bucket, key),
-        attributes,
+        (attributes, lock),
         &expected,
         algorithm,
     )
@@ -144,13 +165,16 @@ pub(crate) async fn copy_object(
 }
 
 pub(crate) async fn upload_part_copy(
-    call: &Call,
+    asker: Asker,
     request: S3Request<UploadPartCopyInput>,
 ) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
 
-    let (source, copy_source_version_id) =
-        source(call, &input.copy_source, &request.headers, Find::Content).await?;
+    let call = asker
+        .allow(Action::PutObject, &input.bucket, Some(&input.key))
+        .await?;
+    let (to_read, source, copy_source_version_id) =
+        source(&asker, &input.copy_source, &request.headers, Find::Content).await?;
     let size = source.size();
     let range = match &input.copy_source_range {
         None => 0..size,
@@ -172,7 +196,7 @@ pub(crate) async fn upload_part_copy(
         }
     };
     let etag = copy_part::copy_part(
-        &call.session,
+        &call.session.with(to_read),
         (&source, range),
         (&input.bucket, &input.key),
         &input.upload_id,

@@ -1,26 +1,64 @@
 //! Deletes objects and single versions.
 
+use std::collections::BTreeMap;
+
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::asker::{Asker, InBucket};
 use crate::handlers::call::Call;
-use crate::handlers::conditions::if_match;
+use crate::handlers::conditions::{if_match, seconds};
+use crate::handlers::errors::error;
+use crate::handlers::fields::is_true;
+use crate::handlers::lock::BYPASS;
+use crate::policy::access::Verdict;
+use crate::policy::actions::Action;
 use crate::store::conditions::ETags;
 use crate::store::delete::{self, Deleted, Deletion};
+use crate::store::session::ByPolicy;
 
 /// The most objects of one request, as in AWS.
 const MAX_DELETED: usize = 1000;
 
+/// Allows a deletion. Clients ask to bypass a retention as a matter of course, so without that right it goes on as a plain one.
+/// `administers`: the user's own right, once it is known.
+async fn allow(
+    bucket: &InBucket<'_>,
+    deletion: &mut Deletion,
+    administers: &mut Option<bool>,
+) -> S3Result<Call> {
+    let verdict = |action| bucket.verdict(action, Some(&deletion.key), None);
+    let action = Action::DeleteObject.of_version(deletion.version.as_deref());
+    let call = bucket.call_for(&[(verdict(action), action)])?;
+    if deletion.bypass_governance && deletion.version.is_some() {
+        deletion.bypass_governance = match (verdict(Action::BypassGovernanceRetention), *administers) {
+            (Verdict::Deny, _) => false,
+            (Verdict::Allow, _) => true,
+            (Verdict::Silent, _) if call.session.by_policy.is_empty() => true,
+            // The right that the policy gives for a version would be enough for this, too.
+            (Verdict::Silent, Some(known)) => known,
+            (Verdict::Silent, None) => *administers.insert(bucket.is_administered().await?),
+        };
+    }
+    Ok(call)
+}
+
 pub(crate) async fn delete_object(
-    call: &Call,
+    asker: Asker,
     request: S3Request<DeleteObjectInput>,
 ) -> S3Result<S3Response<DeleteObjectOutput>> {
     let input = request.input;
-    let deletion = Deletion {
+    let mut deletion = Deletion {
         key: input.key,
         version: input.version_id,
         etags: if_match(&request.headers),
+        size: input.if_match_size,
+        modified: input.if_match_last_modified_time.map(seconds),
+        bypass_governance: is_true(&request.headers, BYPASS),
     };
+    let bucket = asker.in_bucket(&input.bucket).await?;
+    let call = allow(&bucket, &mut deletion, &mut None).await?;
+    bucket.check_owner(&call).await?;
     let deleted = delete::delete_named(&call.session, &input.bucket, &deletion).await?;
     let output = DeleteObjectOutput {
         delete_marker: deleted.marker.then_some(true),
@@ -31,7 +69,7 @@ pub(crate) async fn delete_object(
 }
 
 pub(crate) async fn delete_objects(
-    call: &Call,
+    asker: Asker,
     request: S3Request<DeleteObjectsInput>,
 ) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let DeleteObjectsInput { bucket, delete, .. } = request.input;
@@ -50,8 +88,11 @@ pub(crate) async fn delete_objects(
             "*" => ETags::Any,
             etag => ETags::OneOf(vec![etag.to_owned()]),
         }),
+        size: object.size,
+        modified: object.last_modified_time.clone().map(seconds),
+        bypass_governance: is_true(&request.headers, BYPASS),
     });
-    let results = delete::delete_each(&call.session, &bucket, &deletions.collect::<Vec<_>>()).await?;
+    let results = delete_each(&asker, &bucket, deletions.collect()).await?;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, result) in objects.into_iter().zip(results) {
         match result {
@@ -61,7 +102,7 @@ pub(crate) async fn delete_objects(
                 key: Some(object.key),
                 version_id: object.version_id,
             }),
-            Err(failure) => errors.push(failed(object, &failure.into())),
+            Err(failure) => errors.push(failed(object, &failure)),
         }
     }
     Ok(S3Response::new(DeleteObjectsOutput {
@@ -69,6 +110,45 @@ pub(crate) async fn delete_objects(
         errors: Some(errors),
         request_charged: None,
     }))
+}
+
+/// Deletes those that are allowed. The result of each is at its position.
+async fn delete_each(
+    asker: &Asker,
+    name: &str,
+    deletions: Vec<Deletion>,
+) -> S3Result<Vec<S3Result<Deleted>>> {
+    let bucket = asker.in_bucket(name).await?;
+    // Those that get the same rights go together.
+    let mut groups: BTreeMap<ByPolicy, (Call, Vec<usize>, Vec<Deletion>)> = BTreeMap::new();
+    let (mut results, mut administers) = (BTreeMap::new(), None);
+    for (position, mut deletion) in deletions.into_iter().enumerate() {
+        match allow(&bucket, &mut deletion, &mut administers).await {
+            Ok(call) => {
+                let group = groups.entry(call.session.by_policy.clone());
+                let (_, positions, deletions) = group.or_insert((call, Vec::new(), Vec::new()));
+                positions.push(position);
+                deletions.push(deletion);
+            }
+            Err(refusal) => drop(results.insert(position, Err(refusal))),
+        }
+    }
+    let is_only_group = groups.len() == 1 && results.is_empty();
+    for (call, positions, deletions) in groups.into_values() {
+        let deleted = async {
+            bucket.check_owner(&call).await?;
+            S3Result::Ok(delete::delete_each(&call.session, name, &deletions).await?)
+        };
+        match deleted.await {
+            Ok(each) => results.extend(positions.into_iter().zip(each.into_iter().map(|one| Ok(one?)))),
+            Err(failure) if is_only_group => return Err(failure),
+            Err(failure) => {
+                let again = || error(failure.code().clone(), failure.message().unwrap_or_default());
+                results.extend(positions.into_iter().map(|position| (position, Err(again()))));
+            }
+        }
+    }
+    Ok(results.into_values().collect())
 }
 
 fn failed(object: ObjectIdentifier, failure: &S3Error) -> Error {

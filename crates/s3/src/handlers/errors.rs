@@ -43,6 +43,10 @@ impl From<StoreError> for S3Error {
             StoreError::Malformed(_) => S3ErrorCode::MalformedXML,
             StoreError::InvalidArgument(_) => S3ErrorCode::InvalidArgument,
             StoreError::InvalidRequest(_) => S3ErrorCode::InvalidRequest,
+            StoreError::InvalidBucketState(_) => S3ErrorCode::InvalidBucketState,
+            StoreError::InvalidWriteOffset => {
+                return custom_error("InvalidWriteOffset", StatusCode::BAD_REQUEST, failure);
+            }
             StoreError::Unsupported(_) => S3ErrorCode::NotImplemented,
             StoreError::Contended(_) => S3ErrorCode::ServiceUnavailable,
             StoreError::Cluster(failure) => return of_client(failure),
@@ -71,7 +75,7 @@ fn headers_of_marker(id: &str) -> HeaderMap {
 /// An answer of the MetaServers that the store has no word for. What cannot succeed when it is repeated is never a 5xx.
 fn of_client(failure: Error) -> S3Error {
     let code = match failure.reason() {
-        Some(Reason::PermissionDenied) => S3ErrorCode::AccessDenied,
+        Some(Reason::PermissionDenied | Reason::ObjectLocked) => S3ErrorCode::AccessDenied,
         Some(Reason::NotFound | Reason::ParentNotFound | Reason::PastExpired) => S3ErrorCode::NoSuchKey,
         Some(Reason::AlreadyExists | Reason::ConditionFailed) => S3ErrorCode::PreconditionFailed,
         Some(Reason::InvalidArgument) => S3ErrorCode::InvalidArgument,
@@ -84,6 +88,7 @@ fn of_client(failure: Error) -> S3Error {
             | Reason::IsADirectory
             | Reason::NotEmpty
             | Reason::IntoItself
+            | Reason::NotSupported
             | Reason::TooManyLinks,
         ) => S3ErrorCode::InvalidRequest,
         // The state of the cluster: too few DataServers, for example. That may be over soon.

@@ -100,11 +100,23 @@ impl Encoding {
     }
 }
 
-pub(crate) fn owner() -> Owner {
+/// A user as the owner of something.
+pub(crate) fn owner(name: &str) -> Owner {
     Owner {
-        display_name: Some("minfs".to_owned()),
-        id: Some("minfs".to_owned()),
+        display_name: Some(name.to_owned()),
+        id: Some(name.to_owned()),
     }
+}
+
+/// Whether a header is there and says `true`.
+pub(crate) fn is_true(headers: &HeaderMap, name: &str) -> bool {
+    text_of(headers, name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// The names and values in the header `x-amz-tagging`: `a=b&c=d`.
+pub(crate) fn tags_in(headers: &HeaderMap) -> Vec<(String, String)> {
+    let header = text_of(headers, "x-amz-tagging").unwrap_or_default();
+    form_urlencoded::parse(header.as_bytes()).into_owned().collect()
 }
 
 /// When an object, a version or a part was stored.

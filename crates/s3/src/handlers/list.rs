@@ -7,7 +7,7 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
-use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner};
+use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, parameters_of};
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::{self, Wanted};
 use crate::store::objects::size_of_object;
@@ -49,6 +49,10 @@ async fn listed(
     with_owner: bool,
 ) -> S3Result<Listed> {
     let (found, next) = list::list(&call.session, bucket, wanted).await?;
+    let owners = match with_owner {
+        true => Some(call.owners(bucket).await?),
+        false => None,
+    };
     let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
     for FoundObject { key, node, .. } in found {
         let key = Some(encoding.of(key));
@@ -63,7 +67,9 @@ async fn listed(
             e_tag: Some(ETag::Strong(etag_of(&node, &attributes))),
             key,
             last_modified: Some(last_modified(&node)),
-            owner: with_owner.then(owner),
+            owner: owners
+                .as_ref()
+                .map(|owners| owner(&owners.of_object(node.uid, &attributes))),
             size: i64::try_from(size).ok(),
             storage_class: Some(class.map_or_else(
                 || ObjectStorageClass::from_static(ObjectStorageClass::STANDARD),
@@ -123,7 +129,8 @@ pub(crate) async fn list_objects_v2(
         limit: limit(input.max_keys)?,
         ..Wanted::default()
     };
-    match &input.continuation_token {
+    let token = input.continuation_token.as_ref();
+    match token.filter(|token| !token.is_empty()) {
         Some(token) => wanted.after = position_of(token)?,
         None => wanted.begin_behind(input.start_after.as_ref()),
     }
@@ -135,7 +142,9 @@ pub(crate) async fn list_objects_v2(
         prefix: Some(encoding.of(wanted.prefix)),
         max_keys: Some(wanted.limit),
         key_count: i32::try_from(count).ok(),
-        continuation_token: input.continuation_token,
+        // s3s takes an empty parameter for a missing one.
+        continuation_token: parameters_of(&request.uri)
+            .find_map(|(name, token)| (name == "continuation-token").then(|| token.into_owned())),
         is_truncated: Some(listed.next.is_some()),
         next_continuation_token: listed.next.as_ref().map(token_of),
         contents: Some(listed.objects),

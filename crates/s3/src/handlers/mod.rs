@@ -7,21 +7,27 @@
 //! 3. `call`: what a handler knows beside the request
 //! 4. `checksums`: checksums in headers and in XML
 //! 5. `conditions`: conditions and ranges
-//! 6. `content`: what arrives from a client
-//! 7. `acl`: access control lists
-//! 8. `tags`: tags of objects and buckets
-//! 9. `properties`: the headers and metadata of an object
-//! 10. `read`: gets objects
-//! 11. `write`: puts objects
-//! 12. `copy`: copies objects and parts
-//! 13. `delete`: deletes objects and versions
-//! 14. `list`: lists objects
-//! 15. `versions`: lists versions
-//! 16. `multipart`: multipart uploads
-//! 17. `buckets`: buckets and their versioning
-//! 18. `configuration`: CORS rules and lifecycle rules
+//! 6. `facts`: the values of condition keys
+//! 7. `content`: what arrives from a client
+//! 8. `asker`: the one place that applies policies and ACLs
+//! 9. `acl`: access control lists
+//! 10. `policy`: bucket policies, the public access block and ownership controls
+//! 11. `lock`: object lock
+//! 12. `tags`: tags of objects and buckets
+//! 13. `properties`: the headers and metadata of an object
+//! 14. `read`: gets objects
+//! 15. `rename`: renames objects
+//! 16. `write`: puts objects
+//! 17. `copy`: copies objects and parts
+//! 18. `delete`: deletes objects and versions
+//! 19. `list`: lists objects
+//! 20. `versions`: lists versions
+//! 21. `multipart`: multipart uploads
+//! 22. `buckets`: buckets and their versioning
+//! 23. `configuration`: CORS rules and lifecycle rules
 
 pub(crate) mod acl;
+pub(crate) mod asker;
 pub(crate) mod buckets;
 pub(crate) mod call;
 pub(crate) mod checksums;
@@ -31,11 +37,15 @@ pub(crate) mod content;
 pub(crate) mod copy;
 pub(crate) mod delete;
 pub(crate) mod errors;
+pub(crate) mod facts;
 pub(crate) mod fields;
 pub(crate) mod list;
+pub(crate) mod lock;
 pub(crate) mod multipart;
+pub(crate) mod policy;
 pub(crate) mod properties;
 pub(crate) mod read;
+pub(crate) mod rename;
 pub(crate) mod tags;
 pub(crate) mod versions;
 pub(crate) mod write;

@@ -2,24 +2,32 @@
 
 use std::collections::BTreeMap;
 
+use minfs_client::Node;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 
+use crate::handlers::asker::Asker;
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in, checksums_of_part};
 use crate::handlers::conditions::expected_by;
-use crate::handlers::content::{Announced, Arriving};
+use crate::handlers::content::Arriving;
 use crate::handlers::fields::{Encoding, key_of_marker, limit, owner, time_of_change};
-use crate::handlers::properties::attributes_of;
+use crate::handlers::properties::new_object;
 use crate::store::complete::{self, Completion, NamedPart};
 use crate::store::uploads::{self, Upload};
 
 pub(crate) async fn create_multipart_upload(
-    call: &Call,
+    asker: Asker,
     request: S3Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
-
+    let (call, attributes, lock) = new_object(
+        &asker,
+        (&input.bucket, &input.key),
+        &request.headers,
+        input.metadata,
+    )
+    .await?;
     let upload = Upload {
         key: input.key.clone(),
         algorithm: input
@@ -30,7 +38,8 @@ pub(crate) async fn create_multipart_upload(
             .checksum_type
             .as_ref()
             .map(|name| name.as_str().to_ascii_uppercase()),
-        attributes: attributes_of(&request.headers, input.metadata)?,
+        attributes,
+        lock,
     };
     let id = uploads::create_upload(&call.session, &input.bucket, &upload).await?;
     Ok(S3Response::new(CreateMultipartUploadOutput {
@@ -47,9 +56,8 @@ pub(crate) async fn upload_part(
     call: &Call,
     request: S3Request<UploadPartInput>,
 ) -> S3Result<S3Response<UploadPartOutput>> {
-    let announced = Announced::new(&request.headers, request.trailing_headers.clone());
     let input = request.input;
-    let content = Arriving::new(call, input.body, input.content_length, announced)?;
+    let content = Arriving::new(call, input.body, input.content_length, &request.headers)?;
     let stored = uploads::put_part(
         &call.session,
         (&input.bucket, &input.key),
@@ -85,7 +93,7 @@ pub(crate) async fn complete_multipart_upload(
         size: input.mpu_object_size,
         checksum_type: input.checksum_type.map(|name| name.as_str().to_ascii_uppercase()),
         checksums: checksums_in(&request.headers),
-        expected: expected_by(&request.headers)?,
+        expected: expected_by(&request.headers),
     };
     let stored = complete::complete(
         &call.session,
@@ -116,8 +124,12 @@ pub(crate) async fn list_parts(
     request: S3Request<ListPartsInput>,
 ) -> S3Result<S3Response<ListPartsOutput>> {
     let input = request.input;
-    let (path, _, upload) =
+    let (path, node, upload) =
         uploads::upload(&call.session, &input.bucket, &input.key, &input.upload_id).await?;
+    let name = call
+        .owners(&input.bucket)
+        .await?
+        .of_object(node.uid, &upload.attributes);
     let after = input.part_number_marker.unwrap_or(0);
     let most = limit(input.max_parts)?;
     let parts = uploads::parts(&call.session, &path).await?;
@@ -148,8 +160,8 @@ pub(crate) async fn list_parts(
         max_parts: Some(most),
         is_truncated: Some(has_more),
         parts: Some(listed),
-        owner: Some(owner()),
-        initiator: Some(initiator()),
+        owner: Some(owner(&name)),
+        initiator: Some(initiator(&name)),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         checksum_algorithm: upload.algorithm.map(ChecksumAlgorithm::from),
         checksum_type: upload.checksum_type.map(ChecksumType::from),
@@ -172,8 +184,9 @@ pub(crate) async fn list_multipart_uploads(
         input.upload_id_marker.clone(),
     );
     // The first entries by key and id, and one more. A common prefix has no id and no upload.
-    let mut page = BTreeMap::new();
-    let add = |upload: Upload, id: String, began: u64| {
+    let (mut page, owners) = (BTreeMap::new(), call.owners(&input.bucket).await?);
+    let add = |upload: Upload, directory: Node| {
+        let (id, began) = (directory.name, directory.version);
         let is_behind = after.as_ref().is_none_or(|after| match upload.key.cmp(after) {
             std::cmp::Ordering::Greater => true,
             std::cmp::Ordering::Equal => after_id.as_ref().is_some_and(|after| id > *after),
@@ -189,7 +202,12 @@ pub(crate) async fn list_multipart_uploads(
             Some(common) => page.insert((common, String::new()), None),
             None => page.insert(
                 (upload.key, id),
-                Some((upload.algorithm, upload.checksum_type, began)),
+                Some((
+                    upload.algorithm,
+                    upload.checksum_type,
+                    began,
+                    owners.of_object(directory.uid, &upload.attributes),
+                )),
             ),
         };
         if page.len() > most + 1 {
@@ -239,25 +257,25 @@ pub(crate) async fn abort_multipart_upload(
     ))
 }
 
-/// `began`: the stamp of its beginning.
+/// `began`: the stamp of its beginning. `name`: that of its owner.
 fn listed_upload(
     key: String,
     id: String,
-    (algorithm, checksum_type, began): (Option<String>, Option<String>, u64),
+    (algorithm, checksum_type, began, name): (Option<String>, Option<String>, u64, String),
 ) -> MultipartUpload {
     MultipartUpload {
         checksum_algorithm: algorithm.map(ChecksumAlgorithm::from),
         checksum_type: checksum_type.map(ChecksumType::from),
         initiated: Some(time_of_change(began)),
-        initiator: Some(initiator()),
+        initiator: Some(initiator(&name)),
         key: Some(key),
-        owner: Some(owner()),
+        owner: Some(owner(&name)),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         upload_id: Some(id),
     }
 }
 
-fn initiator() -> Initiator {
-    let Owner { display_name, id } = owner();
+fn initiator(name: &str) -> Initiator {
+    let Owner { display_name, id } = owner(name);
     Initiator { display_name, id }
 }

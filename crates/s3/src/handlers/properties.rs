@@ -1,4 +1,4 @@
-//! The headers, the metadata and the tags that are stored with an object.
+//! What is stored with an object: headers, metadata, tags, an ACL, an owner and a lock.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,17 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::Metadata;
 use s3s::{S3Result, s3_error};
 
-use crate::handlers::acl::check_acl;
+use crate::handlers::acl::{acl_in, for_object, resolved};
+use crate::handlers::asker::Asker;
+use crate::handlers::call::Call;
 use crate::handlers::fields::text_of;
+use crate::handlers::lock::lock_in;
 use crate::handlers::tags::tags_of_header;
+use crate::policy::access::Ownership;
+use crate::policy::acl::Acl;
+use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, MAX_METADATA};
+use crate::store::lock::{self, Lock};
 
 /// The headers that are stored as they come, and sent back with the object.
 pub(crate) const STORED_HEADERS: [&str; 8] = [
@@ -33,15 +40,52 @@ const STORAGE_CLASSES: [&str; 6] = [
     "GLACIER_IR",
 ];
 
-/// What a request says about a new object. s3s decodes the `metadata`.
-pub(crate) fn attributes_of(headers: &HeaderMap, metadata: Option<Metadata>) -> S3Result<Attributes> {
-    check_acl(headers, false)?;
-    Ok(Attributes {
+/// Allows the write of a new object, and returns what the request says about it. s3s decodes the `metadata`.
+pub(crate) async fn new_object(
+    asker: &Asker,
+    (bucket, key): (&str, &str),
+    headers: &HeaderMap,
+    metadata: Option<Metadata>,
+) -> S3Result<(Call, Attributes, Lock)> {
+    let (acl, lock, tags) = (acl_in(headers)?, lock_in(headers)?, tags_of_header(headers)?);
+    let actions = [
+        (Action::PutObject, true),
+        (Action::PutObjectAcl, acl.as_ref().is_some_and(Acl::names_others)),
+        (Action::PutObjectTagging, !tags.is_empty()),
+        (Action::PutObjectRetention, lock.retention.is_some()),
+        (Action::PutObjectLegalHold, lock.legal_hold.is_some()),
+    ];
+    let actions = actions
+        .into_iter()
+        .filter_map(|(action, is_needed)| is_needed.then_some((action, Some(key))));
+    let call = asker
+        .in_bucket(bucket)
+        .await?
+        .allow(&Vec::from_iter(actions))
+        .await?;
+    let mut attributes = Attributes {
         headers: stored_headers(headers)?,
         metadata: metadata_of(metadata)?,
-        tags: tags_of_header(text_of(headers, "x-amz-tagging").as_deref())?,
+        tags,
         ..Attributes::default()
-    })
+    };
+    if !lock.is_none() {
+        lock::check_enabled(&call.session, bucket).await?;
+    }
+    let settings = call.session.bucket(bucket).await?;
+    let (stored, mut acl) = (&settings.access.stored, acl.unwrap_or_default());
+    let mut owner = call.session.user.clone();
+    if stored.ownership == Some(Ownership::BucketOwnerPreferred)
+        && Some(&acl) == Acl::canned("bucket-owner-full-control").as_ref()
+    {
+        (owner, acl) = (call.owners(bucket).await?.of_bucket(), Acl::default());
+    }
+    attributes.acl = for_object(stored, (bucket, key), resolved(&call, acl, &owner).await?)?;
+    // A file keeps its uid when another user overwrites it.
+    if call.user().is_none() || call.session.store.users().await?.are_several() {
+        attributes.owner = Some(owner);
+    }
+    Ok((call, attributes, lock))
 }
 
 fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {

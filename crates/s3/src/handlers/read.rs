@@ -7,24 +7,26 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;
-use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
-use minfs_client::files::TransferError;
+use http::{HeaderMap, HeaderValue, Uri, header};
+use minfs_client::files::{TransferError, time_of};
 use s3s::dto::*;
 use s3s::stream::{ByteStream, RemainingLength};
 use s3s::{S3Request, S3Response, S3Result, StdError, s3_error};
 use sync_wrapper::SyncWrapper;
 
+use crate::handlers::asker::Asker;
 use crate::handlers::call::Call;
-use crate::handlers::checksums::{checksum_attribute, checksum_fields, checksum_headers};
+use crate::handlers::checksums::{checksum_fields, checksum_headers};
 use crate::handlers::conditions::{expected_range, is_modified, range_of};
-use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{last_modified, limit, parameters_of};
+use crate::handlers::lock::lock_headers;
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
 use crate::memory::Reserved;
+use crate::policy::actions::Action;
 use crate::store::error::StoreError;
-use crate::store::objects::{Find, Object};
+use crate::store::objects::{Find, Object, last_modified_ms};
+use crate::store::settings::Versioning;
 use crate::store::uploads::part_number;
-use crate::store::versions;
 
 /// Smaller objects are read before the answer begins, so an error is still an answer.
 const SMALL: u64 = 256 << 10;
@@ -49,13 +51,9 @@ fn wanted_part(
         if sizes.is_empty() && index == 0 {
             return Ok(Some(0..size));
         }
-        let length = sizes.get(index).ok_or_else(|| {
-            custom_error(
-                "InvalidPartNumber",
-                StatusCode::RANGE_NOT_SATISFIABLE,
-                format!("the object has no part {part}"),
-            )
-        })?;
+        let length = sizes
+            .get(index)
+            .ok_or_else(|| s3_error!(InvalidPart, "the object has no part {part}"))?;
         let begins: u64 = sizes[..index].iter().sum();
         return Ok(Some(begins..begins + length));
     }
@@ -99,14 +97,27 @@ macro_rules! describe {
     }};
 }
 
-/// The stored headers of an object, and those that the query wants in their place: `response-expires`, for example.
-fn wanted_headers(object: &Object, uri: &Uri) -> S3Result<HeaderMap> {
+/// The headers that describe an object, and those that the query wants in their place: `response-expires`, for example.
+fn wanted_headers(call: &Call, object: &Object, uri: &Uri) -> S3Result<HeaderMap> {
     let mut headers = headers_of(&object.attributes);
+    if call.user().is_some() {
+        headers.extend(lock_headers(object));
+    }
+    if let tags @ 1.. = object.attributes.tags.len() {
+        headers.insert("x-amz-tagging-count", tags.into());
+    }
     for (name, value) in parameters_of(uri) {
         let header = name
             .strip_prefix("response-")
             .filter(|header| !header.starts_with("x-amz-"));
         if let Some(header) = STORED_HEADERS.into_iter().find(|stored| Some(*stored) == header) {
+            // Else a link could make a page of any public object.
+            if call.user().is_none() {
+                return Err(s3_error!(
+                    InvalidRequest,
+                    "only a signed request can have the parameter {name}"
+                ));
+            }
             let invalid = |_| s3_error!(InvalidArgument, "the parameter {name} has control characters");
             headers.insert(header, HeaderValue::from_str(&value).map_err(invalid)?);
         }
@@ -118,7 +129,11 @@ fn wanted_headers(object: &Object, uri: &Uri) -> S3Result<HeaderMap> {
 ///
 /// # Errors
 /// `PreconditionFailed`, or `NotModified` with the headers that a cache needs (RFC 9110, section 15.4.5).
-fn check_conditions(request: &HeaderMap, object: &Object, headers: &HeaderMap) -> S3Result<()> {
+fn check_conditions(
+    request: &HeaderMap,
+    (object, versioning): (&Object, Versioning),
+    headers: &HeaderMap,
+) -> S3Result<()> {
     if is_modified(request, "", object)? {
         return Ok(());
     }
@@ -131,6 +146,15 @@ fn check_conditions(request: &HeaderMap, object: &Object, headers: &HeaderMap) -
             .to_http_header()
             .map(|etag| (header::ETAG, etag)),
     );
+    let modified = httpdate::fmt_http_date(time_of(last_modified_ms(&object.node)));
+    for (name, value) in [
+        ("last-modified", Some(modified)),
+        ("x-amz-version-id", object.version_id(versioning)),
+    ] {
+        if let Some(value) = value.and_then(|value| value.try_into().ok()) {
+            kept.insert(name, value);
+        }
+    }
     let mut answer = s3_error!(NotModified);
     answer.set_headers(kept);
     Err(answer)
@@ -152,22 +176,21 @@ fn wanted_checksum(
 }
 
 pub(crate) async fn get_object(
-    call: &Call,
+    asker: Asker,
     request: S3Request<GetObjectInput>,
 ) -> S3Result<S3Response<GetObjectOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let what = expected_range(&request.headers).map_or(Find::Content, Find::Range);
+    let version = input.version_id.as_deref();
+    let (call, object) = asker
+        .in_bucket(bucket)
+        .await?
+        .object(&[Action::GetObject], key, version, what)
+        .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let object = versions::existing(
-        &call.session,
-        bucket,
-        key,
-        input.version_id.as_deref(),
-        expected_range(&request.headers).map_or(Find::Content, Find::Range),
-    )
-    .await?;
-    let mut headers = wanted_headers(&object, &request.uri)?;
-    check_conditions(&request.headers, &object, &headers)?;
+    let mut headers = wanted_headers(&call, &object, &request.uri)?;
+    check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
     headers.extend(wanted_checksum(
@@ -177,34 +200,27 @@ pub(crate) async fn get_object(
         input.part_number,
     ));
     let output = describe!(GetObjectOutput, object, part, versioning);
-    let tags = object.attributes.tags.len();
     call.reserve_for(&object)?;
-    let body = content_of(call, &object, part.unwrap_or(0..object.size())).await?;
+    let body = content_of(&call, &object, part.unwrap_or(0..object.size())).await?;
     let output = GetObjectOutput {
         body: Some(body),
-        tag_count: (tags > 0).then(|| i32::try_from(tags).unwrap_or(i32::MAX)),
         ..output
     };
     Ok(S3Response::with_headers(output, headers))
 }
 
 pub(crate) async fn head_object(
-    call: &Call,
+    asker: Asker,
     request: S3Request<HeadObjectInput>,
 ) -> S3Result<S3Response<HeadObjectOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let (call, object) = asker
+        .object(Action::GetObject, (bucket, key), input.version_id.as_deref())
+        .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let object = versions::existing(
-        &call.session,
-        bucket,
-        key,
-        input.version_id.as_deref(),
-        Find::Attributes,
-    )
-    .await?;
-    let mut headers = wanted_headers(&object, &request.uri)?;
-    check_conditions(&request.headers, &object, &headers)?;
+    let mut headers = wanted_headers(&call, &object, &request.uri)?;
+    check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
     headers.extend(wanted_checksum(
@@ -218,15 +234,22 @@ pub(crate) async fn head_object(
 }
 
 pub(crate) async fn get_object_attributes(
-    call: &Call,
+    asker: Asker,
     request: S3Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let (actions, version) = (
+        [Action::GetObject, Action::GetObjectAttributes],
+        input.version_id.as_deref(),
+    );
+    let (call, object) = asker
+        .in_bucket(bucket)
+        .await?
+        .object(&actions, key, version, Find::Attributes)
+        .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let version = input.version_id.as_deref();
-    let object = versions::existing(&call.session, bucket, key, version, Find::Attributes).await?;
-    check_conditions(&request.headers, &object, &HeaderMap::new())?;
+    check_conditions(&request.headers, (&object, versioning), &HeaderMap::new())?;
     let wants = |name: &str| {
         input
             .object_attributes
@@ -240,7 +263,7 @@ pub(crate) async fn get_object_attributes(
     let parts = parts_of(&object, after, most).filter(|_| wants(ObjectAttributes::OBJECT_PARTS));
     let checksum = object.checksum().filter(|_| wants(ObjectAttributes::CHECKSUM));
     Ok(S3Response::new(GetObjectAttributesOutput {
-        checksum: checksum.map(checksum_attribute),
+        checksum: checksum.map(|checksum| checksum_fields(Some(checksum))),
         e_tag: wants(ObjectAttributes::ETAG).then(|| ETag::Strong(object.etag())),
         last_modified: Some(last_modified(&object.node)),
         object_parts: parts,

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use percent_encoding::percent_decode_str;
+use http::HeaderMap;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::asker::Asker;
 use crate::handlers::call::Call;
-use crate::store::objects::Find;
+use crate::handlers::fields::tags_in;
+use crate::policy::actions::Action;
 use crate::store::settings::bucket_attributes;
-use crate::store::{buckets, tags, versions};
+use crate::store::{buckets, fields};
 
 /// The limits of AWS: tags of an object and of a bucket, and characters of a name and of a value.
 const MAX_TAGS: usize = 10;
@@ -42,21 +44,9 @@ fn checked(
     }
 }
 
-/// The tags in the header `x-amz-tagging`: `a=b&c=d`.
-pub(crate) fn tags_of_header(header: Option<&str>) -> S3Result<BTreeMap<String, String>> {
-    let decoded = |text: &str| {
-        let text = text.replace('+', " ");
-        percent_decode_str(&text).decode_utf8_lossy().into_owned()
-    };
-    let pairs = header
-        .unwrap_or_default()
-        .split('&')
-        .filter(|pair| !pair.is_empty());
-    let tags = pairs.map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (decoded(name), decoded(value))
-    });
-    checked(tags, MAX_TAGS)
+/// The tags in the header `x-amz-tagging`.
+pub(crate) fn tags_of_header(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
+    checked(tags_in(headers), MAX_TAGS)
 }
 
 fn tags_of(tagging: Tagging, most: usize) -> S3Result<BTreeMap<String, String>> {
@@ -76,45 +66,78 @@ fn tag_set(tags: BTreeMap<String, String>) -> TagSet {
 }
 
 pub(crate) async fn get_object_tagging(
-    call: &Call,
+    asker: Asker,
     request: S3Request<GetObjectTaggingInput>,
 ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
-    let input = request.input;
-    let versioning = call.session.bucket(&input.bucket).await?.versioning;
-    let version = input.version_id.as_deref();
-    let object = versions::existing(
-        &call.session,
-        &input.bucket,
-        &input.key,
-        version,
-        Find::Attributes,
-    )
-    .await?;
+    let GetObjectTaggingInput {
+        bucket,
+        key,
+        version_id,
+        ..
+    } = &request.input;
+    let (call, object) = asker
+        .object(Action::GetObjectTagging, (bucket, key), version_id.as_deref())
+        .await?;
     Ok(S3Response::new(GetObjectTaggingOutput {
-        version_id: object.version_id(versioning),
+        version_id: object.version_id(call.session.bucket(bucket).await?.versioning),
         tag_set: tag_set(object.attributes.tags),
     }))
 }
 
+/// Gives a version other tags. Returns its id.
+async fn set_tags(
+    (asker, action): (Asker, Action),
+    at: (&str, &str),
+    version: Option<&str>,
+    tags: &BTreeMap<String, String>,
+) -> S3Result<Option<String>> {
+    let (call, object) = asker.object(action, at, version).await?;
+    let tags = fields::json_of(Some(tags).filter(|tags| !tags.is_empty()));
+    fields::set_field(&call.session, at, &object, ("tags", tags)).await?;
+    Ok(object.version_id(call.session.bucket(at.0).await?.versioning))
+}
+
 pub(crate) async fn put_object_tagging(
-    call: &Call,
+    mut asker: Asker,
     request: S3Request<PutObjectTaggingInput>,
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
-    let input = request.input;
-    let tags = tags_of(input.tagging, MAX_TAGS)?;
-    let version = input.version_id.as_deref();
-    let version_id = tags::set_object_tags(&call.session, &input.bucket, &input.key, version, tags).await?;
+    let PutObjectTaggingInput {
+        bucket,
+        key,
+        version_id,
+        tagging,
+        ..
+    } = request.input;
+    let tags = tags_of(tagging, MAX_TAGS)?;
+    asker.facts.set_tags(&tags);
+    let version_id = set_tags(
+        (asker, Action::PutObjectTagging),
+        (&bucket, &key),
+        version_id.as_deref(),
+        &tags,
+    )
+    .await?;
     Ok(S3Response::new(PutObjectTaggingOutput { version_id }))
 }
 
 pub(crate) async fn delete_object_tagging(
-    call: &Call,
+    asker: Asker,
     request: S3Request<DeleteObjectTaggingInput>,
 ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
-    let input = request.input;
-    let version = input.version_id.as_deref();
+    let DeleteObjectTaggingInput {
+        bucket,
+        key,
+        version_id,
+        ..
+    } = &request.input;
     let none = BTreeMap::new();
-    let version_id = tags::set_object_tags(&call.session, &input.bucket, &input.key, version, none).await?;
+    let version_id = set_tags(
+        (asker, Action::DeleteObjectTagging),
+        (bucket, key),
+        version_id.as_deref(),
+        &none,
+    )
+    .await?;
     Ok(S3Response::with_status(
         DeleteObjectTaggingOutput { version_id },
         http::StatusCode::NO_CONTENT,
@@ -171,6 +194,10 @@ mod tests {
 
     #[test]
     fn the_header_has_encoded_tags() {
+        let tags_of_header = |value: Option<&str>| {
+            let header = value.map(|value| ("x-amz-tagging".parse().unwrap(), value.parse().unwrap()));
+            tags_of_header(&HeaderMap::from_iter(header))
+        };
         let tags = tags_of_header(Some("a=b&c%20d=e%26f+g&h")).unwrap();
         let expected = [("a", "b"), ("c d", "e&f g"), ("h", "")];
         assert_eq!(tags, expected.map(|(a, b)| (a.to_owned(), b.to_owned())).into());

@@ -32,6 +32,7 @@ pub(crate) async fn list_object_versions(
     }
     let (page, next) =
         versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
+    let owners = call.owners(&input.bucket).await?;
     let last = page.last().filter(|_| next.is_some());
     let mut output = ListObjectVersionsOutput {
         name: Some(input.bucket.clone()),
@@ -59,16 +60,16 @@ pub(crate) async fn list_object_versions(
             prefixes.push(CommonPrefix { prefix: Some(key) });
             continue;
         }
-        match version.node {
-            Some(node) => objects.push(ObjectVersion {
-                e_tag: Some(ETag::Strong(etag_of(&node, &Attributes::of(&node)))),
+        match version.node.map(|node| (Attributes::of(&node), node)) {
+            Some((attributes, node)) => objects.push(ObjectVersion {
+                e_tag: Some(ETag::Strong(etag_of(&node, &attributes))),
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
                 last_modified: Some(last_modified(&node)),
-                owner: Some(owner()),
+                owner: Some(owner(&owners.of_object(node.uid, &attributes))),
                 size: i64::try_from(node.size).ok(),
                 storage_class: Some(ObjectVersionStorageClass::from(
-                    Attributes::of(&node)
+                    attributes
                         .header("x-amz-storage-class")
                         .unwrap_or_else(|| ObjectVersionStorageClass::STANDARD.to_owned()),
                 )),
@@ -79,7 +80,7 @@ pub(crate) async fn list_object_versions(
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
                 last_modified: Some(time_of_change(version.stored)),
-                owner: Some(owner()),
+                owner: Some(owner(&owners.of_bucket())),
                 version_id: Some(id),
             }),
         }

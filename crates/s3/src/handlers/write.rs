@@ -1,34 +1,69 @@
-//! Puts objects.
+//! Puts objects, and appends to them.
 
+use http::Method;
 use http::header::LOCATION;
-use http::{HeaderValue, Method};
 use minfs_client::proto::object_keys::MAX_KEY_BYTES;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::asker::Asker;
 use crate::handlers::call::{Call, FormFile, Redirects};
 use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
-use crate::handlers::content::{Announced, Arriving};
-use crate::handlers::properties::attributes_of;
-use crate::store::write;
+use crate::handlers::content::Arriving;
+use crate::handlers::errors::Failed;
+use crate::handlers::properties::new_object;
+use crate::handlers::rename::rename_object;
+use crate::store::attributes::Attributes;
+use crate::store::conditions::{Expected, fulfilled};
+use crate::store::error::StoreError;
+use crate::store::lock::Lock;
+use crate::store::objects::{self, Find};
+use crate::store::write::{self, Stored};
+use crate::store::{append, versions};
 
-/// Where the object will be, for the answer to a form that names no other page.
-fn location_of(request: &S3Request<PutObjectInput>, call: &Call) -> Option<HeaderValue> {
-    if request.method != Method::POST || request.extensions.get::<Redirects>().is_some() {
-        return None;
-    }
-    let PutObjectInput { bucket, key, .. } = &request.input;
-    call.url_of(&request.headers, bucket, key)?.parse().ok()
+/// Appends to an object, or begins one at the offset 0.
+async fn append(
+    call: &Call,
+    (at, offset): ((&str, &str), i64),
+    (attributes, lock): (Attributes, Lock),
+    expected: &Expected,
+    content: Arriving,
+) -> S3Result<Stored> {
+    let session = &call.session;
+    let offset = u64::try_from(offset).map_err(|_| s3_error!(InvalidArgument, "the offset is negative"))?;
+    let present = objects::find(session, at.0, at.1, Find::Attributes).await?;
+    fulfilled(session, at, present.as_ref(), expected).await?;
+    let is_described = !attributes.metadata.is_empty() || !attributes.tags.is_empty() || !lock.is_none();
+    let written = match present {
+        Some(object) if offset == object.size() && (is_described || attributes.acl.is_some()) => {
+            return Err(s3_error!(
+                InvalidRequest,
+                "an append cannot change the metadata, the tags, the ACL or the lock"
+            ));
+        }
+        Some(object) => append::append(session, at, (object, offset), content).await,
+        None if offset == 0 => write::put(session, at, (attributes, lock), &Expected::Nothing, content).await,
+        None => return Err(versions::missing(session, at.0, at.1).await.into()),
+    };
+    written.map_err(|Failed(failure)| match failure.code() {
+        // Another append has begun the object.
+        S3ErrorCode::PreconditionFailed if *expected == Expected::Anything => {
+            StoreError::InvalidWriteOffset.into()
+        }
+        _ => failure,
+    })
 }
 
 pub(crate) async fn put_object(
-    call: &Call,
+    asker: Asker,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
-    let announced = Announced::new(&request.headers, request.trailing_headers.clone());
-    let location = location_of(&request, call);
-    let mut input = request.input;
+    if asker.facts.operation == "RenameObject" {
+        return Box::pin(rename_object(asker, request)).await;
+    }
+    let is_answered_here = request.method == Method::POST && request.extensions.get::<Redirects>().is_none();
+    let (mut input, headers) = (request.input, &request.headers);
     if let Some(FormFile(file)) = request.extensions.get() {
         (input.body, input.content_length) = (Some(s3s::Body::from(file.clone()).into()), None);
     }
@@ -43,24 +78,34 @@ pub(crate) async fn put_object(
             ));
         }
     }
-    let attributes = attributes_of(&request.headers, input.metadata)?;
-    let content = Arriving::new(call, input.body, input.content_length, announced)?;
-    let expected = expected_by(&request.headers)?;
-    let stored = write::put(
-        &call.session,
-        (&input.bucket, &input.key),
-        attributes,
-        &expected,
-        content,
-    )
-    .await;
-    let stored = stored.map_err(|failed| failed.0)?;
+    let at = (input.bucket.as_str(), input.key.as_str());
+    let (call, attributes, lock) = new_object(&asker, at, headers, input.metadata).await?;
+    let content = Arriving::new(&call, input.body, input.content_length, headers)?;
+    let expected = expected_by(headers);
+    let stored = match input.write_offset_bytes {
+        None => write::put(&call.session, at, (attributes, lock), &expected, content)
+            .await
+            .map_err(|failed| failed.0),
+        Some(offset) => {
+            Box::pin(append(
+                &call,
+                (at, offset),
+                (attributes, lock),
+                &expected,
+                content,
+            ))
+            .await
+        }
+    }?;
     let output = PutObjectOutput {
         e_tag: Some(ETag::Strong(stored.etag)),
         version_id: stored.version,
+        size: input.write_offset_bytes.and_then(|_| stored.size.try_into().ok()),
         ..PutObjectOutput::default()
     };
-    let mut headers = checksum_headers(stored.checksum);
-    headers.extend(location.map(|location| (LOCATION, location)));
-    Ok(S3Response::with_headers(output, headers))
+    let mut answer = checksum_headers(stored.checksum);
+    if is_answered_here && let Some(url) = call.url_of(headers, at.0, at.1) {
+        answer.extend(url.parse().map(|url| (LOCATION, url)));
+    }
+    Ok(S3Response::with_headers(output, answer))
 }

@@ -1,6 +1,6 @@
 //! Finds the operation of a request, and refuses the request if a part of it would be dropped.
 //!
-//! s3s skips what it does not know. So `PUT /bucket/key?renameObject` would be a put of nothing.
+//! s3s skips what it does not know. So `PUT /bucket/key?annotation` would replace the object.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use s3s::{S3Error, S3Result, s3_error};

@@ -5,11 +5,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use minfs_client::keys::{Key, Keys};
+use minfs_client::proto::metadata::ANONYMOUS;
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
+use crate::handlers::facts::Peer;
 use crate::store::error::StoreError;
-use minfs_client::keys::Keys;
 
 /// The sender of one request. Clones share what is known.
 #[derive(Clone)]
@@ -17,36 +19,43 @@ pub(crate) struct Caller(Arc<Known>);
 
 struct Known {
     keys: Arc<dyn Keys>,
-    /// The owner of the access key that the request names.
-    user: OnceLock<String>,
+    peer: Peer,
+    /// The access key that the request names, and its id.
+    key: OnceLock<(String, Key)>,
     is_proven: AtomicBool,
     body_failure: Mutex<Option<S3Error>>,
 }
 
-fn not_signed() -> S3Error {
-    s3_error!(AccessDenied, "the request is not signed")
-}
-
 impl Caller {
-    pub(crate) fn new(keys: Arc<dyn Keys>) -> Self {
+    pub(crate) fn new(keys: Arc<dyn Keys>, peer: Peer) -> Self {
         Self(Arc::new(Known {
             keys,
-            user: OnceLock::new(),
+            peer,
+            key: OnceLock::new(),
             is_proven: AtomicBool::new(false),
             body_failure: Mutex::default(),
         }))
     }
 
-    /// The user who has signed the request. s3s gives `credentials` only for a signature that it has verified.
+    pub(crate) fn peer(&self) -> Peer {
+        self.0.peer
+    }
+
+    /// The user who has signed the request, or [`ANONYMOUS`]. s3s gives `credentials` only for a signature that it has verified.
     pub(crate) fn verified(&self, credentials: Option<&Credentials>) -> S3Result<String> {
-        credentials.ok_or_else(not_signed)?;
-        self.0.is_proven.store(true, Ordering::Relaxed);
-        self.claimed().map(str::to_owned)
+        match (credentials, self.claimed()) {
+            (Some(_), Some(user)) => {
+                self.0.is_proven.store(true, Ordering::Relaxed);
+                Ok(user.to_owned())
+            }
+            (None, None) => Ok(ANONYMOUS.to_owned()),
+            _ => Err(s3_error!(AccessDenied, "the signature is not verified")),
+        }
     }
 
     /// The user whose key the request names.
-    pub(crate) fn claimed(&self) -> S3Result<&str> {
-        self.0.user.get().map(String::as_str).ok_or_else(not_signed)
+    pub(crate) fn claimed(&self) -> Option<&str> {
+        self.0.key.get().map(|(_, key)| key.user.as_str())
     }
 
     /// Whether the signature was that of [`Self::claimed`].
@@ -73,12 +82,16 @@ impl Caller {
 #[async_trait::async_trait]
 impl S3Auth for Caller {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let Some(key) = self.0.keys.find(access_key).await.map_err(StoreError::from)? else {
-            return Err(s3_error!(InvalidAccessKeyId, "the access key does not exist"));
-        };
-        let twice = |_| s3_error!(AccessDenied, "the request has more than one signature");
-        self.0.user.set(key.user).map_err(twice)?;
-        Ok(key.secret.into())
+        if self.0.key.get().is_none()
+            && let Some(key) = self.0.keys.find(access_key).await.map_err(StoreError::from)?
+        {
+            self.0.key.get_or_init(|| (access_key.to_owned(), key));
+        }
+        match self.0.key.get() {
+            Some((id, key)) if id == access_key => Ok(key.secret.clone().into()),
+            Some(_) => Err(s3_error!(AccessDenied, "the request has more than one signature")),
+            None => Err(s3_error!(InvalidAccessKeyId, "the access key does not exist")),
+        }
     }
 }
 
@@ -88,7 +101,6 @@ mod tests {
     use futures::future::BoxFuture;
 
     use super::*;
-    use minfs_client::keys::Key;
 
     /// A key id that belongs to another user at each lookup.
     struct Changing(Mutex<Vec<&'static str>>);
@@ -106,7 +118,10 @@ mod tests {
     #[tokio::test]
     async fn the_user_is_the_owner_of_the_secret_that_verified_the_request() {
         let keys = Arc::new(Changing(Mutex::new(vec!["bob", "anna"])));
-        let (first, second) = (Caller::new(keys.clone()), Caller::new(keys));
+        let (first, second) = (
+            Caller::new(keys.clone(), Peer::default()),
+            Caller::new(keys, Peer::default()),
+        );
         let credentials = Credentials {
             access_key: "id".to_owned(),
             secret_key: first.get_secret_key("id").await.unwrap(),

@@ -3,13 +3,15 @@
 //! s3s keeps each chunk in memory until it is complete, and a chunk may announce 4 GiB. Some SDKs send a whole object as one
 //! unsigned chunk, so these are cut into small ones. A signed chunk cannot be cut: it has a limit, and its memory is reserved.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
+use minfs_client::proto::metadata::ANONYMOUS;
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
+use crate::handlers::call::Trailers;
 use crate::handlers::content::of_body;
 use crate::http::caller::Caller;
 use crate::memory::Memory;
@@ -27,20 +29,34 @@ const LINE_END: Bytes = Bytes::from_static(b"\r\n");
 
 /// The same content, in chunks that s3s can keep in memory.
 pub(crate) fn bounded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Body {
-    let chunks = Chunks {
-        source: body.into(),
-        rest: Bytes::new(),
-        place: Place::BeforeChunk,
-        caller: caller.clone(),
-        memory: memory.clone(),
-    };
-    let groups = stream::try_unfold(chunks, |mut chunks| async move {
+    let groups = stream::try_unfold(Chunks::new(body, caller, memory), |mut chunks| async move {
         match chunks.next().await {
             Ok(pieces) => Ok(pieces.map(|pieces| (stream::iter(pieces).map(Ok), chunks))),
             Err(failure) => Err(chunks.caller.refuse_body(failure)),
         }
     });
     StreamingBlob::wrap::<_, std::io::Error>(groups.try_flatten()).into()
+}
+
+/// The content itself, and the headers behind it. For requests whose chunks s3s does not decode: their signatures cannot be verified.
+pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Body, Trailers) {
+    let trailer = Arc::new(OnceLock::<String>::new());
+    let state = (Chunks::new(body, caller, memory), trailer.clone());
+    let content = stream::try_unfold(state, |(mut chunks, trailer)| async move {
+        match chunks.next_content(&trailer).await {
+            Ok(piece) => Ok(piece.map(|piece| (piece, (chunks, trailer)))),
+            Err(failure) => Err(chunks.caller.refuse_body(failure)),
+        }
+    });
+    let value_of = move |wanted: &str| {
+        let mut lines = trailer.get()?.lines().filter_map(|line| line.split_once(':'));
+        let (_, value) = lines.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+        Some(value.trim().to_owned())
+    };
+    (
+        StreamingBlob::wrap::<_, std::io::Error>(content).into(),
+        Arc::new(value_of),
+    )
 }
 
 enum Place {
@@ -65,6 +81,35 @@ fn not_valid(why: &str) -> S3Error {
 }
 
 impl Chunks {
+    fn new(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Self {
+        Self {
+            source: body.into(),
+            rest: Bytes::new(),
+            place: Place::BeforeChunk,
+            caller: caller.clone(),
+            memory: memory.clone(),
+        }
+    }
+
+    /// The next bytes of the content. `None`: it has ended, and `trailer` has what follows it.
+    async fn next_content(&mut self, trailer: &OnceLock<String>) -> S3Result<Option<Bytes>> {
+        let mut behind = Vec::new();
+        while let Some(pieces) = self.next().await? {
+            match &pieces[..] {
+                [_line, content, _end] => return Ok(Some(content.clone())),
+                _ if behind.len() > MAX_LINE => return Err(not_valid("the trailer is too long")),
+                pieces => behind.extend(pieces.concat()),
+            }
+        }
+        match self.place {
+            Place::InTrailer => {
+                trailer.get_or_init(|| String::from_utf8_lossy(&behind).into_owned());
+                Ok(None)
+            }
+            Place::BeforeChunk | Place::InChunk(_) => Err(not_valid("they end too early")),
+        }
+    }
+
     /// The next chunk with its line, or the next bytes of the trailer. `None`: the body has ended.
     async fn next(&mut self) -> S3Result<Option<Vec<Bytes>>> {
         if !matches!(self.place, Place::InChunk(_)) && !self.has_more().await? {
@@ -109,7 +154,12 @@ impl Chunks {
             ));
         }
         let reserved = match size > SMALL {
-            true => Some(self.memory.bodies.reserve(self.caller.claimed()?, size).await?),
+            true => Some(
+                self.memory
+                    .bodies
+                    .reserve(self.caller.claimed().unwrap_or(ANONYMOUS), size)
+                    .await?,
+            ),
             false => None,
         };
         // One buffer: a list of tiny pieces would take many times their size.
@@ -178,7 +228,7 @@ mod tests {
             .map(|piece| Bytes::from((*piece).to_owned()))
             .collect();
         let body = StreamingBlob::wrap(stream::iter(pieces).map(std::io::Result::Ok));
-        let caller = Caller::new(Arc::new(OneKey::new("key", "secret", "anna")));
+        let caller = Caller::new(Arc::new(OneKey::new("key", "secret", "anna")), Default::default());
         s3s::auth::S3Auth::get_secret_key(&caller, "key").await.unwrap();
         let (mut body, mut text) = (bounded(body.into(), &caller, &Arc::default()), String::new());
         while let Some(Ok(bytes)) = body.next().await {

@@ -108,7 +108,7 @@ impl CrossOrigin {
 
     /// Adds what the browser must know to an answer.
     pub(crate) async fn allow(&self, gateway: &Arc<Gateway>, answer: &mut HeaderMap) -> bool {
-        let Ok(bucket) = gateway.store.own_session().bucket(&self.bucket).await else {
+        let Ok(bucket) = gateway.store.bucket(&self.bucket).await else {
             return false;
         };
         let headers = self.headers.as_deref().unwrap_or_default();
@@ -116,6 +116,10 @@ impl CrossOrigin {
             .cors
             .as_ref()
             .and_then(|cors| rule_for(cors, &self.origin, &self.method, headers));
+        if bucket.cors.is_some() {
+            // Else a cache would give an answer for one site to another one.
+            set(answer, header::VARY, "Origin");
+        }
         if let Some(rule) = rule {
             describe(rule, &self.origin, answer);
             if let Some(headers) = &self.headers {

@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
-use http::header::HOST;
 use http::{HeaderMap, Request, Uri};
 use s3s::dto::*;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpResponse, S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+use s3s::{Body, HttpResponse, S3, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers;
-use crate::handlers::call::Call;
+use crate::handlers::asker::Asker;
+use crate::handlers::call::{Call, Trailers};
+use crate::handlers::facts::{Facts, Peer};
 use crate::http::gateway::Gateway;
 use crate::http::host::is_virtual_host;
 use crate::http::operations::{FORM, Operation};
 use crate::memory::Reserved;
+use crate::policy::actions::Action;
 
-/// Comes with each request whose signature is verified and which is understood.
+/// Comes with each request that has a verified signature or none, and which is understood.
 #[derive(Clone)]
 pub(crate) struct Admitted {
     pub(crate) user: String,
@@ -24,7 +26,10 @@ pub(crate) struct Admitted {
     pub(crate) uri: Uri,
     /// The headers that s3s does not get.
     pub(crate) headers: HeaderMap,
-    pub(crate) trailers: Option<TrailingHeaders>,
+    pub(crate) trailers: Option<Trailers>,
+    pub(crate) peer: Peer,
+    /// See [`Facts::signature`].
+    pub(crate) signature: Option<(&'static str, &'static str)>,
     pub(crate) memory: Reserved,
 }
 
@@ -52,12 +57,12 @@ struct Handlers(Arc<Gateway>);
 
 impl Handlers {
     /// Gives the request all that the client has sent. `input`: the name of its type.
-    fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Call> {
+    fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Asker> {
         let Some(admitted) = request.extensions.remove::<Admitted>() else {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
         };
         let (name, found) = (admitted.operation.name, input.trim_end_matches("Input"));
-        if name != found {
+        if name != found && (name, found) != ("RenameObject", "PutObject") {
             return Err(s3_error!(
                 NotImplemented,
                 "the request is both {name} and {found}"
@@ -66,28 +71,47 @@ impl Handlers {
         request.uri = admitted.uri;
         if std::ptr::eq(admitted.operation, &FORM) {
             // The other headers describe the form, not the object.
-            let host = request.headers.remove(HOST);
-            request.headers = host.map(|host| (HOST, host)).into_iter().collect();
+            let kept = ["forwarded", "host", "referer", "user-agent", "x-forwarded-proto"];
+            let headers = request
+                .headers
+                .iter()
+                .filter(|(name, _)| kept.contains(&name.as_str()));
+            request.headers = headers
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect();
         }
         request.headers.extend(admitted.headers);
-        request.trailing_headers = admitted.trailers;
-        Ok(Call {
+        let call = Call {
             session: self.0.store.session(&admitted.user),
             settings: self.0.settings.clone(),
             memory: admitted.memory,
             is_virtual_host: is_virtual_host(&request.headers, &self.0.settings),
-        })
+            trailers: admitted.trailers,
+        };
+        let facts = Facts {
+            operation: name,
+            peer: admitted.peer,
+            signature: admitted.signature,
+            uri: request.uri.clone(),
+            headers: request.headers.clone(),
+        };
+        Ok(Asker::new(call, facts))
     }
 }
 
+/// A handler with an action gets its request when that action is allowed: on the bucket, or on the `key`. The others ask themselves.
 macro_rules! requests {
-    ($($module:ident::$name:ident: $input:ident => $output:ident,)*) => {
+    ($($module:ident::$name:ident: $input:ident => $output:ident $(if $action:ident $(at $key:ident)?)?,)*) => {
         #[async_trait::async_trait]
         impl S3 for Handlers {
             $(
                 async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                    let call = self.begin(&mut request, stringify!($input))?;
-                    handlers::$module::$name(&call, request).await
+                    let caller = self.begin(&mut request, stringify!($input))?;
+                    $(
+                        let key = None$(.or(Some(request.input.$key.as_str())))?;
+                        let caller = &caller.allow(Action::$action, &request.input.bucket, key).await?;
+                    )?
+                    handlers::$module::$name(caller, request).await
                 }
             )*
         }
@@ -95,51 +119,63 @@ macro_rules! requests {
 }
 
 requests! {
-    acl::get_bucket_acl: GetBucketAclInput => GetBucketAclOutput,
+    acl::get_bucket_acl: GetBucketAclInput => GetBucketAclOutput if GetBucketAcl,
     acl::get_object_acl: GetObjectAclInput => GetObjectAclOutput,
-    acl::put_bucket_acl: PutBucketAclInput => PutBucketAclOutput,
+    acl::put_bucket_acl: PutBucketAclInput => PutBucketAclOutput if PutBucketAcl,
     acl::put_object_acl: PutObjectAclInput => PutObjectAclOutput,
     buckets::create_bucket: CreateBucketInput => CreateBucketOutput,
-    buckets::delete_bucket: DeleteBucketInput => DeleteBucketOutput,
-    buckets::get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput,
-    buckets::get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput,
-    buckets::head_bucket: HeadBucketInput => HeadBucketOutput,
+    buckets::delete_bucket: DeleteBucketInput => DeleteBucketOutput if DeleteBucket,
+    buckets::get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput if GetBucketLocation,
+    buckets::get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput if GetBucketVersioning,
+    buckets::head_bucket: HeadBucketInput => HeadBucketOutput if ListBucket,
     buckets::list_buckets: ListBucketsInput => ListBucketsOutput,
-    buckets::put_bucket_versioning: PutBucketVersioningInput => PutBucketVersioningOutput,
-    configuration::delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput,
-    configuration::delete_bucket_lifecycle: DeleteBucketLifecycleInput => DeleteBucketLifecycleOutput,
-    configuration::get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput,
-    configuration::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput,
-    configuration::get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput => GetBucketLifecycleConfigurationOutput,
-    configuration::get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput,
-    configuration::get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput,
-    configuration::get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput,
-    configuration::get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput,
-    configuration::get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput,
-    configuration::get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput,
-    configuration::put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput,
-    configuration::put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput => PutBucketLifecycleConfigurationOutput,
+    buckets::put_bucket_versioning: PutBucketVersioningInput => PutBucketVersioningOutput if PutBucketVersioning,
+    configuration::delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput if PutBucketCORS,
+    configuration::delete_bucket_lifecycle: DeleteBucketLifecycleInput => DeleteBucketLifecycleOutput if PutLifecycleConfiguration,
+    configuration::get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput if GetBucketCORS,
+    configuration::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput if GetEncryptionConfiguration,
+    configuration::get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput => GetBucketLifecycleConfigurationOutput if GetLifecycleConfiguration,
+    configuration::get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput if GetReplicationConfiguration,
+    configuration::get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput if GetBucketWebsite,
+    configuration::put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput if PutBucketCORS,
+    configuration::put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput => PutBucketLifecycleConfigurationOutput if PutLifecycleConfiguration,
     copy::copy_object: CopyObjectInput => CopyObjectOutput,
     copy::upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput,
     delete::delete_object: DeleteObjectInput => DeleteObjectOutput,
     delete::delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
-    list::list_objects: ListObjectsInput => ListObjectsOutput,
-    list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output,
-    multipart::abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput,
-    multipart::complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput,
+    list::list_objects: ListObjectsInput => ListObjectsOutput if ListBucket,
+    list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output if ListBucket,
+    lock::get_object_legal_hold: GetObjectLegalHoldInput => GetObjectLegalHoldOutput,
+    lock::get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput if GetBucketObjectLockConfiguration,
+    lock::get_object_retention: GetObjectRetentionInput => GetObjectRetentionOutput,
+    lock::put_object_legal_hold: PutObjectLegalHoldInput => PutObjectLegalHoldOutput,
+    lock::put_object_lock_configuration: PutObjectLockConfigurationInput => PutObjectLockConfigurationOutput if PutBucketObjectLockConfiguration,
+    lock::put_object_retention: PutObjectRetentionInput => PutObjectRetentionOutput,
+    multipart::abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput if AbortMultipartUpload at key,
+    multipart::complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput if PutObject at key,
     multipart::create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput,
-    multipart::list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput,
-    multipart::list_parts: ListPartsInput => ListPartsOutput,
-    multipart::upload_part: UploadPartInput => UploadPartOutput,
+    multipart::list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput if ListBucketMultipartUploads,
+    multipart::list_parts: ListPartsInput => ListPartsOutput if ListMultipartUploadParts at key,
+    multipart::upload_part: UploadPartInput => UploadPartOutput if PutObject at key,
+    policy::delete_bucket_ownership_controls: DeleteBucketOwnershipControlsInput => DeleteBucketOwnershipControlsOutput if PutBucketOwnershipControls,
+    policy::delete_bucket_policy: DeleteBucketPolicyInput => DeleteBucketPolicyOutput if DeleteBucketPolicy,
+    policy::delete_public_access_block: DeletePublicAccessBlockInput => DeletePublicAccessBlockOutput if PutBucketPublicAccessBlock,
+    policy::get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput if GetBucketOwnershipControls,
+    policy::get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput if GetBucketPolicy,
+    policy::get_bucket_policy_status: GetBucketPolicyStatusInput => GetBucketPolicyStatusOutput if GetBucketPolicyStatus,
+    policy::get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput if GetBucketPublicAccessBlock,
+    policy::put_bucket_ownership_controls: PutBucketOwnershipControlsInput => PutBucketOwnershipControlsOutput if PutBucketOwnershipControls,
+    policy::put_bucket_policy: PutBucketPolicyInput => PutBucketPolicyOutput if PutBucketPolicy,
+    policy::put_public_access_block: PutPublicAccessBlockInput => PutPublicAccessBlockOutput if PutBucketPublicAccessBlock,
     read::get_object: GetObjectInput => GetObjectOutput,
     read::get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput,
     read::head_object: HeadObjectInput => HeadObjectOutput,
-    tags::delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput,
+    tags::delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput if PutBucketTagging,
     tags::delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput,
-    tags::get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput,
+    tags::get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput if GetBucketTagging,
     tags::get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput,
-    tags::put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput,
+    tags::put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput if PutBucketTagging,
     tags::put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput,
-    versions::list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput,
+    versions::list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput if ListBucketVersions,
     write::put_object: PutObjectInput => PutObjectOutput,
 }

@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use memchr::memmem::find;
+use minfs_client::proto::metadata::ANONYMOUS;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::dto::{StreamingBlob, Tagging};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -24,6 +25,7 @@ use crate::http::admission::{check_headers, check_query};
 use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
 use crate::http::gateway::{Gateway, MAX_FORM};
+use crate::http::host::bucket_of;
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
 use crate::http::xml::{make_well_formed, plain_xml};
 use crate::memory::{Budget, Reserved};
@@ -60,14 +62,15 @@ pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
             .any(is_form)
 }
 
-/// Notes that the signature and the policy allow a form, and keeps s3s from going on.
-struct AfterPolicy(Caller);
+/// Notes whose form the signature and the policy allow, and keeps s3s from going on.
+struct AfterPolicy(Caller, Arc<OnceLock<String>>);
 
 #[async_trait::async_trait]
 impl S3Access for AfterPolicy {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         if request.s3_op().name() == "PostObject" {
-            self.0.verified(request.credentials())?;
+            let user = self.0.verified(request.credentials())?;
+            self.1.get_or_init(|| user);
         }
         Err(s3_error!(
             MalformedPOSTRequest,
@@ -126,6 +129,7 @@ pub(crate) async fn answer(
     request: Request<Body>,
     caller: &Caller,
 ) -> S3Result<HttpResponse> {
+    let bucket = bucket_of(&request, &gateway.settings);
     let (mut parts, body) = request.into_parts();
     let mut rest = StreamingBlob::from(body);
     let fields = Form::read(&parts.headers, &mut rest, &gateway.memory.unsigned);
@@ -142,23 +146,45 @@ pub(crate) async fn answer(
     };
     let file = Arc::new(OnceLock::new());
     let (arrived, sender) = (file.clone(), caller.clone());
+    let has = |name: &str| form.fields.iter().any(|(found, _)| found == name);
+    let signature = match (has("x-amz-signature"), has("signature")) {
+        (true, _) => Some(("POST", "AWS4-HMAC-SHA256")),
+        (false, true) => Some(("POST", "AWS")),
+        (false, false)
+            if ["policy", "awsaccesskeyid", "x-amz-credential"]
+                .into_iter()
+                .any(has) =>
+        {
+            return Err(s3_error!(
+                InvalidArgument,
+                "the form has a policy or a key, and no signature"
+            ));
+        }
+        (false, false) => {
+            gateway.admit_stranger(&parts.method, bucket).await?;
+            None
+        }
+    };
     // s3s asks for the file only behind a valid signature, or if the form names no key.
     let stand_in = stream::once(async move {
-        let read = async { awaited.read(sender.claimed()?).await }.await;
+        let read = awaited.read(sender.claimed().unwrap_or(ANONYMOUS)).await;
         let read = read.map_err(|failure| sender.refuse_body(failure))?;
         std::io::Result::Ok(zeros(arrived.get_or_init(|| read).0.len()))
     });
     // Only its policy says how long a form is valid.
     let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
     policies.set_auth(caller.clone());
-    policies.set_access(AfterPolicy(caller.clone()));
+    let user = Arc::new(OnceLock::new());
+    policies.set_access(AfterPolicy(caller.clone(), user.clone()));
     let first = Request::from_parts(parts.clone(), form.body(|_| true, stand_in.try_flatten()));
     let refusal = answer_of(&policies.build(), first).await?;
-    let Some((file, memory)) = file.get().filter(|_| caller.is_proven()).cloned() else {
+    let (Some((file, memory)), Some(user)) = (file.get().cloned(), user.get().cloned()) else {
         return Ok(refusal);
     };
     let admitted = Admitted {
-        user: caller.claimed()?.to_owned(),
+        user,
+        peer: caller.peer(),
+        signature,
         operation: &FORM,
         uri: parts.uri.clone(),
         headers: form.admitted_headers(&parts)?,
@@ -344,7 +370,7 @@ impl Form {
                 name if name.starts_with("x-amz-meta-") => (name, String::new()),
                 name if name.starts_with("x-amz-")
                     || name.starts_with("if-")
-                    || name == "content-md5"
+                    || name == "content-md5" && !value.is_empty()
                     || STORED_HEADERS.contains(&name) =>
                 {
                     (name, value.clone())

@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
+use http::Method;
+use minfs_client::proto::object_keys::is_bucket_name;
 use minfs_security::Tls;
+use s3s::S3Result;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
+use crate::handlers::asker::{not_public, settings_of};
 use crate::http::guard::Guard;
 use crate::http::host::{BucketNames, Domains};
 use crate::memory::Memory;
@@ -25,9 +29,26 @@ pub(crate) struct Gateway {
     pub(crate) store: Arc<Store>,
     /// How connections are secured.
     pub(crate) tls: Tls,
+    pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
 }
 
 impl Gateway {
+    /// Refuses a request without a signature that no bucket can allow, before its body takes memory.
+    pub(crate) async fn admit_stranger(&self, method: &Method, bucket: Option<String>) -> S3Result<()> {
+        let bucket = bucket
+            .filter(|name| is_bucket_name(name))
+            .ok_or_else(not_public)?;
+        match method.is_safe()
+            || settings_of(&self.store, &bucket)
+                .await?
+                .access
+                .lets_strangers_write()
+        {
+            true => Ok(()),
+            false => Err(not_public()),
+        }
+    }
+
     /// Gives s3s the hosts and the limits. `max_age`: how old a signature may be in seconds, if not 15 minutes.
     pub(crate) fn set_up(&self, mut service: S3ServiceBuilder, max_age: Option<u32>) -> S3ServiceBuilder {
         let mut config = S3Config::default();

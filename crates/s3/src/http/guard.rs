@@ -55,7 +55,7 @@ impl Guard {
     ) -> bool {
         let author = Author {
             proven: caller.is_proven(),
-            ..Author::of(caller.claimed().ok(), Some(address))
+            ..Author::of(caller.claimed(), Some(address))
         };
         self.record.turned_away(&author, method, path, code);
         let is_guess = ["SignatureDoesNotMatch", "InvalidAccessKeyId"].contains(&code);

@@ -3,25 +3,28 @@
 //! A module imports only modules before it in this list.
 //!
 //! 1. `caller`: who sends a request
-//! 2. `signature`: what a signature covers, and how long it is valid
-//! 3. `chunks`: content in chunks
-//! 4. `guard`: slows down those who guess secrets
-//! 5. `operations`: the operations, and what each understands
-//! 6. `admission`: refuses a query or a header that is not understood
-//! 7. `xml`: refuses a body that is not understood, and keeps answers well-formed
-//! 8. `host`: the bucket in the name of a host
-//! 9. `gateway`: what all connections share
-//! 10. `cors`: cross-origin requests
-//! 11. `dispatch`: which handler gets which request
-//! 12. `form`: forms of browsers
-//! 13. `service`: the way from the signature to the handler
-//! 14. `answers`: completes errors
-//! 15. `unread`: content that is refused
-//! 16. `monitoring`: metrics, and whether the gateway can serve
-//! 17. `server`: the ports, and the limits of their connections
+//! 2. `peer`: where a request comes from
+//! 3. `signature`: what a signature covers, and how long it is valid
+//! 4. `chunks`: content in chunks
+//! 5. `aside`: content that s3s cannot verify or decode
+//! 6. `guard`: slows down those who guess secrets
+//! 7. `operations`: the operations, and what each understands
+//! 8. `admission`: refuses a query or a header that is not understood
+//! 9. `xml`: refuses a body that is not understood, and keeps answers well-formed
+//! 10. `host`: the bucket in the name of a host
+//! 11. `gateway`: what all connections share
+//! 12. `cors`: cross-origin requests
+//! 13. `dispatch`: which handler gets which request
+//! 14. `form`: forms of browsers
+//! 15. `service`: the way from the signature to the handler
+//! 16. `answers`: completes errors
+//! 17. `unread`: content that is refused
+//! 18. `monitoring`: metrics, and whether the gateway can serve
+//! 19. `server`: the ports, and the limits of their connections
 
 mod admission;
 mod answers;
+mod aside;
 mod caller;
 mod chunks;
 mod cors;
@@ -32,6 +35,7 @@ pub(crate) mod guard;
 mod host;
 mod monitoring;
 pub(crate) mod operations;
+mod peer;
 pub(crate) mod server;
 mod service;
 mod signature;

@@ -32,6 +32,13 @@ pub(crate) struct Operation {
     pub(crate) elements: &'static [&'static str],
 }
 
+impl Operation {
+    /// Whether its body is a bucket policy.
+    pub(crate) fn is_policy(&self) -> bool {
+        self.name == "PutBucketPolicy"
+    }
+}
+
 /// What every operation takes.
 pub(crate) const HARMLESS_HEADERS: &[&str] = &[
     // Of signatures, and of content in chunks.
@@ -52,14 +59,14 @@ pub(crate) const HARMLESS_HEADERS: &[&str] = &[
     "x-amz-acl=private",
     "x-amz-acl=bucket-owner-full-control",
     "x-amz-acl=bucket-owner-read",
-    "x-amz-expected-bucket-owner=minfs",
     "x-amz-request-payer",
     "x-amz-server-side-encryption-bucket-key-enabled=false",
-    "x-amz-source-expected-bucket-owner=minfs",
     "x-amz-storage-class=STANDARD",
     // They have a meaning only where they are carried out.
     "x-amz-checksum-mode",
+    "x-amz-expected-bucket-owner",
     "x-amz-meta-*",
+    "x-amz-source-expected-bucket-owner",
 ];
 
 /// What every read takes. Caches add them, and the whole answer is always a right one.
@@ -95,8 +102,31 @@ const CHECKSUMS: &[&str] = &[
     "x-amz-trailer",
 ];
 
-/// `handlers::acl` refuses those that give access, with the error that AWS has for it.
-const ACL: &[&str] = &["x-amz-acl", "x-amz-grant-*"];
+const ACL: &[&str] = &[
+    "x-amz-acl",
+    "x-amz-grant-full-control",
+    "x-amz-grant-read",
+    "x-amz-grant-read-acp",
+    "x-amz-grant-write",
+    "x-amz-grant-write-acp",
+];
+
+const LOCK: &[&str] = &[
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-lock-mode",
+    "x-amz-object-lock-retain-until-date",
+];
+
+const OF_RENAMES: &[&str] = &[
+    "if-modified-since",
+    "if-unmodified-since",
+    "x-amz-client-token",
+    "x-amz-rename-source",
+    "x-amz-rename-source-if-match",
+    "x-amz-rename-source-if-modified-since",
+    "x-amz-rename-source-if-none-match",
+    "x-amz-rename-source-if-unmodified-since",
+];
 
 /// Of a new object. Programs repeat them with each request of a multipart upload, where only those of the first one count.
 const PROPERTIES: &[&str] = &[
@@ -113,7 +143,6 @@ const ANNOTATIONS: &[&str] = &[
     "x-amz-object-annotation-directive=EXCLUDE",
 ];
 
-/// No object has a retention.
 const BYPASS: &[&str] = &["x-amz-bypass-governance-retention"];
 
 /// No object is being restored.
@@ -121,8 +150,8 @@ const RESTORE_STATUS: &[&str] = &["x-amz-optional-object-attributes=RestoreStatu
 
 const NEW_BUCKET: &[&str] = &[
     "x-amz-bucket-namespace=global",
-    "x-amz-bucket-object-lock-enabled=false",
-    "x-amz-object-ownership=BucketOwnerEnforced",
+    "x-amz-bucket-object-lock-enabled",
+    "x-amz-object-ownership",
 ];
 
 const OF_READS: &[&str] = &[
@@ -214,31 +243,39 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     GetObjectAcl: GET Object ["acl"] .parameters(VERSION);
     GetObjectAttributes: GET Object ["attributes"] .parameters(VERSION)
         .headers(&[READ_CONDITIONS, &["x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"]]);
+    GetObjectLegalHold: GET Object ["legal-hold"] .parameters(VERSION);
+    GetObjectRetention: GET Object ["retention"] .parameters(VERSION);
     GetObjectTagging: GET Object ["tagging"] .parameters(VERSION);
     ListParts: GET Object ["uploadId"] .parameters(&["max-parts", "part-number-marker"]);
     GetObject: GET Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
     HeadObject: HEAD Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
 
     PutObjectAcl: PUT Object ["acl"] .parameters(VERSION) .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
+    PutObjectLegalHold: PUT Object ["legal-hold"] .parameters(VERSION) .headers(&[CHECKSUMS]) .elements(&["Status"]);
+    PutObjectRetention: PUT Object ["retention"] .parameters(VERSION) .headers(&[BYPASS, CHECKSUMS])
+        .elements(&["Mode", "RetainUntilDate"]);
+    RenameObject: PUT Object ["renameObject"] .headers(&[OF_RENAMES, WRITE_CONDITIONS]);
     PutObjectTagging: PUT Object ["tagging"] .parameters(VERSION) .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
     UploadPartCopy: PUT Object ["partNumber", "uploadId", "x-amz-copy-source"]
         .headers(&[PROPERTIES, SOURCE_CONDITIONS, &["x-amz-copy-source-range"]]);
-    UploadPart: PUT Object ["partNumber", "uploadId"] .headers(&[CHECKSUMS, PROPERTIES]);
+    UploadPart: PUT Object ["partNumber", "uploadId"] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES]);
     CopyObject: PUT Object ["x-amz-copy-source"]
-        .headers(&[ACL, ANNOTATIONS, PROPERTIES, SOURCE_CONDITIONS, WRITE_CONDITIONS, &["x-amz-checksum-algorithm"]]);
-    PutObject: PUT Object [] .headers(&[ACL, CHECKSUMS, PROPERTIES, WRITE_CONDITIONS]);
+        .headers(&[ACL, ANNOTATIONS, LOCK, PROPERTIES, SOURCE_CONDITIONS, WRITE_CONDITIONS, &["x-amz-checksum-algorithm"]]);
+    PutObject: PUT Object [] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS, &["x-amz-write-offset-bytes"]]);
 
-    CreateMultipartUpload: POST Object ["uploads"] .headers(&[ACL, PROPERTIES, &[
+    CreateMultipartUpload: POST Object ["uploads"] .headers(&[ACL, LOCK, PROPERTIES, &[
         "x-amz-checksum-algorithm", "x-amz-checksum-type=COMPOSITE", "x-amz-checksum-type=FULL_OBJECT",
     ]]);
     CompleteMultipartUpload: POST Object ["uploadId"]
-        .headers(&[CHECKSUMS, PROPERTIES, WRITE_CONDITIONS, &["x-amz-mp-object-size"]]) .elements(PART_ELEMENTS);
+        .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS, &["x-amz-mp-object-size"]])
+        .elements(PART_ELEMENTS);
 
     DeleteObjectTagging: DELETE Object ["tagging"] .parameters(VERSION);
     AbortMultipartUpload: DELETE Object ["uploadId"];
-    DeleteObject: DELETE Object [] .parameters(VERSION) .headers(&[BYPASS, &["if-match"]]);
+    DeleteObject: DELETE Object [] .parameters(VERSION)
+        .headers(&[BYPASS, &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"]]);
     DeleteObjects: POST Bucket ["delete"] .headers(&[BYPASS, CHECKSUMS])
-        .elements(&["Object/ETag", "Object/Key", "Object/VersionId", "Quiet"]);
+        .elements(&["Object/ETag", "Object/Key", "Object/LastModifiedTime", "Object/Size#", "Object/VersionId", "Quiet"]);
 
     GetBucketAcl: GET Bucket ["acl"];
     GetBucketCors: GET Bucket ["cors"];
@@ -247,6 +284,7 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     GetBucketLocation: GET Bucket ["location"];
     GetBucketOwnershipControls: GET Bucket ["ownershipControls"];
     GetBucketPolicy: GET Bucket ["policy"];
+    GetBucketPolicyStatus: GET Bucket ["policyStatus"];
     GetBucketReplication: GET Bucket ["replication"];
     GetBucketTagging: GET Bucket ["tagging"];
     GetBucketVersioning: GET Bucket ["versioning"];
@@ -269,13 +307,24 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     // No rule has a transition, so the least size for one says nothing.
     PutBucketLifecycleConfiguration: PUT Bucket ["lifecycle"] .elements(LIFECYCLE_ELEMENTS)
         .headers(&[CHECKSUMS, &["x-amz-transition-default-minimum-object-size"]]);
+    PutBucketOwnershipControls: PUT Bucket ["ownershipControls"] .headers(&[CHECKSUMS]) .elements(&["Rule/ObjectOwnership"]);
+    // An administrator can always change the policy.
+    PutBucketPolicy: PUT Bucket ["policy"] .headers(&[CHECKSUMS, &["x-amz-confirm-remove-self-bucket-access"]]);
+    PutObjectLockConfiguration: PUT Bucket ["object-lock"] .headers(&[CHECKSUMS, &["x-amz-bucket-object-lock-token"]]) .elements(&[
+        "ObjectLockEnabled", "Rule/DefaultRetention/Days#", "Rule/DefaultRetention/Mode", "Rule/DefaultRetention/Years#",
+    ]);
+    PutPublicAccessBlock: PUT Bucket ["publicAccessBlock"] .headers(&[CHECKSUMS])
+        .elements(&["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"]);
     PutBucketTagging: PUT Bucket ["tagging"] .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
     PutBucketVersioning: PUT Bucket ["versioning"] .headers(&[CHECKSUMS]) .elements(&["MfaDelete=Disabled", "Status"]);
     // The gateway answers for every region.
-    CreateBucket: PUT Bucket [] .headers(&[CHECKSUMS, NEW_BUCKET]) .elements(&["LocationConstraint"]);
+    CreateBucket: PUT Bucket [] .headers(&[ACL, CHECKSUMS, NEW_BUCKET]) .elements(&["LocationConstraint"]);
 
     DeleteBucketCors: DELETE Bucket ["cors"];
     DeleteBucketLifecycle: DELETE Bucket ["lifecycle"];
+    DeleteBucketOwnershipControls: DELETE Bucket ["ownershipControls"];
+    DeleteBucketPolicy: DELETE Bucket ["policy"];
+    DeletePublicAccessBlock: DELETE Bucket ["publicAccessBlock"];
     DeleteBucketTagging: DELETE Bucket ["tagging"];
     DeleteBucket: DELETE Bucket [];
 
@@ -289,7 +338,7 @@ pub(crate) static FORM: Operation = Operation {
     level: Bucket,
     selectors: &[],
     parameters: &[],
-    headers: &[ACL, CHECKSUMS, PROPERTIES, WRITE_CONDITIONS],
+    headers: &[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS],
     elements: &[],
 };
 

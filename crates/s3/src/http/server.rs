@@ -1,6 +1,6 @@
 //! The ports of a gateway, and what happens to each request before and after its service.
 //!
-//! A connection counts as verified from its first successful request on, unless it has ever sent a wrong key or signature.
+//! A connection counts as verified from its first successful signed request on, unless it has ever sent a wrong key or signature.
 //! Unverified connections give way first when there are too many, and their requests wait while their address guesses secrets.
 
 use std::sync::Arc;
@@ -11,11 +11,12 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use http::{HeaderValue, Method, Request};
 use minfs_daemon::connections::{Connection, ConnectionMetrics, Port, Protocol, Stop, WhenFull, http1};
-use minfs_security::Tls;
+use minfs_security::{Stream, Tls};
 use s3s::{Body, HttpResponse};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
+use crate::handlers::facts::Peer;
 use crate::http::admission::operation_of;
 use crate::http::answers;
 use crate::http::caller::Caller;
@@ -24,6 +25,7 @@ use crate::http::form::is_form;
 use crate::http::gateway::Gateway;
 use crate::http::host::{level_of, other_region};
 use crate::http::monitoring::{Monitor, PORT, Requests};
+use crate::http::peer::peer_of;
 use crate::http::service::Service;
 use crate::http::unread::close_if_unread;
 
@@ -100,6 +102,10 @@ impl Protocol for Server {
                 return;
             };
             let handler = Arc::new(Handler {
+                peer: Peer {
+                    address: Some(connection.address().to_canonical()),
+                    is_encrypted: matches!(stream, Stream::Tls(_)),
+                },
                 server: self,
                 connection: connection.clone(),
                 has_guessed: AtomicBool::new(false),
@@ -120,6 +126,7 @@ impl Protocol for Server {
 struct Handler {
     server: Arc<Server>,
     connection: Arc<Connection>,
+    peer: Peer,
     has_guessed: AtomicBool,
 }
 
@@ -150,7 +157,10 @@ impl Handler {
         let began = Instant::now();
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let host = request.headers().get(http::header::HOST).cloned();
-        let caller = Caller::new(gateway.keys.clone());
+        let caller = Caller::new(
+            gateway.keys.clone(),
+            peer_of(self.peer, request.headers(), &gateway.trusted_proxies),
+        );
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, gateway).await.unwrap_or_else(refused)
         } else if let Some(corrected) = other_region(&request, &gateway.settings) {
@@ -176,7 +186,7 @@ impl Handler {
                 connection.mark_unverified();
             }
         } else if answer.status().is_success()
-            && method != Method::OPTIONS
+            && caller.is_proven()
             && !self.has_guessed.load(Ordering::Relaxed)
         {
             connection.mark_verified();

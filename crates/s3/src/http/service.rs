@@ -4,15 +4,16 @@
 //! `admission` and `xml` check that all of the request is understood, and the headers that s3s reads wrongly are taken aside.
 //! Then s3s parses the rest for the handler.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, header};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
 use s3s::route::S3Route;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::stream::ByteStream;
 use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::call::Trailers;
 use crate::handlers::content::{Announced, whole_body};
 use crate::handlers::fields::text_of;
 use crate::handlers::properties::STORED_HEADERS;
@@ -21,10 +22,10 @@ use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
 use crate::http::form::{self, is_form};
 use crate::http::gateway::Gateway;
-use crate::http::host::level_of;
-use crate::http::operations::Operation;
-use crate::http::signature::Signature;
-use crate::http::{chunks, xml};
+use crate::http::host::{bucket_of, level_of};
+use crate::http::operations::{Level, Operation};
+use crate::http::signature::{Signature, check_date};
+use crate::http::{aside, chunks, xml};
 use crate::memory::Reserved;
 use crate::store::clock::now_ms;
 use crate::store::write::MAX_PUT;
@@ -62,23 +63,54 @@ impl Service {
 
     /// Gives the request to an s3s of its own, which looks up the key through `caller`.
     async fn verify(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
-        let signature = Signature::of(request.uri(), request.headers())?;
-        let mut hashes = request.headers().get_all("x-amz-content-sha256").iter();
-        let has_chunks = hashes.any(|hash| hash.as_bytes().starts_with(b"STREAMING-"));
-        if has_chunks && matches!(signature, Signature::V4Header(_)) {
-            request = request.map(|body| chunks::bounded(body, caller, &self.gateway.memory));
+        let authorization = request.headers().get(header::AUTHORIZATION);
+        if authorization.is_some_and(|value| value.is_empty()) {
+            request.headers_mut().remove(header::AUTHORIZATION);
         }
+        let (signature, settings) = (
+            Signature::of(request.uri(), request.headers())?,
+            &self.gateway.settings,
+        );
+        let mut is_aside = true;
+        match signature {
+            Signature::Missing if !request.headers().contains_key(header::AUTHORIZATION) => {
+                self.gateway
+                    .admit_stranger(request.method(), bucket_of(&request, settings))
+                    .await?;
+            }
+            Signature::V2Header => check_date(request.headers(), now_ms() / 1000)?,
+            Signature::V4Header(_) if aside::is_streaming(request.headers()) => {
+                request = request.map(|body| chunks::bounded(body, caller, &self.gateway.memory));
+                is_aside = false;
+            }
+            Signature::V4Header(_) => is_aside = aside::has_unknown_length(request.body()),
+            Signature::Missing | Signature::V2Url | Signature::V4Url(_) => (),
+        }
+        // With version 2, some clients sign a slash behind the bucket that they do not send.
+        let may_lack_slash = matches!(signature, Signature::V2Header | Signature::V2Url)
+            && !request.uri().path().ends_with('/')
+            && level_of(request.uri(), request.headers(), settings) == Level::Bucket;
         let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
         s3s.set_auth(caller.clone());
         s3s.set_route(Verified {
             service: self.clone(),
             caller: caller.clone(),
             signature,
+            aside: Mutex::new(is_aside.then(|| std::mem::take(request.body_mut()))),
         });
-        answer_of(&s3s.build(), request).await
+        let (s3s, (mut parts, body)) = (s3s.build(), request.into_parts());
+        if !may_lack_slash {
+            return answer_of(&s3s, Request::from_parts(parts, body)).await;
+        }
+        let answer = answer_of(&s3s, Request::from_parts(parts.clone(), body)).await?;
+        match format!("{}/?{}", parts.uri.path(), parts.uri.query().unwrap_or_default()).parse() {
+            Ok(uri) if !caller.is_proven() && caller.claimed().is_some() => parts.uri = uri,
+            _ => return Ok(answer),
+        }
+        answer_of(&s3s, Request::from_parts(parts, Body::empty())).await
     }
 
-    /// Reads and checks the XML body of a request. The memory for it and for its structs stays reserved.
+    /// Reads and checks a body that is XML, or a policy. The memory for it and for its structs stays reserved.
     async fn xml_body(
         &self,
         (user, operation): (&str, &'static Operation),
@@ -101,6 +133,11 @@ impl Service {
         let sent = sent.ok_or_else(too_long)?;
         let check = move || {
             announced.verify_whole(&sent)?;
+            if operation.is_policy() {
+                let text = String::from_utf8(sent)
+                    .map_err(|_| s3_error!(MalformedPolicy, "a policy is JSON in UTF-8"))?;
+                return Ok((text.into(), reserved));
+            }
             S3Result::Ok((xml::plain_xml(&sent, operation.elements)?.into(), reserved))
         };
         match length > CHECKED_HERE {
@@ -130,11 +167,13 @@ fn memory_for(operation: &Operation, uri: &Uri, headers: &HeaderMap) -> usize {
     of_operation + of_directories + usize::try_from(of_blocks).unwrap_or(0)
 }
 
-/// Gets a request whose signature s3s has verified.
+/// Gets a request whose signature s3s has verified, or that has none.
 struct Verified {
     service: Service,
     caller: Caller,
     signature: Signature,
+    /// The body, if s3s has not got it.
+    aside: Mutex<Option<Body>>,
 }
 
 #[async_trait::async_trait]
@@ -143,16 +182,24 @@ impl S3Route for Verified {
         true
     }
 
+    async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
+        Ok(())
+    }
+
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let user = self.caller.verified(request.credentials.as_ref())?;
-        self.signature
-            .check(&request.uri, &request.headers, now_ms() / 1000)?;
+        if self.caller.is_proven() {
+            self.signature
+                .check(&request.uri, &request.headers, now_ms() / 1000)?;
+        } else if self.signature.facts().is_some() {
+            return Err(s3_error!(AccessDenied, "the signature is not verified"));
+        }
         let S3Request {
             input: mut body,
             method,
             uri,
             mut headers,
-            trailing_headers: trailers,
+            trailing_headers,
             ..
         } = request;
         let Service { gateway, dispatcher } = &self.service;
@@ -162,8 +209,15 @@ impl S3Route for Verified {
             &uri,
             &headers,
         )?;
+        let mut trailers = trailing_headers.map(|headers| -> Trailers {
+            Arc::new(move |name| headers.read(|headers| text_of(headers, name))?)
+        });
+        let taken = self.aside.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(taken) = taken {
+            (body, trailers) = aside::content_of(taken, &mut headers, &self.caller, &gateway.memory)?;
+        }
         let _of_body;
-        if !operation.elements.is_empty() {
+        if !operation.elements.is_empty() || operation.is_policy() {
             let mut announced = Announced::new(&headers, trailers.clone());
             if operation.name == "CompleteMultipartUpload" {
                 announced = announced.only_md5();
@@ -186,11 +240,24 @@ impl S3Route for Verified {
             uri,
             headers: own,
             trailers,
+            peer: self.caller.peer(),
+            signature: self.signature.facts(),
             memory: memory.clone(),
         });
         let (answer, mut body) = answer_of(dispatcher, request).await?.into_parts();
-        if operation.name != "GetObject" && answer.status.is_success() {
-            xml::make_well_formed(&mut body);
+        let mut headers = answer.headers;
+        match operation.name {
+            _ if answer.status == StatusCode::NOT_MODIFIED => {
+                headers.remove(header::CONTENT_TYPE);
+                body = Body::empty();
+            }
+            _ if !answer.status.is_success() => (),
+            "GetObject" => (),
+            "GetBucketPolicy" => {
+                drop(headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json")))
+            }
+            "GetObjectAttributes" => xml::unquote_etag(&mut body),
+            _ => xml::make_well_formed(&mut body),
         }
         if let Some(bytes) = body.bytes().filter(|bytes| bytes.len() > SMALL_ANSWER) {
             // Its buffer may have grown to twice its length.
@@ -198,14 +265,14 @@ impl S3Route for Verified {
             body = memory.held_by(bytes).into();
         }
         // s3s answers a HEAD of a range with 200.
-        let is_partial = answer.status.is_success() && answer.headers.contains_key(header::CONTENT_RANGE);
+        let is_partial = answer.status.is_success() && headers.contains_key(header::CONTENT_RANGE);
         Ok(S3Response {
             status: Some(if is_partial {
                 StatusCode::PARTIAL_CONTENT
             } else {
                 answer.status
             }),
-            ..S3Response::with_headers(body, answer.headers)
+            ..S3Response::with_headers(body, headers)
         })
     }
 }
@@ -214,7 +281,8 @@ impl S3Route for Verified {
 fn take_own_headers(headers: &mut HeaderMap) -> HeaderMap {
     headers.remove(header::AUTHORIZATION);
     let is_own = |name: &str| {
-        name == "range"
+        ["content-md5", "range"].contains(&name)
+            || name.starts_with("x-amz-object-lock-")
             || name.starts_with("if-")
             || name.starts_with("x-amz-copy-source-if-")
             || STORED_HEADERS.contains(&name)

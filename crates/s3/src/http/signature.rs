@@ -21,8 +21,17 @@ const MAX_LIFE: i64 = 7 * 24 * 3600;
 /// Version 4 has the first one in its signature anyway. CloudFront adds the second one, and it has no meaning.
 const NEED_NO_SIGNATURE: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
 
+/// The subresources that version 2 does not sign, and that can change something.
+const UNKNOWN_TO_V2: [&str; 5] = [
+    "legal-hold",
+    "ownershipControls",
+    "publicAccessBlock",
+    "renameObject",
+    "retention",
+];
+
 /// How a request is signed. Version 4 names the headers that it covers. Version 2 covers all `x-amz-*` headers.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Signature {
     Missing,
     V2Header,
@@ -84,9 +93,26 @@ impl Signature {
                 &parameter(uri, "X-Amz-SignedHeaders").unwrap_or_default(),
             )?),
             Some(list) => Self::V4Header(names_in(list)?),
+            None if authorization.starts_with("AWS ") && !authorization.contains(':') => {
+                return Err(s3_error!(
+                    InvalidArgument,
+                    "Authorization must be `AWS ACCESS-KEY:SIGNATURE`"
+                ));
+            }
             None if authorization.starts_with("AWS ") => Self::V2Header,
             None => Self::Missing,
         })
+    }
+
+    /// The values of the condition keys `s3:authType` and `s3:signatureversion`.
+    pub(crate) fn facts(&self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Missing => None,
+            Self::V2Header => Some(("REST-HEADER", "AWS")),
+            Self::V2Url => Some(("REST-QUERY-STRING", "AWS")),
+            Self::V4Header(_) => Some(("REST-HEADER", "AWS4-HMAC-SHA256")),
+            Self::V4Url(_) => Some(("REST-QUERY-STRING", "AWS4-HMAC-SHA256")),
+        }
     }
 
     /// Checks a request whose signature is verified. `now`: Unix seconds.
@@ -147,6 +173,13 @@ fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     {
         return Err(not_signed(name));
     }
+    // A put or a delete could be turned into one of these.
+    if let Some((name, _)) = parameters_of(uri).find(|(name, _)| UNKNOWN_TO_V2.contains(&name.as_ref())) {
+        return Err(s3_error!(
+            AccessDenied,
+            "a signature of version 2 does not cover ?{name}: use version 4"
+        ));
+    }
     let mut seen = HashSet::new();
     match parameters_of(uri).find(|(name, _)| !seen.insert(name.clone())) {
         Some((name, _)) => Err(s3_error!(
@@ -158,14 +191,16 @@ fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
 }
 
 /// Refuses a request of version 2 that is not of this time.
-fn check_date(headers: &HeaderMap, now: i64) -> S3Result<()> {
+pub(crate) fn check_date(headers: &HeaderMap, now: i64) -> S3Result<()> {
     // Beside `x-amz-date`, `Date` is not signed.
     let date = headers.get("x-amz-date").or(headers.get(header::DATE));
     let date = date.and_then(|date| date.to_str().ok()).unwrap_or_default();
     let time = OffsetDateTime::parse(&date.replace("UTC", "GMT"), &Rfc2822)
         .or_else(|_| OffsetDateTime::parse(date, &Iso8601::DEFAULT))
         .or_else(|_| httpdate::parse_http_date(date).map(OffsetDateTime::from))
-        .map_err(|_| s3_error!(AccessDenied, "the request has no valid Date or x-amz-date"))?;
+        .ok()
+        .filter(|time| time.unix_timestamp() >= 0)
+        .ok_or_else(|| s3_error!(AccessDenied, "the request has no valid Date or x-amz-date"))?;
     match (time.unix_timestamp() - now).abs() <= MAX_SKEW {
         true => Ok(()),
         false => Err(s3_error!(

@@ -50,6 +50,15 @@ pub(crate) fn make_well_formed(answer: &mut Body) {
     }
 }
 
+/// `GetObjectAttributes` has the ETag without quotes, and s3s writes them.
+pub(crate) fn unquote_etag(answer: &mut Body) {
+    let bytes = answer.bytes().unwrap_or_default();
+    *answer = String::from_utf8_lossy(&bytes)
+        .replace("<ETag>\"", "<ETag>")
+        .replace("\"</ETag>", "</ETag>")
+        .into();
+}
+
 /// The same document with only elements and plain text, if it has only these `elements` (see `Operation::elements`).
 ///
 /// # Errors

@@ -13,6 +13,7 @@ use minfs_client::proto::object_keys::ATTRIBUTES;
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
+use crate::policy::acl::ObjectAcl;
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
 
 /// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
@@ -24,6 +25,9 @@ const MAX_LISTED_SIZES: usize = 500;
 
 /// The most parts of an upload, as in AWS.
 pub(crate) const MAX_PARTS: i32 = 10_000;
+
+/// No user has a longer name, in bytes.
+const MAX_OWNER: usize = 256;
 
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 
@@ -50,6 +54,14 @@ pub(crate) struct Attributes {
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tags: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) acl: Option<ObjectAcl>,
+    /// The user who is shown as its owner, if the file's uid may be that of another one. It gives no right.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+    /// A hash of the token and the source of the rename that brought it here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) renamed: Option<String>,
     /// The id that a gateway of the release 0.3.0 gave this version. Other versions have theirs from the MetaServers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
@@ -178,6 +190,9 @@ impl Attributes {
         attributes.content.iter_mut().for_each(OfContent::remove_invalid);
         attributes.version.take_if(|id| !is_token(id));
         attributes
+            .owner
+            .take_if(|name| name.len() > MAX_OWNER || name.contains(char::is_control));
+        attributes
             .headers
             .retain(|name, value| name != STORAGE_CLASS || is_token(value));
         attributes
@@ -197,6 +212,7 @@ impl Attributes {
         let mut all = Self::of(node);
         let shown = Self {
             headers: all.headers.remove_entry(STORAGE_CLASS).into_iter().collect(),
+            owner: all.owner,
             content: all.content.map(|content| OfContent {
                 size: content.size,
                 crc32c: content.crc32c,

@@ -1,10 +1,13 @@
 //! Buckets are the directories directly below the root of the gateway.
 
+use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
-use minfs_client::proto::v1::SetRules;
+use minfs_client::proto::v1::{BucketLock, ConfigureBucket, SetRules};
 use minfs_client::{AttributeChange, Error, Kind, Operation, Reason};
 use serde::Serialize;
 
+use crate::policy::access::Stored;
+use crate::store::access;
 use crate::store::directories::{create_directory, delete, set_attributes};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
@@ -78,24 +81,40 @@ pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option
         .chain(serde_json::to_vec(&rules).ok())
         .any(|value| expires_versions(&value))
     {
-        // It changes nothing, and needs that right.
-        let check = Operation::SetRules(SetRules {
-            target: Some(session.bucket_path(bucket).as_str().into()),
-            ..SetRules::default()
-        });
-        session.client().change(check).await?;
+        session.check_administers(bucket).await?;
     }
     set_bucket(session, bucket, bucket_attributes::LIFECYCLE, rules).await
 }
 
-pub(crate) async fn create_bucket(session: &Session, bucket: &str) -> Result<()> {
+/// Creates a bucket. With an ACL or object lock, it gets them in the same step.
+pub(crate) async fn create_bucket(
+    session: &Session,
+    bucket: &str,
+    access: &Stored,
+    has_lock: bool,
+) -> Result<()> {
     let path = session.bucket_path(bucket);
-    let create = || create_directory(&path, AttributeChange::default());
-    let mut created = session.client().change(create()).await;
+    let mut steps = vec![create_directory(&path, AttributeChange::default())];
+    if has_lock {
+        steps.extend(versioning_steps(&path, true));
+        steps.push(lock_configuration(&path, BucketLock::default()));
+    }
+    // It gives nobody anything, so the right to write is enough for it.
+    let is_only_ownership = access.acl.is_private() && !has_lock;
+    let configuration = (*access != Stored::default()).then(|| access::configuration(&path, access));
+    let (at_once, then) = match is_only_ownership {
+        true => (None, configuration),
+        false => (configuration, None),
+    };
+    steps.extend(at_once);
+    let mut created = session.client().change_all(steps.clone()).await;
     if let Err(Error::NotFound(_)) = created {
-        let root = session.client().create_with_parents(&session.store.root).await;
-        root?;
-        created = session.client().change(create()).await;
+        session.client().create_with_parents(&session.store.root).await?;
+        created = session.client().change_all(steps).await;
+    }
+    if let (Ok(_), Some(then)) = (&created, then) {
+        let session = session.with(vec![(path, Right::Administer)]);
+        created = session.client().change_all(vec![then]).await;
     }
     session.store.forget_bucket(bucket);
     match created {
@@ -112,7 +131,7 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
         limit: 1,
         ..Wanted::default()
     };
-    let is_empty = match BucketSettings::of(&node).versioning {
+    let is_empty = match Versioning::of(&node) {
         Versioning::Never => list::list(session, bucket, &wanted).await?.0.is_empty(),
         Versioning::Enabled | Versioning::Suspended => {
             list::list_versions(session, bucket, &wanted).await?.0.is_empty()
@@ -172,32 +191,57 @@ async fn remove_directories_below(session: &Session, path: &str) -> Result<()> {
     Ok(())
 }
 
+fn versioning_steps(path: &str, is_enabled: bool) -> Vec<Operation> {
+    let status = if is_enabled { "Enabled" } else { "Suspended" };
+    let change = AttributeChange {
+        set_extended: [(bucket_attributes::VERSIONING.to_owned(), status.into())].into(),
+        ..AttributeChange::default()
+    };
+    let rules = Operation::SetRules(SetRules {
+        target: Some(path.into()),
+        quota: None,
+        // Also while it is suspended: the versions that exist must stay.
+        keeps_versions: Some(true),
+    });
+    vec![set_attributes(path, change), rules]
+}
+
+fn lock_configuration(path: &str, lock: BucketLock) -> Operation {
+    Operation::ConfigureBucket(ConfigureBucket {
+        bucket: Some(path.into()),
+        access: None,
+        object_lock: Some(lock),
+    })
+}
+
 /// Enables or suspends versioning.
 pub(crate) async fn set_versioning(session: &Session, bucket: &str, is_enabled: bool) -> Result<()> {
+    configure(
+        session,
+        bucket,
+        versioning_steps(&session.bucket_path(bucket), is_enabled),
+    )
+    .await
+}
+
+/// Enables object lock, and sets its default.
+pub(crate) async fn set_object_lock(session: &Session, bucket: &str, lock: BucketLock) -> Result<()> {
+    configure(
+        session,
+        bucket,
+        vec![lock_configuration(&session.bucket_path(bucket), lock)],
+    )
+    .await
+}
+
+async fn configure(session: &Session, bucket: &str, steps: Vec<Operation>) -> Result<()> {
     session.bucket_node(bucket).await?;
-    let status = if is_enabled { "Enabled" } else { "Suspended" };
-    let path = session.bucket_path(bucket);
-    let steps = vec![
-        set_attributes(
-            &path,
-            AttributeChange {
-                set_extended: [(
-                    bucket_attributes::VERSIONING.to_owned(),
-                    status.as_bytes().to_vec(),
-                )]
-                .into(),
-                ..AttributeChange::default()
-            },
-        ),
-        Operation::SetRules(SetRules {
-            target: Some(path.as_str().into()),
-            quota: None,
-            // Also while it is suspended: the versions that exist must stay.
-            keeps_versions: Some(true),
-        }),
-    ];
     let changed = session.client().change_all(steps).await;
     session.store.forget_bucket(bucket);
-    changed?;
-    Ok(())
+    changed.map(drop).map_err(|failure| match failure.reason() {
+        Some(Reason::NotSupported | Reason::ObjectLocked) => {
+            StoreError::InvalidBucketState(failure.to_string())
+        }
+        _ => failure.into(),
+    })
 }

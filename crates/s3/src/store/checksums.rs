@@ -120,6 +120,11 @@ impl Summing {
     }
 }
 
+/// A digest in hexadecimal digits.
+pub(crate) fn hex(digest: &[u8]) -> String {
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// The checksum of some bytes.
 pub(crate) fn checksum_of(algorithm: &str, bytes: &[u8]) -> Option<StoredChecksum> {
     let mut summing = Summing::new(algorithm)?;
@@ -187,8 +192,7 @@ mod tests {
         ] {
             let value = checksum_of(algorithm, b"123456789").unwrap().value;
             let bytes = BASE64_STANDARD.decode(value).unwrap();
-            let found: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            assert_eq!(found, hex, "{algorithm}");
+            assert_eq!(super::hex(&bytes), hex, "{algorithm}");
         }
         assert!(checksum_of("CRC31", b"").is_none());
         assert_eq!(algorithm_named("Sha512"), Some("SHA512"));

@@ -10,17 +10,17 @@ use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, par
 use minfs_client::{AttributeChange, Error, Operation, Reason};
 
 use crate::store::attributes::{Attributes, Copied, OfContent, stored_at};
-use crate::store::checksums::{StoredChecksum, checksum_of};
+use crate::store::checksums::{StoredChecksum, checksum_of, hex};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
-use crate::store::copy::stamp_of;
 use crate::store::directories;
 use crate::store::error::{Result, StoreError};
+use crate::store::lock::Lock;
 use crate::store::objects::{self, Find};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
-use crate::store::write::{Stored, condition_for_file};
+use crate::store::write::{Stored, compose_with, condition_for_file};
 
 /// The most parts that MetaServers of the release 0.3.0 join in one step.
 const JOINED_AT_ONCE: usize = 1000;
@@ -92,8 +92,7 @@ fn etag_of_parts(parts: &[Part]) -> String {
             None => md5.update(part.etag.as_bytes()),
         }
     }
-    let digest: String = md5.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{digest}-{}", parts.len())
+    format!("{}-{}", hex(&md5.finalize()), parts.len())
 }
 
 /// The CRC-32C of the whole object, if those of the parts tell it.
@@ -284,12 +283,15 @@ pub(crate) async fn complete(
         condition,
         ..Compose::default()
     };
-    let stored = match join(session, (bucket, key), (id, &path), &whole).await {
+    let mut lock = upload.lock;
+    // It has ended while the parts were sent.
+    lock.retention.take_if(|(_, until_ms)| *until_ms <= now_ms());
+    let stored = match join(session, (bucket, key), (id, &path), &whole, lock).await {
         Err(StoreError::Cluster(failure))
             if parts.len() > JOINED_AT_ONCE && failure.reason() == Some(Reason::InvalidArgument) =>
         {
             whole.parts = joined(session, node.inode, &parts).await?;
-            join(session, (bucket, key), (id, &path), &whole).await?
+            join(session, (bucket, key), (id, &path), &whole, lock).await?
         }
         stored => stored?,
     };
@@ -362,7 +364,7 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
 fn completed(attributes: Attributes, versioning: Versioning, stored: u64) -> Stored {
     let content = attributes.content.unwrap_or_default();
     let mut completed = Stored::new(
-        content.etag.unwrap_or_default(),
+        (content.etag.unwrap_or_default(), content.size),
         content.checksum,
         versioning,
         stored,
@@ -379,6 +381,7 @@ async fn join(
     (bucket, key): (&str, &str),
     (id, upload): (&str, &str),
     whole: &Compose,
+    lock: Lock,
 ) -> Result<u64> {
     let removal = &uploads::removal_of(session, upload).await?;
     let compose = |path: String| async move {
@@ -386,11 +389,8 @@ async fn join(
             target: Some(path.as_str().into()),
             ..whole.clone()
         });
-        let outcomes = session
-            .client()
-            .change_all(vec![compose, removal.clone()])
-            .await?;
-        stamp_of(outcomes.into_iter().next())
+        let then = lock.operation(session, (bucket, key));
+        compose_with(session, vec![compose, removal.clone()], then).await
     };
     let stored = match directories::write_at(session, bucket, session.path(bucket, key), compose).await {
         // Somebody else has ended it.

@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
-use minfs_client::{Error, Moment, Operation, Outcome, Reason};
+use minfs_client::{Error, Moment, Operation, Reason};
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, Summing};
@@ -10,9 +10,10 @@ use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
 use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
+use crate::store::lock::Lock;
 use crate::store::objects::Object;
 use crate::store::session::Session;
-use crate::store::write::{MAX_PUT, Stored, condition_for_file, put_empty_folder};
+use crate::store::write::{MAX_PUT, Stored, compose_with, condition_for_file, put_empty_folder};
 
 /// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. For
 /// that, the source must have been found with its content.
@@ -20,7 +21,7 @@ pub(crate) async fn copy(
     session: &Session,
     source: &Object,
     (bucket, key): (&str, &str),
-    attributes: Attributes,
+    (attributes, lock): (Attributes, Lock),
     expected: &Expected,
     algorithm: Option<&str>,
 ) -> Result<Stored> {
@@ -32,6 +33,7 @@ pub(crate) async fn copy(
     }
     let mut attributes = Attributes {
         version: None,
+        renamed: None,
         content: source.attributes.content.clone().map(|content| OfContent {
             upload: None,
             ..content
@@ -51,13 +53,13 @@ pub(crate) async fn copy(
         content.checksum = Some(checksum.clone());
     }
     let stored = if key.ends_with('/') && source.size() == 0 {
-        put_empty_folder(session, (bucket, key), &attributes, expected).await?
+        put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?
     } else {
         let condition = condition_for_file(session, (bucket, key), expected).await?;
-        copy_file(session, source, (bucket, key), attributes, condition).await?
+        copy_file(session, source, (bucket, key), (attributes, lock), condition).await?
     };
     Ok(Stored::new(
-        source.etag(),
+        (source.etag(), source.size()),
         checksum.or_else(|| source.checksum()),
         versioning,
         stored,
@@ -94,6 +96,7 @@ pub(crate) async fn compose_of(
     (source, blocks): (&Object, FilePart),
     path: &str,
     content: Compose,
+    then: Option<Operation>,
 ) -> minfs_client::Result<u64> {
     let compose = |at: Moment| {
         let file = FilePart {
@@ -109,11 +112,8 @@ pub(crate) async fn compose_of(
         })
     };
     let is_present = source.files.client().moment() == Moment::PRESENT;
-    let composed = match session
-        .client()
-        .change(compose(Moment::of_version(stored_at(&source.node))))
-        .await
-    {
+    let of_version = compose(Moment::of_version(stored_at(&source.node)));
+    match compose_with(session, vec![of_version], then.clone()).await {
         // What a link points to is no version of the link's key, and MetaServers in an upgrade know no versions.
         Err(failure)
             if is_present && matches!(failure.reason(), Some(Reason::NotFound | Reason::FormatNotRaised)) =>
@@ -122,30 +122,16 @@ pub(crate) async fn compose_of(
                 require(&source.path, source.node.version),
                 compose(Moment::PRESENT),
             ];
-            session
-                .client()
-                .change_all(steps)
+            compose_with(session, steps, then)
                 .await
                 .map_err(|failure| match failure.reason() {
                     Some(Reason::ConditionFailed) if content.condition.is_none() => Error::Unavailable(
                         format!("the source was changed while it was copied: {}", source.path),
                     ),
                     _ => failure,
-                })?
-                .pop()
+                })
         }
-        composed => Some(composed?),
-    };
-    stamp_of(composed)
-}
-
-/// When a file was composed.
-pub(crate) fn stamp_of(composed: Option<Outcome>) -> minfs_client::Result<u64> {
-    match composed {
-        Some(Outcome::Finalized(finalized)) => Ok(finalized.version),
-        other => Err(Error::OutcomeUnknown(format!(
-            "the answer to a compose is {other:?}"
-        ))),
+        composed => composed,
     }
 }
 
@@ -154,7 +140,7 @@ async fn copy_file(
     session: &Session,
     source: &Object,
     (bucket, key): (&str, &str),
-    mut attributes: Attributes,
+    (mut attributes, lock): (Attributes, Lock),
     condition: Option<Condition>,
 ) -> Result<u64> {
     let mtime_ms = Some(now_ms());
@@ -176,7 +162,15 @@ async fn copy_file(
         ..Compose::default()
     };
     let compose = |path: String| async move {
-        compose_of(session, (source, FilePart::default()), &path, content.clone()).await
+        let then = lock.operation(session, (bucket, key));
+        compose_of(
+            session,
+            (source, FilePart::default()),
+            &path,
+            content.clone(),
+            then,
+        )
+        .await
     };
     Ok(write_at(session, bucket, session.path(bucket, key), compose)
         .await?

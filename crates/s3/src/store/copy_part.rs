@@ -7,6 +7,7 @@ use minfs_client::AttributeChange;
 use minfs_client::proto::v1::{Compose, FilePart};
 
 use crate::store::attributes::{Attributes, Copied, OfContent};
+use crate::store::checksums::hex;
 use crate::store::clock::now_ms;
 use crate::store::copy;
 use crate::store::error::{Result, StoreError};
@@ -77,7 +78,7 @@ async fn copy_blocks(
         }),
         ..Compose::default()
     };
-    copy::compose_of(session, (source, piece), target, compose).await?;
+    copy::compose_of(session, (source, piece), target, compose, None).await?;
     Ok(Some(etag))
 }
 
@@ -87,8 +88,7 @@ fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
     if *range == (0..node.size) && !whole.contains('-') {
         return whole;
     }
-    let digest = Md5::digest(format!("{}:{}:{range:?}", node.inode, node.version));
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&Md5::digest(format!("{}:{}:{range:?}", node.inode, node.version)))
 }
 
 /// Writes a part anew.

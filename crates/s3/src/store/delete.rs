@@ -9,7 +9,7 @@ use crate::store::attributes::{Attributes, etag_of};
 use crate::store::conditions::ETags;
 use crate::store::directories::{self, delete, implicit, require, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::objects::{self, Find};
+use crate::store::objects::{self, Find, last_modified_ms, size_of_object};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 use crate::store::versions;
@@ -29,17 +29,32 @@ pub(crate) struct Deleted {
 }
 
 /// An object or a version that a client wants to delete.
+#[derive(Clone)]
 pub(crate) struct Deletion {
     pub(crate) key: String,
     pub(crate) version: Option<String>,
     /// It must have one of these.
     pub(crate) etags: Option<ETags>,
+    /// It must have so many bytes, and be last modified in this Unix second. If it is missing, there is nothing to do.
+    pub(crate) size: Option<i64>,
+    pub(crate) modified: Option<i64>,
+    pub(crate) bypass_governance: bool,
 }
 
 impl Deletion {
+    fn has_conditions(&self) -> bool {
+        self.etags.is_some() || self.size.is_some() || self.modified.is_some()
+    }
+
     fn is_meant(&self, node: &Node) -> bool {
         let etag = || etag_of(node, &Attributes::of(node));
         self.etags.as_ref().is_none_or(|wanted| wanted.includes(&etag()))
+            && self
+                .size
+                .is_none_or(|size| u64::try_from(size) == Ok(size_of_object(node)))
+            && self
+                .modified
+                .is_none_or(|second| second == last_modified_ms(node) / 1000)
     }
 }
 
@@ -60,7 +75,7 @@ pub(crate) async fn delete_each(
     let mut results = Vec::new();
     if deletions
         .iter()
-        .all(|deletion| deletion.version.is_none() && deletion.etags.is_none())
+        .all(|deletion| deletion.version.is_none() && !deletion.has_conditions())
     {
         for some in deletions.chunks(SENT_AT_ONCE) {
             let operations = some
@@ -110,8 +125,13 @@ async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Res
     }
     for _ in 0..TRIES {
         let mut version = None;
-        if deletion.etags.is_some() {
-            let object = versions::existing(session, bucket, key, None, Find::Attributes).await?;
+        if deletion.has_conditions() {
+            let object = match versions::existing(session, bucket, key, None, Find::Attributes).await {
+                Err(StoreError::NoSuchKey { .. }) if deletion.etags.is_none() => {
+                    return Ok(Deleted::default());
+                }
+                found => found?,
+            };
             if !deletion.is_meant(&object.node) {
                 return Err(StoreError::ConditionFailed);
             }
@@ -215,11 +235,11 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
         Some(_) | None => (),
     }
     if let Some(found) = &found {
-        match session
-            .client()
-            .change(version_deletion(session, bucket, (&key, found.stored), false))
-            .await
-        {
+        let operation = Operation::DeleteVersion(DeleteVersion {
+            bypass_governance: deletion.bypass_governance,
+            ..version_deletion(session, bucket, (&key, found.stored))
+        });
+        match session.client().change(operation).await {
             Ok(_) | Err(Error::NotFound(_)) => (),
             Err(failure) => return Err(failure.into()),
         }
@@ -230,17 +250,12 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
     })
 }
 
-/// Deletes the version of `key` that was stored at `stored`. `expired`: a lifecycle rule asks for it.
-pub(crate) fn version_deletion(
-    session: &Session,
-    bucket: &str,
-    (key, stored): (&str, u64),
-    expired: bool,
-) -> Operation {
-    Operation::DeleteVersion(DeleteVersion {
+/// Deletes the version of `key` that was stored at `stored`.
+pub(crate) fn version_deletion(session: &Session, bucket: &str, (key, stored): (&str, u64)) -> DeleteVersion {
+    DeleteVersion {
         bucket: Some(session.bucket_target(bucket)),
         key: key.to_owned(),
         id: version_id(stored),
-        expired,
-    })
+        ..DeleteVersion::default()
+    }
 }

@@ -1,5 +1,6 @@
 //! Why the store did not do what was asked. `handlers::errors` has the one map from these errors to those of S3.
 
+use minfs_client::Reason;
 use minfs_client::files::TransferError;
 
 /// The result of an operation of the store.
@@ -41,6 +42,11 @@ pub(crate) enum StoreError {
     /// The request as a whole cannot be carried out.
     #[error("{0}")]
     InvalidRequest(String),
+    /// The bucket's settings do not go with it.
+    #[error("{0}")]
+    InvalidBucketState(String),
+    #[error("the offset of an append must be the size of the object")]
+    InvalidWriteOffset,
     /// S3 has this, and MinFS has not.
     #[error("{0}")]
     Unsupported(&'static str),
@@ -52,4 +58,11 @@ pub(crate) enum StoreError {
     Cluster(#[from] minfs_client::Error),
     #[error(transparent)]
     Transfer(#[from] TransferError),
+}
+
+impl StoreError {
+    /// Whether the user lacks a right.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, Self::Cluster(failure) if failure.reason() == Some(Reason::PermissionDenied))
+    }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use minfs_client::proto::object_keys::{LIFECYCLE, expires_versions};
-use minfs_client::proto::v1::ObjectVersion;
-use minfs_client::{Error, Kind, Moment, Node, Reason};
+use minfs_client::proto::v1::{DeleteVersion, ObjectVersion};
+use minfs_client::{Error, Kind, Moment, Node, Operation, Reason};
 
 use crate::store::attributes::Attributes;
 use crate::store::clock::now_ms;
@@ -102,7 +102,7 @@ pub(crate) async fn apply_rules(session: &Session, now: i64) -> Result<()> {
 async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> {
     let rules = rules_of(node);
     // What a bucket without versioning shows of its past ends with `history.keep`.
-    let has_versions = BucketSettings::of(node).versioning != Versioning::Never;
+    let has_versions = Versioning::of(node) != Versioning::Never;
     for rule in &rules {
         if let Some(expiration) = rule
             .expiration
@@ -139,7 +139,7 @@ async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> 
 
 async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i64) -> Result<()> {
     let mut expired = Vec::new();
-    let note = |upload: uploads::Upload, id, began| {
+    let note = |upload: uploads::Upload, directory: Node| {
         let meant = rules
             .iter()
             .filter(|rule| upload.key.starts_with(&rule.filter.prefix));
@@ -147,9 +147,9 @@ async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i6
             .filter_map(|rule| rule.upload_days)
             .min()
             .unwrap_or(UPLOAD_DAYS);
-        let ends = Moment::of_change(began).unix_ms() + i64::from(days) * DAY_MS;
+        let ends = Moment::of_change(directory.version).unix_ms() + i64::from(days) * DAY_MS;
         if ends <= now && expired.len() < MAX_EXPIRED_UPLOADS {
-            expired.push((upload.key, id));
+            expired.push((upload.key, directory.name));
         }
     };
     uploads::for_each_upload(session, bucket, note).await?;
@@ -231,26 +231,32 @@ async fn expire_versions(
         let (mut keys, mut deletions) = (Vec::new(), Vec::new());
         for (index, version) in found.iter().enumerate() {
             if has_expired(version, found.get(index + 1)) {
-                deletions.push(delete::version_deletion(
-                    session,
-                    bucket,
-                    (&version.key, version.stored),
-                    true,
-                ));
+                deletions.push(Operation::DeleteVersion(DeleteVersion {
+                    expired: true,
+                    ..delete::version_deletion(session, bucket, (&version.key, version.stored))
+                }));
                 keys.push(version.key.clone());
             }
         }
-        for (key, result) in keys.iter().zip(session.client().change_each(deletions).await?) {
-            if let Err(failure) = result
-                && !matches!(failure.reason(), Some(Reason::NotFound | Reason::ConditionFailed))
-            {
-                log::warn!("a version of {key:?} in the bucket {bucket:?} could not be deleted: {failure}");
+        let mut gone = Vec::new();
+        for (key, result) in keys
+            .into_iter()
+            .zip(session.client().change_each(deletions).await?)
+        {
+            match result.map_err(|failure| (failure.reason(), failure)) {
+                Ok(_) => gone.push(key),
+                Err((Some(Reason::NotFound | Reason::ConditionFailed | Reason::ObjectLocked), _)) => (),
+                Err((_, failure)) => {
+                    log::warn!(
+                        "a version of {key:?} in the bucket {bucket:?} could not be deleted: {failure}"
+                    )
+                }
             }
         }
-        if !keys.is_empty() {
-            log::info!("{} versions in the bucket {bucket:?} have expired", keys.len());
+        if !gone.is_empty() {
+            log::info!("{} versions in the bucket {bucket:?} have expired", gone.len());
         }
-        delete::tidy(session, bucket, keys).await;
+        delete::tidy(session, bucket, gone).await;
         let Some(next) = next else { return Ok(()) };
         wanted.after = next;
     }

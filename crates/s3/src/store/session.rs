@@ -1,20 +1,19 @@
 //! What all requests share ([`Store`]), and the store as one user sees it ([`Session`]).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use minfs_client::files::Files;
+use minfs_client::proto::admin::{Grant, Right};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::object_keys;
-use minfs_client::{Client, Error, Kind, Node, Reason, Target};
+use minfs_client::proto::v1::SetRules;
+use minfs_client::{Client, Error, Kind, Node, Operation, Reason, Target};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::store::error::{Result, StoreError};
-use crate::store::settings::{BucketSettings, bucket_attributes};
-
-/// How long it takes until all gateways know that a bucket has other settings.
-const BUCKET_KNOWN_FOR: Duration = Duration::from_secs(2);
+use crate::store::known::{KnownBuckets, Users, needed_of};
+use crate::store::settings::BucketSettings;
 
 /// How often something is tried again because others change the same objects or directories.
 pub(crate) const TRIES: usize = 8;
@@ -22,8 +21,8 @@ pub(crate) const TRIES: usize = 8;
 /// The copies that move content, at once. Each has up to 20 MiB in memory. One user leaves one of them to others.
 const MAX_COPIES: usize = 4;
 
-/// The most memory for the settings of buckets that are remembered, in bytes.
-const MAX_KNOWN: usize = 32 << 20;
+/// The most sessions with rights from policies that are kept.
+const MAX_GRANTED: usize = 1024;
 
 /// What all requests share.
 pub(crate) struct Store {
@@ -35,7 +34,10 @@ pub(crate) struct Store {
     share: usize,
     /// By the names of the users.
     users: Mutex<HashMap<String, OfUser>>,
+    /// The files of users with further rights. Those with the same rights share requests.
+    granted: Mutex<HashMap<(String, ByPolicy), Arc<Files>>>,
     buckets: Mutex<KnownBuckets>,
+    known_users: Mutex<Option<Arc<Users>>>,
     /// Copies that move content, at once.
     copies: Semaphore,
 }
@@ -43,46 +45,8 @@ pub(crate) struct Store {
 /// The files of a user, and the user's copies that move content.
 type OfUser = (Arc<Files>, Arc<Semaphore>);
 
-#[derive(Default)]
-struct KnownBuckets {
-    by_name: HashMap<String, KnownBucket>,
-    /// The memory of all that were added since it was empty.
-    bytes: usize,
-}
-
-struct KnownBucket {
-    since: Instant,
-    settings: Arc<BucketSettings>,
-    /// The users who may know that it exists.
-    seen_by: HashSet<String>,
-}
-
-impl KnownBuckets {
-    fn fresh(&mut self, bucket: &str) -> Option<&mut KnownBucket> {
-        self.by_name
-            .get_mut(bucket)
-            .filter(|known| known.since.elapsed() < BUCKET_KNOWN_FOR)
-    }
-
-    fn add(&mut self, bucket: &str, mut node: Node, user: &str) -> Arc<BucketSettings> {
-        let needed = [bucket_attributes::CORS, bucket_attributes::VERSIONING];
-        node.extended.retain(|name, _| needed.contains(&name.as_str()));
-        // A list of empty texts takes 16 times the bytes of its JSON.
-        let bytes = 1024 + 16 * node.extended.values().map(Vec::len).sum::<usize>();
-        if self.bytes + bytes > MAX_KNOWN {
-            *self = Self::default();
-        }
-        self.bytes += bytes;
-        let settings = Arc::new(BucketSettings::of(&node));
-        let known = KnownBucket {
-            since: Instant::now(),
-            settings: settings.clone(),
-            seen_by: [user.to_owned()].into(),
-        };
-        self.by_name.insert(bucket.to_owned(), known);
-        settings
-    }
-}
+/// Rights that a policy or an ACL gives for one request, each at the directory of a bucket.
+pub(crate) type ByPolicy = Vec<(String, Right)>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -95,7 +59,9 @@ impl Store {
             files,
             share,
             users: Mutex::default(),
+            granted: Mutex::default(),
             buckets: Mutex::default(),
+            known_users: Mutex::default(),
             copies: Semaphore::new(MAX_COPIES),
         }
     }
@@ -124,12 +90,43 @@ impl Store {
             user: user.to_owned(),
             store: self.clone(),
             pinned: None,
+            by_policy: Vec::new(),
         }
     }
 
     /// Forgets what a bucket was like.
     pub(crate) fn forget_bucket(&self, bucket: &str) {
-        lock(&self.buckets).by_name.remove(bucket);
+        lock(&self.buckets).forget(bucket);
+    }
+
+    /// What requests for objects need of a bucket's settings, as they were a moment ago.
+    pub(crate) async fn bucket(self: &Arc<Self>, bucket: &str) -> Result<Arc<BucketSettings>> {
+        let asked = {
+            let mut buckets = lock(&self.buckets);
+            if let Some(known) = buckets.fresh(bucket) {
+                return Ok(known.settings.clone());
+            }
+            buckets.ask()
+        };
+        let (settings, bytes) = needed_of(self.own_session().bucket_node(bucket).await?);
+        lock(&self.buckets).add(bucket, &asked, settings.clone(), bytes);
+        Ok(settings)
+    }
+
+    /// The users, as they were a moment ago.
+    pub(crate) async fn users(self: &Arc<Self>) -> Result<Arc<Users>> {
+        let known = lock(&self.known_users).clone();
+        match known.filter(|users| users.is_fresh()) {
+            Some(users) => Ok(users),
+            None => self.present_users().await,
+        }
+    }
+
+    /// The users as they are now.
+    pub(crate) async fn present_users(self: &Arc<Self>) -> Result<Arc<Users>> {
+        let users = Arc::new(Users::new(self.own_session().client().users().await?));
+        *lock(&self.known_users) = Some(users.clone());
+        Ok(users)
     }
 }
 
@@ -142,6 +139,7 @@ pub(crate) struct Session {
     copies: Arc<Semaphore>,
     /// The inode of the one bucket that the session is about. It follows no link out of it then.
     pub(crate) pinned: Option<u64>,
+    pub(crate) by_policy: ByPolicy,
 }
 
 impl Session {
@@ -155,6 +153,45 @@ impl Session {
             pinned: Some(bucket.inode),
             ..self.clone()
         }
+    }
+
+    /// The same user with these rights, too.
+    pub(crate) fn with(&self, more: ByPolicy) -> Self {
+        if more.is_empty() {
+            return self.clone();
+        }
+        let by_policy = [self.by_policy.clone(), more].concat();
+        let new = || {
+            let grants = by_policy.iter().map(|(path, right)| Grant {
+                path: path.clone(),
+                right: (*right).into(),
+            });
+            let client = self.client().with_rights_by_policy(&Vec::from_iter(grants));
+            Arc::new(self.files.with_client(client))
+        };
+        let mut granted = lock(&self.store.granted);
+        if granted.len() >= MAX_GRANTED {
+            granted.clear();
+        }
+        let files = granted
+            .entry((self.user.clone(), by_policy.clone()))
+            .or_insert_with(new);
+        Self {
+            files: files.clone(),
+            by_policy,
+            ..self.clone()
+        }
+    }
+
+    /// Fails unless the user administers the bucket.
+    pub(crate) async fn check_administers(&self, bucket: &str) -> Result<()> {
+        // It changes nothing, and needs that right.
+        let check = Operation::SetRules(SetRules {
+            target: Some(self.bucket_target(bucket)),
+            ..SetRules::default()
+        });
+        self.client().change(check).await?;
+        Ok(())
     }
 
     /// Waits until the user may move the content of one more copy.
@@ -205,23 +242,22 @@ impl Session {
         }
     }
 
-    /// The versioning and the CORS rules of a bucket, as they were up to two seconds ago. A user who may not see the bucket gets
-    /// the same error whether it exists or not.
+    /// [`Store::bucket`]. A user who may not see the bucket gets the same error whether it exists or not.
     pub(crate) async fn bucket(&self, bucket: &str) -> Result<Arc<BucketSettings>> {
+        if self.user == GATEWAY_ITSELF || !self.by_policy.is_empty() {
+            return self.store.bucket(bucket).await;
+        }
         if let Some(known) = lock(&self.store.buckets).fresh(bucket)
             && known.seen_by.contains(&self.user)
         {
             return Ok(known.settings.clone());
         }
-        let mut node = self.bucket_node(bucket).await?;
+        // A user with a right to only a part of the bucket does not see its settings.
+        self.bucket_node(bucket).await?;
+        let settings = self.store.bucket(bucket).await?;
         if let Some(known) = lock(&self.store.buckets).fresh(bucket) {
             known.seen_by.insert(self.user.clone());
-            return Ok(known.settings.clone());
         }
-        // A user with a right to only a part of the bucket does not see its settings.
-        if self.user != GATEWAY_ITSELF {
-            node = self.store.own_session().bucket_node(bucket).await?;
-        }
-        Ok(lock(&self.store.buckets).add(bucket, node, &self.user))
+        Ok(settings)
     }
 }

@@ -1,4 +1,4 @@
-//! The settings of a bucket. They are extended attributes of its directory.
+//! The settings of a bucket. They are stored with its directory.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use minfs_client::Node;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::policy::access::Access;
 use crate::store::rules::RawRules;
 
 /// The extended attributes of a bucket's directory, as JSON.
@@ -48,20 +49,36 @@ pub(crate) struct BucketSettings {
     pub(crate) cors: Option<Cors>,
     pub(crate) lifecycle: Option<RawRules>,
     pub(crate) tags: Option<BTreeMap<String, String>>,
+    pub(crate) access: Access,
+    pub(crate) has_object_lock: bool,
+    /// Of its owner.
+    pub(crate) uid: u32,
+}
+
+impl Versioning {
+    pub(crate) fn of(bucket: &Node) -> Self {
+        match bucket
+            .extended
+            .get(bucket_attributes::VERSIONING)
+            .map(Vec::as_slice)
+        {
+            Some(b"Enabled") => Self::Enabled,
+            Some(b"Suspended") => Self::Suspended,
+            _ => Self::Never,
+        }
+    }
 }
 
 impl BucketSettings {
     pub(crate) fn of(node: &Node) -> Self {
-        let versioning = node.extended.get(bucket_attributes::VERSIONING);
         Self {
-            versioning: match versioning.map(Vec::as_slice) {
-                Some(b"Enabled") => Versioning::Enabled,
-                Some(b"Suspended") => Versioning::Suspended,
-                _ => Versioning::Never,
-            },
+            versioning: Versioning::of(node),
             cors: setting(node, bucket_attributes::CORS),
             lifecycle: setting(node, bucket_attributes::LIFECYCLE),
             tags: setting(node, bucket_attributes::TAGS),
+            access: Access::of(&node.access),
+            has_object_lock: node.bucket_lock.is_some(),
+            uid: node.uid,
         }
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use minfs_client::proto::admin::Right;
+use minfs_client::proto::metadata::ANONYMOUS;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
 use minfs_client::proto::v1::{Delete, DeleteForever, Target};
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
@@ -20,6 +21,7 @@ use crate::store::checksums::StoredChecksum;
 use crate::store::clock::new_id;
 use crate::store::directories::{self, create_directory, delete, implicit};
 use crate::store::error::{Result, StoreError};
+use crate::store::lock::Lock;
 use crate::store::session::Session;
 use crate::store::write::{self, Content, Stored};
 
@@ -35,6 +37,8 @@ pub(crate) struct Upload {
     /// `FULL_OBJECT` or `COMPOSITE`.
     pub(crate) checksum_type: Option<String>,
     pub(crate) attributes: Attributes,
+    #[serde(default, skip_serializing_if = "Lock::is_none")]
+    pub(crate) lock: Lock,
 }
 
 impl Upload {
@@ -106,10 +110,18 @@ pub(crate) fn part_number(part: i32) -> Result<String> {
 async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>> {
     let users = session.client().users().await?;
     let user = users.into_iter().find(|user| user.name == session.user);
-    Ok(user.map(|user| {
-        let grants = user.grants.into_iter().filter(|grant| grant.right() >= right);
-        grants.map(|grant| grant.path).collect()
-    }))
+    if user.is_none() && session.user != ANONYMOUS {
+        return Ok(None);
+    }
+    let own = user.into_iter().flat_map(|user| user.grants);
+    let all = own
+        .map(|grant| (grant.path.clone(), grant.right()))
+        .chain(session.by_policy.clone());
+    Ok(Some(
+        all.filter(|(_, has)| *has >= right)
+            .map(|(path, _)| path)
+            .collect(),
+    ))
 }
 
 /// The id of a new upload.
@@ -220,9 +232,11 @@ pub(crate) async fn put_part<C: Content>(
     number: i32,
     content: C,
 ) -> Result<Stored, C::Error> {
-    let directory = upload_path(session, bucket, key, id)?;
-    let path = format!("{directory}/{}", part_number(number)?);
-    let begun = match session.files.begin(&path, content.size()).await {
+    let name = part_number(number)?;
+    // A policy is about keys, so the upload must be one of this key.
+    let (directory, ..) = upload(session, bucket, key, id).await?;
+    let path = format!("{directory}/{name}");
+    let begun = match session.files.begin_sized(&path, content.size()).await {
         Ok(begun) => begun,
         Err(Error::NotFound(_)) => {
             session.bucket_node(bucket).await?;
@@ -242,6 +256,7 @@ pub(crate) async fn put_part<C: Content>(
     {
         Ok(at) => Ok(Stored {
             etag: written.md5().to_owned(),
+            size: written.size(),
             checksum: attributes.content.and_then(|content| content.checksum),
             version: None,
             at,
@@ -260,12 +275,12 @@ pub(crate) async fn parts(session: &Session, path: &str) -> Result<BTreeMap<i32,
     Ok(parts)
 }
 
-/// Gives `visit` each upload of a bucket that the user may see, with its id and the stamp of its beginning. They come in no order,
+/// Gives `visit` each upload of a bucket that the user may see, with its directory, whose name is its id. They come in no order,
 /// and there can be any number of them.
 pub(crate) async fn for_each_upload(
     session: &Session,
     bucket: &str,
-    mut visit: impl FnMut(Upload, String, u64),
+    mut visit: impl FnMut(Upload, Node),
 ) -> Result<()> {
     let top = session.bucket_path(bucket);
     let users = session.client().users().await?;
@@ -287,7 +302,7 @@ pub(crate) async fn for_each_upload(
                         path.is_ok_and(|path| path == format!("{directory}/{}", node.name))
                     };
                     if let Some(upload) = Upload::of(&node).filter(is_here) {
-                        visit(upload, node.name, node.version);
+                        visit(upload, node);
                     }
                 }
             }

@@ -10,7 +10,7 @@ use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
 use crate::store::objects::{self, Find, Object};
 use crate::store::session::{Session, TRIES};
-use crate::store::settings::{BucketSettings, Versioning};
+use crate::store::settings::Versioning;
 
 /// The version or delete marker with this id. `None`: there is none.
 pub(crate) async fn version(
@@ -107,7 +107,7 @@ pub(crate) async fn missing(session: &Session, bucket: &str, key: &str) -> Store
         Ok(node) => node,
         Err(failure) => return failure,
     };
-    let newest = match BucketSettings::of(&node).versioning {
+    let newest = match Versioning::of(&node) {
         Versioning::Never => None,
         Versioning::Enabled | Versioning::Suspended => session
             .client()

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
-use minfs_client::Reason;
 use minfs_client::files::{Begun, TransferError, Written};
 use minfs_client::proto::object_keys::version_id;
 use minfs_client::proto::v1::{Compose, Condition};
+use minfs_client::{Error, Operation, Outcome, Reason};
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
@@ -13,6 +13,7 @@ use crate::store::conditions::{Expected, condition_of};
 use crate::store::directories::{self, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
+use crate::store::lock::Lock;
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
@@ -25,7 +26,7 @@ pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Se
     type Error: From<StoreError> + From<TransferError> + Send;
 
     /// The length that the client has announced, in bytes.
-    fn size(&self) -> u64;
+    fn size(&self) -> Option<u64>;
 
     /// Compares the checksums of what has arrived, and its `md5`, with those that the client sent. Returns the one to keep.
     fn verify(self, md5: &str) -> Result<Option<StoredChecksum>, Self::Error>;
@@ -34,6 +35,8 @@ pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Se
 /// An object or a part that was written.
 pub(crate) struct Stored {
     pub(crate) etag: String,
+    /// In bytes.
+    pub(crate) size: u64,
     pub(crate) checksum: Option<StoredChecksum>,
     pub(crate) version: Option<String>,
     /// The stamp at which it was stored.
@@ -42,13 +45,14 @@ pub(crate) struct Stored {
 
 impl Stored {
     pub(crate) fn new(
-        etag: String,
+        (etag, size): (String, u64),
         checksum: Option<StoredChecksum>,
         versioning: Versioning,
         at: u64,
     ) -> Self {
         Stored {
             etag,
+            size,
             checksum,
             version: (versioning == Versioning::Enabled).then(|| version_id(at)),
             at,
@@ -60,36 +64,42 @@ impl Stored {
 pub(crate) async fn put<C: Content>(
     session: &Session,
     (bucket, key): (&str, &str),
-    mut attributes: Attributes,
+    (mut attributes, lock): (Attributes, Lock),
     expected: &Expected,
     mut content: C,
 ) -> Result<Stored, C::Error> {
     let versioning = session.bucket(bucket).await?.versioning;
     let size = content.size();
-    if key.ends_with('/') && size == 0 {
+    if key.ends_with('/') && size == Some(0) {
         // Checksums and signatures may come behind the content.
         while content.try_next().await?.is_some() {}
         let checksum = content.verify(EMPTY_MD5)?;
-        let stored = put_empty_folder(session, (bucket, key), &attributes, expected).await?;
-        return Ok(Stored::new(EMPTY_MD5.to_owned(), checksum, versioning, stored));
+        let stored = put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?;
+        return Ok(Stored::new(
+            (EMPTY_MD5.to_owned(), 0),
+            checksum,
+            versioning,
+            stored,
+        ));
     }
     let condition = condition_for_file(session, (bucket, key), expected).await?;
     let path = session.path(bucket, key);
-    let (path, begun) = match session.files.begin_small(size) {
+    let (path, begun) = match size.and_then(|size| session.files.begin_small(size)) {
         Some(begun) => (path, begun),
         None => {
             write_at(session, bucket, path, |path| async move {
-                session.files.begin(&path, size).await
+                session.files.begin_sized(&path, size).await
             })
             .await?
         }
     };
     let (written, about) = receive(session, begun, content).await?;
     attributes.content = about;
-    let stored = finish(session, bucket, path, &written, &attributes, condition).await?;
+    let then = lock.operation(session, (bucket, key));
+    let stored = finish(session, bucket, path, &written, (&attributes, &then), condition).await?;
     let checksum = attributes.content.and_then(|content| content.checksum);
     Ok(Stored::new(
-        written.md5().to_owned(),
+        (written.md5().to_owned(), written.size()),
         checksum,
         versioning,
         stored,
@@ -100,7 +110,7 @@ pub(crate) async fn put<C: Content>(
 pub(crate) async fn put_empty_folder(
     session: &Session,
     (bucket, key): (&str, &str),
-    attributes: &Attributes,
+    (attributes, lock): (&Attributes, Lock),
     expected: &Expected,
 ) -> Result<u64> {
     if let Some(stored) = folders::put_folder(session, (bucket, key), attributes, expected).await? {
@@ -112,10 +122,31 @@ pub(crate) async fn put_empty_folder(
         condition: condition_for_file(session, (bucket, key), expected).await?,
         ..Compose::default()
     };
-    let compose = |path: String| async move { session.client().compose(&path, empty.clone()).await };
+    let compose = |path: String| async move {
+        let compose = Operation::Compose(Compose {
+            target: Some(path.as_str().into()),
+            ..empty.clone()
+        });
+        compose_with(session, vec![compose], lock.operation(session, (bucket, key))).await
+    };
     Ok(write_at(session, bucket, session.path(bucket, key), compose)
         .await?
         .1)
+}
+
+/// Carries out `steps`, one of which composes a file, and `then` in one moment. Returns the stamp of the file.
+pub(crate) async fn compose_with(
+    session: &Session,
+    mut steps: Vec<Operation>,
+    then: Option<Operation>,
+) -> minfs_client::Result<u64> {
+    steps.extend(then);
+    let outcomes = session.client().change_all(steps).await?;
+    let stamp = outcomes.iter().find_map(|outcome| match outcome {
+        Outcome::Finalized(finalized) => Some(finalized.version),
+        _ => None,
+    });
+    stamp.ok_or_else(|| Error::OutcomeUnknown(format!("the answer to a compose is {outcomes:?}")))
 }
 
 /// Prepares a key for a write of its file, and returns the condition of that write.
@@ -134,10 +165,9 @@ pub(crate) async fn receive<C: Content>(
     begun: Begun,
     mut content: C,
 ) -> Result<(Written, Option<OfContent>), C::Error> {
-    let size = content.size();
     let written = session.files.write_stream(begun, &mut content).await?;
     let about = content.verify(written.md5())?.map(|checksum| OfContent {
-        size,
+        size: written.size(),
         crc32c: Some(written.crc32c()),
         checksum: Some(checksum),
         ..OfContent::default()
@@ -151,13 +181,13 @@ async fn finish(
     bucket: &str,
     path: String,
     written: &Written,
-    attributes: &Attributes,
+    (attributes, then): (&Attributes, &Option<Operation>),
     condition: Option<Condition>,
 ) -> Result<u64> {
     let finish = |path: String| async move {
         session
             .files
-            .finish(&path, written, attributes.change(), condition)
+            .finish_with(&path, written, attributes.change(), condition, then.clone())
             .await
     };
     // No request has needed the directories of a small object yet.

@@ -4,7 +4,7 @@ use minfs_proto::v1::operation::Operation as O;
 use minfs_proto::v1::{Allocate, ChangeRequest, Operation, Stage};
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 26] = [
+pub(in crate::actors::gateway) const OPERATIONS: [&str; 28] = [
     "create",
     "delete",
     "rename",
@@ -26,6 +26,8 @@ pub(in crate::actors::gateway) const OPERATIONS: [&str; 26] = [
     "move_inside",
     "delete_object",
     "delete_version",
+    "configure_bucket",
+    "change_version",
     "open_session",
     "stage",
     "write",
@@ -61,6 +63,8 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::MoveInside(_) => "move_inside",
             O::DeleteObject(_) => "delete_object",
             O::DeleteVersion(_) => "delete_version",
+            O::ConfigureBucket(_) => "configure_bucket",
+            O::ChangeVersion(_) => "change_version",
             O::OpenSession(_) => "open_session",
             O::Stage(_) => "stage",
             O::Write(_) => "write",

@@ -34,7 +34,8 @@ use crate::domain::tables::ReadTables;
 use crate::domain::tree::{LastLink, Place, place_of};
 use crate::domain::versions::place_at;
 use crate::encoding::{
-    moment_from_proto, moment_to_proto, special_to_proto, target_from_proto, time_to_proto,
+    bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
+    target_from_proto, time_to_proto,
 };
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -471,6 +472,8 @@ pub(super) fn node(
         version: moment_to_proto(entry.since),
         stored: entry.origin.stored.map_or(0, |stored| stored.0),
         has_version_id: entry.origin.has_id,
+        access: entry.attributes.access,
+        object_lock: object_lock_to_proto(entry.origin.lock),
         ..v1::Node::default()
     };
     if at == Stamp::PRESENT
@@ -507,6 +510,7 @@ pub(super) fn node(
                     files: record.quota.files,
                 });
                 node.keeps_versions = record.keeps_versions;
+                node.bucket_lock = record.object_lock.map(bucket_lock_to_proto);
             }
         }
     }

@@ -34,7 +34,7 @@ pub(super) async fn block_sizes(
 }
 
 fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
-    let next_block = view.counters()?.next_block;
+    let counters = view.counters()?;
     let size_of = |&block: &u64| {
         let (state, bytes) = match view.run_of(BlockId(block))?.filter(|used| !used.run.is_patched()) {
             Some(
@@ -43,12 +43,13 @@ fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, Stor
                     ..
                 },
             ) => (State::Written, used.bytes_of(BlockId(block))),
-            None if block < next_block => (State::Unused, 0),
+            None if block < counters.next_block => (State::Unused, 0),
             Some(_) | None => (State::Open, 0),
         };
         Ok(BlockSize {
             state: state.into(),
             bytes,
+            is_immutable: state == State::Written && counters.lock_clock.is_some(),
         })
     };
     blocks.iter().map(size_of).collect()

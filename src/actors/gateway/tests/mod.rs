@@ -168,6 +168,7 @@ impl Neighbour {
         let time_ms = 1000 + self.applied as i64;
         let command = |op| Command {
             max_file_size: None,
+            tenure: None,
             time_ms,
             request_id: None,
             digest: 0,
@@ -197,6 +198,7 @@ impl Neighbour {
         }
         let command = Command {
             max_file_size: None,
+            tenure: None,
             time_ms: 1000 + self.applied as i64,
             digest: digest(&proposal.op),
             request_id: proposal.request_id,

@@ -94,7 +94,11 @@ impl Model {
             ClientOp::DeleteForever { target, recursive } => self.delete_forever(moment, target, *recursive),
             ClientOp::Require { target, version } => self.require(target, *version),
             ClientOp::ForgetChange { target, change } => self.forget_change(moment, target, *change),
-            ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
+            ClientOp::MoveInside { .. }
+            | ClientOp::DeleteObject { .. }
+            | ClientOp::DeleteVersion { .. }
+            | ClientOp::ConfigureBucket { .. }
+            | ClientOp::ChangeVersion(_) => {
                 panic!("the versions of objects have a model of their own")
             }
         };

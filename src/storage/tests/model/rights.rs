@@ -35,6 +35,7 @@ pub fn caller(number: Option<usize>) -> Caller {
             user: user.to_owned(),
             key: None,
             limits,
+            by_policy: Vec::new(),
         }),
     }
 }

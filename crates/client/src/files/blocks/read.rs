@@ -3,6 +3,7 @@
 //! | what is read | transport |
 //! |---|---|
 //! | a block whose content a MetaServer has sent | none |
+//! | what a DataServer in this process has in the page cache | none |
 //! | a whole small block, or a block of one chunk | a call that several blocks share |
 //! | anything else | a direct read, piece by piece |
 //! | what these cannot deliver | the gRPC stream, into memory |
@@ -93,6 +94,7 @@ impl StoredRead {
     pub(in crate::files) async fn request(&mut self) {
         if let Some(addr) = self.replicas.front().cloned()
             && self.block.content.is_empty()
+            && self.read_locally(&addr, 1).is_none()
             && let Err(failure) = self.begin_directly(&addr).await
         {
             self.replica_failed(failure);
@@ -198,6 +200,11 @@ impl StoredRead {
 
     /// Chooses the transport.
     async fn transfer(&mut self, addr: &str) -> Result<BlockData, ReadFailure> {
+        if let Some(data) = self.read_locally(addr, MAX_BLOCK_BYTES as u64) {
+            // Nothing above has waited, and other tasks want their turn.
+            tokio::task::consume_budget().await;
+            return Ok(data);
+        }
         let servers = self.files.data_servers.clone();
         servers
             .client
@@ -221,6 +228,23 @@ impl StoredRead {
         }
         let read = within_limit(servers.stall, self.block.size, self.read_with_grpc(addr)).await;
         read.map_err(ReadFailure::Unavailable)?
+    }
+
+    /// Up to `most` next bytes from a DataServer in this process. Once it has had to read its disk, it goes on with a direct read,
+    /// which reads ahead.
+    fn read_locally(&self, addr: &str, most: u64) -> Option<BlockData> {
+        let local = self
+            .files
+            .data_servers
+            .client
+            .local(addr)
+            .filter(|_| self.direct.is_none())?;
+        let Range { start, end } = self.wanted;
+        let range = start..end.min((start / most + 1) * most);
+        let (length, pieces) = local.read_cached(self.block.id, &range)?;
+        let mut data = BlockData::default();
+        pieces.into_iter().for_each(|piece| data.push(piece));
+        (length == self.block.size && data.length == range.end - start).then_some(data)
     }
 
     /// Whether the whole block is read, in a call that it shares with others.

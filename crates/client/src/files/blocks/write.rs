@@ -267,6 +267,19 @@ impl DataServers {
             }
         }
         let length = data.len() as u64;
+        if let Some(local) = self
+            .client
+            .local(addr)
+            .filter(|_| replicas.iter().all(|other| other == addr))
+        {
+            let written = within_limit(self.stall, length, local.write(block_id, data.clone())).await;
+            if written.map_err(Status::deadline_exceeded)? {
+                return Ok(WriteBlockResponse {
+                    success: true,
+                    ..WriteBlockResponse::default()
+                });
+            }
+        }
         let _permit = self.single_call(length).await;
         let metadata = WriteBlockMetadata {
             block_id,

@@ -17,7 +17,8 @@ use minfs_proto::v1::{AttributeChange, Compose, Condition, Finalize, Put};
 use super::destination::Destination;
 use super::upload::{Upload, Written};
 use super::{Result, Work};
-use crate::changes::{checked, finalization, putting};
+use crate::changes::{checked, finalization, finalized, putting};
+use crate::client::missing_content;
 use crate::files::{Content, Files, TransferError, WriteOptions};
 use crate::{Error, Operation, Reason};
 
@@ -44,6 +45,8 @@ pub(super) struct Commit {
     pub(super) condition: Option<Condition>,
     /// The digest that the content must have, and its name for the error.
     pub(super) md5: Option<(String, PathBuf)>,
+    /// Happens in the same moment, or nothing does.
+    pub(super) then: Option<Operation>,
 }
 
 impl Commit {
@@ -54,6 +57,7 @@ impl Commit {
             attributes: options.attributes,
             condition: options.condition,
             md5: None,
+            then: None,
         }
     }
 
@@ -64,6 +68,7 @@ impl Commit {
             attributes: content.attributes.clone(),
             condition: content.condition,
             md5: content.md5.clone().map(|md5| (md5, content.name.clone())),
+            then: None,
         }
     }
 }
@@ -107,7 +112,15 @@ impl Files {
                 return Err(TransferError::Damaged(why));
             }
             let operation = |condition| operation(commit, written, condition);
-            let version = self.commit(&commit.to, commit.condition, &operation).await;
+            let version = match &commit.then {
+                None => self.commit(&commit.to, commit.condition, &operation).await,
+                Some(then) => {
+                    let steps = vec![operation(commit.condition)?, then.clone()];
+                    let outcomes = self.client.change_all(steps).await;
+                    let first = |all: Vec<_>| all.into_iter().next().ok_or_else(|| missing_content("Change"));
+                    outcomes.and_then(first).and_then(finalized)
+                }
+            };
             let version = match (version, &written.inline) {
                 (Err(error), Some(data)) if takes_no_content(&error) => {
                     let mut blocks = upload(Arc::new(self.clone()), commit, data.clone()).await?;

@@ -86,12 +86,13 @@ impl Files {
             },
             condition,
             md5: (!node.md5.is_empty()).then(|| (node.md5.clone(), from.into())),
+            then: None,
         };
         let pieces = opened.stream_all();
         let copy = async move {
             self.clear(to, condition).await?;
             let mut draft = Draft::create(self, commit, progress);
-            draft.write_stream(pieces, size).await?;
+            draft.write_stream(pieces, Some(size)).await?;
             Ok(draft.commit().await?.into())
         };
         copy.then(settled).boxed()

@@ -28,7 +28,7 @@ use crate::{Error, Reason};
 const MAX_EXTENTS: usize = 1 << 20;
 
 pub(super) struct Draft<'p> {
-    commit: Commit,
+    pub(super) commit: Commit,
     base: Option<Opened>,
     pub(super) extents: Extents,
     pub(super) log: Upload<'p>,

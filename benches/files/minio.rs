@@ -1,0 +1,217 @@
+//! How fast objects and ranges of them move through S3: `minfs server` beside MinIO. Each has one directory on one disk, and flushes
+//! it. Also what a bucket policy costs.
+
+use std::path::Path as Directory;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+use object_store::signer::{SignedUrlOptions, Signer};
+use object_store::{ObjectStoreExt, PutPayload};
+
+use super::support::blocks::content;
+use super::support::cluster::Port;
+use super::support::process::{processor_time, program};
+use super::support::s3_gateway::{KEY, client};
+use super::support::wait::until;
+use super::table::{self, Rounds, turns};
+
+const ROUNDS: usize = 5;
+const OBJECT: usize = 256 << 20;
+const RANGE: usize = 4 << 10;
+/// The name of a case, the size of its objects, the puts in a round, and the clients.
+type Case = (&'static str, usize, usize, usize);
+const CASES: [Case; 5] = [
+    ("4 KiB, 1 client", 4 << 10, 400, 1),
+    ("4 KiB, 32 clients", 4 << 10, 2000, 32),
+    ("128 KiB, 32 clients", 128 << 10, 800, 32),
+    ("1 MiB, 8 clients", 1 << 20, 200, 8),
+    ("32 MiB, 2 clients", 32 << 20, 8, 2),
+];
+/// Each object is read so often in a round.
+const READS: usize = 3;
+/// Limit for the start.
+const START: Duration = Duration::from_secs(60);
+
+/// A server. It ends with this value.
+struct Server {
+    process: Child,
+    endpoint: String,
+    _port: Port,
+}
+
+impl Server {
+    fn minfs(data: &Directory) -> Server {
+        let mut command = Command::new(program("minfs"));
+        command.args(["server", "--data"]).arg(data).arg("--s3");
+        command.envs([("MINFS_ACCESS_KEY", KEY[0]), ("MINFS_SECRET_KEY", KEY[1])]);
+        Server::started(command)
+    }
+
+    fn minio(minio: &str, data: &Directory) -> Server {
+        let mut command = Command::new(minio);
+        command.arg("server").arg(data).arg("--address");
+        command.envs([("MINIO_ROOT_USER", KEY[0]), ("MINIO_ROOT_PASSWORD", KEY[1])]);
+        // It asks nobody for a newer version, and opens no second port.
+        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        Server::started(command)
+    }
+
+    /// `command` lacks only the address.
+    fn started(mut command: Command) -> Server {
+        let port = Port::free();
+        let address = format!("127.0.0.1:{}", port.number);
+        command.arg(&address).stdout(Stdio::null()).stderr(Stdio::null());
+        Server {
+            process: command.spawn().unwrap(),
+            endpoint: format!("http://{address}"),
+            _port: port,
+        }
+    }
+
+    /// Makes a bucket.
+    async fn bucket(&self, name: &str) -> Bucket<'_> {
+        let bucket = Bucket {
+            store: client(&self.endpoint, name),
+            server: self,
+        };
+        until("the bucket is made", START, async || {
+            bucket.configure(SignedUrlOptions::default(), String::new()).await
+        })
+        .await;
+        bucket
+    }
+}
+
+struct Bucket<'s> {
+    store: AmazonS3,
+    server: &'s Server,
+}
+
+impl Bucket<'_> {
+    /// Sends a PUT for the bucket itself.
+    async fn configure(&self, query: SignedUrlOptions, body: String) -> Option<()> {
+        let root = Path::default();
+        let url = self
+            .store
+            .signed_url_opts(reqwest::Method::PUT, &root, START, &query);
+        let request = reqwest::Client::new().put(url.await.unwrap());
+        let answer = request
+            .header("content-length", body.len())
+            .body(body)
+            .send()
+            .await;
+        answer.ok()?.error_for_status().ok().map(drop)
+    }
+
+    /// The CPU time of the server and the client so far.
+    fn used(&self) -> Duration {
+        processor_time(self.server.process.id()) + processor_time(std::process::id())
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Prints the tables. `minio` is MinIO's program. `count` is the number of range requests in a round.
+pub async fn measure(minio: &str, count: usize) {
+    let dir = tempfile::tempdir().unwrap();
+    let minfs = Server::minfs(&dir.path().join("minfs"));
+    let minio = Server::minio(minio, &dir.path().join("minio"));
+    let buckets = [minfs.bucket("bench").await, minio.bucket("bench").await];
+    table::begin("objects", ["MinFS", "MinIO"]);
+    for case in CASES.into_iter().filter(|case| super::is_wanted(case.0)) {
+        objects(&buckets, case).await;
+    }
+    if super::is_wanted("ranges") {
+        ranges(&buckets, count).await;
+    }
+    if super::is_wanted("policy") {
+        let buckets = [minfs.bucket("with").await, minfs.bucket("without").await];
+        let query = SignedUrlOptions::default().with_query([("policy", "")]);
+        buckets[0].configure(query, policy()).await.unwrap();
+        table::begin("objects", ["with a policy", "without"]);
+        objects(&buckets, ("4 KiB, 32 clients", 4 << 10, 6000, 32)).await;
+    }
+    let bytes = content(1, OBJECT);
+    let rate = |took: Duration| (OBJECT >> 20) as f64 / took.as_secs_f64();
+    println!(
+        "\nThe disk flushes {:.0} MiB/s, and a socket moves {:.0} MiB/s.",
+        rate(super::write_flushed(&dir.path().join("copy"), &bytes, 1)),
+        rate(super::timed(|| super::through_a_socket(&bytes)))
+    );
+}
+
+/// A policy of 20 statements. Each is about the requests of the bench, and the last one allows them.
+fn policy() -> String {
+    let statement = |effect: &str, condition: String| {
+        format!(
+            r#"{{"Effect":"{effect}","Principal":"*","Action":["s3:Get*","s3:PutObject"],"Resource":"arn:aws:s3:::with/*",
+            "Condition":{condition}}}"#
+        )
+    };
+    let denials = (0..19).map(|n| match n % 2 {
+        0 => format!(r#"{{"IpAddress":{{"aws:SourceIp":"192.0.2.{n}/32"}}}}"#),
+        _ => format!(r#"{{"StringLike":{{"aws:Referer":"https://*.{n}.example/*"}}}}"#),
+    });
+    let mut statements: Vec<_> = denials.map(|condition| statement("Deny", condition)).collect();
+    let is_local = r#"{"IpAddress":{"aws:SourceIp":"127.0.0.0/8"}}"#;
+    statements.push(statement("Allow", is_local.to_owned()));
+    format!(
+        r#"{{"Version":"2012-10-17","Statement":[{}]}}"#,
+        statements.join(",")
+    )
+}
+
+/// Puts and gets objects.
+async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case) {
+    let payload = PutPayload::from_bytes(content(1, size).into());
+    let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
+    for round in 0..ROUNDS {
+        for index in turns(round) {
+            let (store, used) = (&buckets[index].store, || buckets[index].used());
+            let path = |n: usize| Path::from(format!("{size}-{at_once}/{round}/{}", n % count));
+            let put = async |n| drop(store.put(&path(n), payload.clone()).await.unwrap());
+            puts[index].push(table::round(count, at_once, used, put).await);
+            let get = async |n| {
+                let chunks = store.get(&path(n)).await.unwrap().into_stream();
+                let got = chunks.try_fold(0, async |got, chunk| Ok(got + chunk.len())).await;
+                assert_eq!(got.unwrap(), size);
+            };
+            gets[index].push(table::round(READS * count, at_once, used, get).await);
+        }
+    }
+    table::row(&format!("put {case}"), &puts);
+    table::row(&format!("get {case}"), &gets);
+}
+
+/// Gets random ranges of one object.
+async fn ranges(buckets: &[Bucket<'_>; 2], count: usize) {
+    let (path, bytes) = (Path::from("object"), Bytes::from(content(1, OBJECT)));
+    for bucket in buckets {
+        let payload = PutPayload::from_bytes(bytes.clone());
+        bucket.store.put(&path, payload).await.unwrap();
+    }
+    for (case, at_once) in [("1 client", 1), ("16 clients", 16)] {
+        let mut gets = Rounds::default();
+        for index in (0..ROUNDS).flat_map(turns) {
+            let bucket = &buckets[index];
+            let get = async |_| {
+                let start = rand::random_range(0..=OBJECT - RANGE);
+                let got = bucket
+                    .store
+                    .get_range(&path, start as u64..(start + RANGE) as u64);
+                assert!(got.await.unwrap() == bytes[start..start + RANGE]);
+            };
+            gets[index].push(table::round(count, at_once, || bucket.used(), get).await);
+        }
+        table::row(&format!("get a range of 4 KiB, {case}"), &gets);
+    }
+}

@@ -1,0 +1,44 @@
+//! The shortcut for a client in the same process: `minfs server`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use minfs_client::LocalDataServer;
+
+use super::blank::Blank;
+use super::block_store::BlockStore;
+use super::service::block_id;
+
+#[derive(Debug)]
+pub(super) struct Local {
+    pub address: String,
+    pub store: BlockStore,
+    pub blank: Blank,
+}
+
+impl LocalDataServer for Local {
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn read_cached(&self, block: u64, range: &Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        let mut reader = self.store.read_cached(block_id(block).ok()?, range)?;
+        Some((reader.length(), reader.next(usize::MAX).ok()?))
+    }
+
+    fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            // The port decides whether a block may be replaced.
+            let Some(block) = block_id(block).ok().filter(|block| !self.store.has(*block)) else {
+                return false;
+            };
+            let written = async {
+                self.blank.check().await?;
+                let writer = self.store.write(block, data.len() as u64)?;
+                writer.append(vec![data]).await?.finish().await
+            };
+            written.await.is_ok()
+        })
+    }
+}

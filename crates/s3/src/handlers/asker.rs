@@ -1,0 +1,281 @@
+//! The one place that applies the policy and the ACLs of a bucket to a request.
+//!
+//! | the bucket | the request |
+//! |---|---|
+//! | denies one of its actions | is refused |
+//! | allows all of them | gets the right that they need, at that bucket |
+//! | else | has the user's own rights. Without a signature it is refused |
+//!
+//! The MetaServers then check each call, as for any client.
+//!
+//! Invariant: a handler gets a session only from here.
+
+use std::sync::Arc;
+
+use s3s::{S3Error, S3Result, s3_error};
+
+use crate::handlers::call::{ANY_OWNER, Call};
+use crate::handlers::facts::Facts;
+use crate::handlers::fields::text_of;
+use crate::policy::access::Verdict;
+use crate::policy::actions::Action;
+use crate::policy::document::Question;
+use crate::store::error::StoreError;
+use crate::store::objects::{Find, Object};
+use crate::store::session::Store;
+use crate::store::settings::BucketSettings;
+use crate::store::versions;
+
+/// A request of which it is not known yet whether it is allowed.
+pub(crate) struct Asker {
+    /// With the user's own rights.
+    call: Call,
+    pub(crate) facts: Facts,
+}
+
+/// The same for each bucket, so that it tells nothing about one.
+pub(crate) fn not_public() -> S3Error {
+    s3_error!(
+        AccessDenied,
+        "the request is not signed, and no policy or ACL allows it"
+    )
+}
+
+/// The settings of a bucket. One that does not exist allows and denies nothing.
+pub(crate) async fn settings_of(store: &Arc<Store>, bucket: &str) -> S3Result<Arc<BucketSettings>> {
+    match store.bucket(bucket).await {
+        Err(StoreError::NoSuchBucket(_)) => Ok(Arc::default()),
+        Err(failure) if failure.is_denied() => Ok(Arc::default()),
+        settings => Ok(settings?),
+    }
+}
+
+/// A request in one bucket.
+pub(crate) struct InBucket<'a> {
+    asker: &'a Asker,
+    name: &'a str,
+    settings: Arc<BucketSettings>,
+    /// The header that names the owner whom the client expects.
+    expected_owner: &'static str,
+}
+
+impl Asker {
+    pub(crate) fn new(call: Call, facts: Facts) -> Self {
+        Self { call, facts }
+    }
+
+    /// For a request that no bucket has a say in.
+    pub(crate) fn as_user(&self) -> S3Result<Call> {
+        self.call.user().map(|_| self.call.clone()).ok_or_else(not_public)
+    }
+
+    pub(crate) async fn in_bucket<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
+        Ok(InBucket {
+            asker: self,
+            name,
+            settings: settings_of(&self.call.session.store, name).await?,
+            expected_owner: "x-amz-expected-bucket-owner",
+        })
+    }
+
+    /// The same for the source of a copy.
+    pub(crate) async fn in_source<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
+        Ok(InBucket {
+            expected_owner: "x-amz-source-expected-bucket-owner",
+            ..self.in_bucket(name).await?
+        })
+    }
+
+    /// Allows one action on a bucket, or on a key in it.
+    pub(crate) async fn allow(&self, action: Action, bucket: &str, key: Option<&str>) -> S3Result<Call> {
+        self.in_bucket(bucket).await?.allow(&[(action, key)]).await
+    }
+
+    /// [`InBucket::object`] for one action, without the content.
+    pub(crate) async fn object(
+        &self,
+        action: Action,
+        (bucket, key): (&str, &str),
+        version: Option<&str>,
+    ) -> S3Result<(Call, Object)> {
+        self.in_bucket(bucket)
+            .await?
+            .object(&[action], key, version, Find::Attributes)
+            .await
+    }
+}
+
+impl InBucket<'_> {
+    fn user(&self) -> Option<&str> {
+        self.asker.call.user()
+    }
+
+    /// `object`: the one at `key`, if it was looked for and found.
+    pub(crate) fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
+        let (access, user) = (&self.settings.access, self.user());
+        let resource = key.map(|key| format!("{}/{key}", self.name));
+        let attributes = object.map(|object| &object.attributes);
+        let question = Question {
+            user,
+            action,
+            resource: resource.as_deref().unwrap_or(self.name),
+            facts: &|key| {
+                self.asker
+                    .facts
+                    .of(key, user, attributes.map(|attributes| &attributes.tags))
+            },
+        };
+        let stored = key.zip(attributes.and_then(|attributes| attributes.acl.as_ref()));
+        let acl = stored.map(|(key, acl)| access.stored.of_object(self.name, key, Some(acl)));
+        access.decide(&question, acl.as_ref())
+    }
+
+    /// Allows all of these actions, each on the bucket or on a key.
+    pub(crate) async fn allow(&self, actions: &[(Action, Option<&str>)]) -> S3Result<Call> {
+        let is_put = |(action, _): &(Action, _)| *action == Action::PutObject;
+        let may_put =
+            actions.iter().any(is_put) && self.settings.access.bucket_gives(self.user(), Action::PutObject);
+        let verdicts = actions
+            .iter()
+            .map(|&(action, key)| match (self.verdict(action, key, None), action) {
+                // No permission of an ACL is for these.
+                (Verdict::Silent, Action::PutObjectAcl | Action::PutObjectTagging) if may_put => {
+                    (Verdict::Allow, action)
+                }
+                (verdict, _) => (verdict, action),
+            });
+        let verdicts = Vec::from_iter(verdicts);
+        let call = match self.call_for(&verdicts) {
+            // Else a wrong policy could never be mended.
+            Err(_) if is_about_policy(actions) && self.is_administered().await? => self.asker.as_user()?,
+            call => call?,
+        };
+        self.check_owner(&call).await?;
+        Ok(call)
+    }
+
+    /// Whether the user has the right to administer the bucket, without its policy.
+    pub(crate) async fn is_administered(&self) -> S3Result<bool> {
+        let Ok(call) = self.asker.as_user() else {
+            return Ok(false);
+        };
+        match call.session.check_administers(self.name).await {
+            Err(failure) if failure.is_denied() => Ok(false),
+            checked => Ok(checked.map(|()| true)?),
+        }
+    }
+
+    /// The call for actions with these verdicts.
+    pub(crate) fn call_for(&self, verdicts: &[(Verdict, Action)]) -> S3Result<Call> {
+        match verdicts.iter().min_by_key(|(verdict, _)| *verdict) {
+            Some((Verdict::Allow, _)) => Ok(self.with_right_for(verdicts.iter().map(|(_, action)| *action))),
+            Some((Verdict::Deny, action)) if self.user().is_some() => Err(s3_error!(
+                AccessDenied,
+                "the policy of the bucket denies s3:{action:?}"
+            )),
+            Some(_) | None => self.asker.as_user(),
+        }
+    }
+
+    fn with_right_for(&self, actions: impl Iterator<Item = Action>) -> Call {
+        let own = &self.asker.call;
+        let grant = actions
+            .map(Action::right)
+            .max()
+            .map(|right| (own.session.bucket_path(self.name), right));
+        Call {
+            session: own.session.with(Vec::from_iter(grant)),
+            ..own.clone()
+        }
+    }
+
+    /// Fails if the client expects another owner of the bucket.
+    pub(crate) async fn check_owner(&self, call: &Call) -> S3Result<()> {
+        match text_of(&self.asker.facts.headers, self.expected_owner) {
+            Some(name) if name != ANY_OWNER && name != call.owners(self.name).await?.of_bucket() => {
+                Err(s3_error!(AccessDenied, "{name} is not the owner of the bucket"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Finds an object or a version, and allows these actions on it. Its tags and its ACL count as they are in what is returned.
+    pub(crate) async fn object(
+        &self,
+        actions: &[Action],
+        key: &str,
+        version: Option<&str>,
+        what: Find,
+    ) -> S3Result<(Call, Object)> {
+        let access = &self.settings.access;
+        let actions = || actions.iter().map(|action| action.of_version(version));
+        let call_for = |object: Option<&Object>| {
+            self.call_for(&Vec::from_iter(
+                actions().map(|action| (self.verdict(action, Some(key), object), action)),
+            ))
+        };
+        let looks_at_tags = actions().any(|action| access.looks_at_tags(action));
+        let first = match looks_at_tags {
+            true => self.asker.as_user(),
+            false => call_for(None),
+        };
+        let refusal = match first {
+            Ok(call) => match versions::existing(&call.session, self.name, key, version, what).await {
+                Ok(object) => {
+                    let call = if looks_at_tags || object.attributes.acl.is_some() {
+                        call_for(Some(&object))?
+                    } else {
+                        call
+                    };
+                    return self.check_owner(&call).await.map(|()| (call, object));
+                }
+                Err(failure) if failure.is_denied() => failure.into(),
+                Err(failure) => return Err(self.told(failure, call_for(None).err())),
+            },
+            Err(refusal) => refusal,
+        };
+        if !looks_at_tags && !actions().any(|action| access.looks_at_acl(action)) {
+            return Err(refusal);
+        }
+        // The object itself may allow it.
+        let reader = self.with_right_for([Action::GetObject].into_iter());
+        match versions::existing(&reader.session, self.name, key, version, what).await {
+            Ok(object) => match call_for(Some(&object)) {
+                Ok(call) if !call.session.by_policy.is_empty() => {
+                    self.check_owner(&call).await.map(|()| (call, object))
+                }
+                Ok(_) | Err(_) => Err(refusal),
+            },
+            Err(failure) if is_passing(&failure) || self.may_list() => Err(failure.into()),
+            Err(_) => Err(refusal),
+        }
+    }
+
+    fn may_list(&self) -> bool {
+        self.verdict(Action::ListBucket, None, None) == Verdict::Allow
+    }
+
+    /// What a client is told about an object that was not found. A stranger who may not list learns of no key, as in AWS.
+    fn told(&self, failure: StoreError, refusal: Option<S3Error>) -> S3Error {
+        match refusal {
+            Some(refusal) => refusal,
+            None if self.user().is_some() || is_passing(&failure) || self.may_list() => failure.into(),
+            None => not_public(),
+        }
+    }
+}
+
+fn is_about_policy(actions: &[(Action, Option<&str>)]) -> bool {
+    matches!(
+        actions,
+        [(
+            Action::DeleteBucketPolicy | Action::GetBucketPolicy | Action::PutBucketPolicy,
+            _
+        )]
+    )
+}
+
+/// Whether it comes from the state of the cluster, and not from what a bucket has.
+fn is_passing(failure: &StoreError) -> bool {
+    matches!(failure, StoreError::Cluster(failure) if !failure.is_user_mistake())
+}

@@ -1,0 +1,110 @@
+//! The values that the condition keys of a policy have for a request.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use http::{HeaderMap, Uri};
+
+use crate::handlers::fields::{parameters_of, tags_in, text_of};
+use crate::policy::conditions::{Fact, Key, seconds};
+use crate::store::clock::now_ms;
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Peer {
+    /// `None`: a trusted proxy has named something that is no address.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) is_encrypted: bool,
+}
+
+/// A request as conditions see it.
+pub(crate) struct Facts {
+    /// As in the API reference of S3.
+    pub(crate) operation: &'static str,
+    pub(crate) peer: Peer,
+    /// The values of `s3:authType` and `s3:signatureversion`.
+    pub(crate) signature: Option<(&'static str, &'static str)>,
+    pub(crate) uri: Uri,
+    /// A handler adds what the body has in their place.
+    pub(crate) headers: HeaderMap,
+}
+
+/// Whether the key is about what a new object gets.
+fn describes_object(key: &Key) -> bool {
+    match key {
+        Key::Header(name) => {
+            name.starts_with("x-amz-") && !["x-amz-content-sha256", "x-amz-copy-source"].contains(name)
+        }
+        Key::RemainingRetentionDays | Key::RequestTag(_) | Key::RequestTagNames => true,
+        _ => false,
+    }
+}
+
+impl Facts {
+    /// The request gives an object these tags.
+    pub(crate) fn set_tags(&mut self, tags: &BTreeMap<String, String>) {
+        let header = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(tags)
+            .finish();
+        if let Ok(header) = header.try_into() {
+            self.headers.insert("x-amz-tagging", header);
+        }
+    }
+
+    /// `tags`: those of the object that the request is about.
+    pub(crate) fn of(&self, key: &Key, user: Option<&str>, tags: Option<&BTreeMap<String, String>>) -> Fact {
+        let is_part = ["UploadPart", "UploadPartCopy"].contains(&self.operation);
+        let creates = !is_part && self.operation != "CreateMultipartUpload";
+        let now = || now_ms() / 1000;
+        match key {
+            key if describes_object(key) && (is_part || self.operation == "CompleteMultipartUpload") => {
+                Fact::Elsewhere
+            }
+            Key::Header("if-match" | "if-none-match") if !creates => Fact::Elsewhere,
+            // One object has many spellings.
+            Key::Header(name @ "x-amz-copy-source") => Fact::of(text_of(&self.headers, name).map(|source| {
+                let source = percent_encoding::percent_decode_str(&source).decode_utf8_lossy();
+                source.strip_prefix('/').unwrap_or(&source).to_owned()
+            })),
+            Key::Header(name) => Fact::of(text_of(&self.headers, name)),
+            // Other reads ignore these parameters.
+            Key::Parameter(name) if *name != "versionId" && !self.operation.starts_with("List") => {
+                Fact::Values(Vec::new())
+            }
+            Key::Parameter(name) => {
+                let values = parameters_of(&self.uri).filter(|(found, _)| found == name);
+                let mut values: Vec<_> = values.map(|(_, value)| value.into_owned()).collect();
+                // A list without a prefix is the same as one with an empty prefix.
+                if values.is_empty() && *name == "prefix" {
+                    values.push(String::new());
+                }
+                Fact::Values(values)
+            }
+            Key::SourceIp => Fact::of(self.peer.address.map(|address| address.to_string())),
+            Key::SecureTransport => Fact::of(Some(self.peer.is_encrypted.to_string())),
+            Key::Time => Fact::of(Some(now().to_string())),
+            Key::User => Fact::of(user),
+            Key::PrincipalType => Fact::of(Some(user.map_or("Anonymous", |_| "User"))),
+            Key::AuthType => Fact::of(self.signature.map(|(kind, _)| kind)),
+            Key::SignatureVersion => Fact::of(self.signature.map(|(_, version)| version)),
+            Key::CreatesObject => Fact::of(Some(creates.to_string())),
+            Key::RemainingRetentionDays => {
+                let until = text_of(&self.headers, "x-amz-object-lock-retain-until-date");
+                let days = until.and_then(|until| Some((seconds(&until)? - now() as f64) / 86_400.0));
+                Fact::of(days.map(|days| days.ceil().to_string()))
+            }
+            Key::RequestTag(name) => {
+                let tags = tags_in(&self.headers).into_iter();
+                Fact::Values(
+                    tags.filter(|(found, _)| found == name)
+                        .map(|(_, value)| value)
+                        .collect(),
+                )
+            }
+            Key::RequestTagNames => {
+                Fact::Values(tags_in(&self.headers).into_iter().map(|(name, _)| name).collect())
+            }
+            Key::ExistingTag(name) => Fact::of(tags.and_then(|tags| tags.get(name))),
+        }
+    }
+}

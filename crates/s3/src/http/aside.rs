@@ -1,0 +1,74 @@
+//! Content that s3s does not get while it verifies a signature.
+//!
+//! s3s decodes chunks only with a signature of version 4 in the headers, and refuses content of unknown length. Invariant: what
+//! is taken aside is checked against `x-amz-content-sha256` all the same.
+
+use std::sync::Arc;
+
+use futures::{TryStreamExt, stream};
+use http::{HeaderMap, header};
+use s3s::dto::StreamingBlob;
+use s3s::stream::ByteStream;
+use s3s::{Body, S3Result, s3_error};
+use sha2::{Digest, Sha256};
+
+use crate::handlers::call::Trailers;
+use crate::handlers::content::{of_body, other_sha256};
+use crate::handlers::fields::text_of;
+use crate::http::caller::Caller;
+use crate::http::chunks;
+use crate::memory::Memory;
+use crate::store::checksums::hex;
+
+const SHA256: &str = "x-amz-content-sha256";
+const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
+
+/// Whether the signature says that the content comes in chunks.
+pub(crate) fn is_streaming(headers: &HeaderMap) -> bool {
+    let mut hashes = headers.get_all(SHA256).iter();
+    hashes.any(|hash| hash.as_bytes().starts_with(b"STREAMING-"))
+}
+
+pub(crate) fn has_unknown_length(body: &Body) -> bool {
+    body.remaining_length().exact().is_none()
+}
+
+/// The content of a body that was taken aside. `headers` get its length.
+pub(crate) fn content_of(
+    body: Body,
+    headers: &mut HeaderMap,
+    caller: &Caller,
+    memory: &Arc<Memory>,
+) -> S3Result<(Body, Option<Trailers>)> {
+    let says_chunked =
+        text_of(headers, "content-encoding").is_some_and(|names| names.contains("aws-chunked"));
+    let has_more = headers.contains_key(DECODED_LENGTH) || headers.contains_key("x-amz-trailer");
+    if is_streaming(headers) || says_chunked && has_more {
+        headers.remove(header::CONTENT_LENGTH);
+        if let Some(length) = headers.get(DECODED_LENGTH).cloned() {
+            headers.insert(header::CONTENT_LENGTH, length);
+        }
+        let (body, trailers) = chunks::decoded(body, caller, memory);
+        return Ok((body, Some(trailers)));
+    }
+    let expected = match text_of(headers, SHA256) {
+        Some(hash) if hash.len() == 64 => hash.to_ascii_lowercase(),
+        Some(hash) if hash != "UNSIGNED-PAYLOAD" => {
+            return Err(s3_error!(InvalidArgument, "{SHA256} is not valid: {hash}"));
+        }
+        Some(_) | None => return Ok((body, None)),
+    };
+    let state = (StreamingBlob::from(body), Sha256::new(), expected, caller.clone());
+    let checked = stream::try_unfold(state, |(mut body, hash, expected, caller)| async move {
+        match body.try_next().await {
+            Ok(Some(piece)) => Ok(Some((
+                piece.clone(),
+                (body, hash.chain_update(piece), expected, caller),
+            ))),
+            Ok(None) if hex(&hash.finalize()) == expected => Ok(None),
+            Ok(None) => Err(caller.refuse_body(other_sha256())),
+            Err(failure) => Err(caller.refuse_body(of_body(&failure))),
+        }
+    });
+    Ok((StreamingBlob::wrap::<_, std::io::Error>(checked).into(), None))
+}

@@ -1,0 +1,108 @@
+//! The actions of S3, by the names that policies have for them.
+
+use minfs_client::proto::admin::Right;
+
+/// What an action is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Bucket,
+    Object,
+}
+
+macro_rules! actions {
+    ($($subject:ident $right:ident: $($name:ident)*;)*) => {
+        /// What a request wants to do.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum Action {
+            $($($name,)*)*
+        }
+
+        impl Action {
+            /// Each with its name, without `s3:`.
+            pub(super) const ALL: &[(Action, &str, Subject)] =
+                &[$($((Action::$name, stringify!($name), Subject::$subject),)*)*];
+
+            /// What the MetaServers ask of whoever does it.
+            pub(crate) fn right(self) -> Right {
+                match self {
+                    $($(Action::$name)|* => Right::$right,)*
+                }
+            }
+        }
+    };
+}
+
+actions! {
+    Object Read: GetObject GetObjectAcl GetObjectAttributes GetObjectLegalHold GetObjectRetention GetObjectTagging
+        GetObjectVersion GetObjectVersionAcl GetObjectVersionAttributes GetObjectVersionTagging ListMultipartUploadParts;
+    Object Write: AbortMultipartUpload DeleteObject DeleteObjectTagging DeleteObjectVersionTagging PutObject PutObjectAcl
+        PutObjectRetention PutObjectTagging PutObjectVersionAcl PutObjectVersionTagging;
+    Object Administer: BypassGovernanceRetention DeleteObjectVersion PutObjectLegalHold;
+    Bucket Read: GetBucketAcl GetBucketCORS GetBucketLocation GetBucketObjectLockConfiguration GetBucketOwnershipControls
+        GetBucketPolicy GetBucketPolicyStatus GetBucketPublicAccessBlock GetBucketTagging GetBucketVersioning
+        GetBucketWebsite GetEncryptionConfiguration GetLifecycleConfiguration GetReplicationConfiguration ListBucket
+        ListBucketMultipartUploads ListBucketVersions;
+    Bucket Write: DeleteBucket PutBucketCORS PutBucketTagging;
+    Bucket Administer: DeleteBucketPolicy PutBucketAcl PutBucketObjectLockConfiguration PutBucketOwnershipControls
+        PutBucketPolicy PutBucketPublicAccessBlock PutBucketVersioning PutLifecycleConfiguration;
+}
+
+/// Actions of AWS and MinIO on what the gateway refuses anyway, or on more than one bucket. A policy may name them.
+pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
+    (
+        Subject::Object,
+        "GetObjectTorrent GetObjectVersionForReplication GetObjectVersionTorrent InitiateReplication \
+         ObjectOwnerOverrideToBucketOwner ReplicateDelete ReplicateObject ReplicateTags RestoreObject",
+    ),
+    (
+        Subject::Bucket,
+        "CreateBucket DeleteBucketWebsite GetAccelerateConfiguration GetAnalyticsConfiguration GetBucketLogging \
+         GetBucketNotification GetBucketRequestPayment GetIntelligentTieringConfiguration GetInventoryConfiguration \
+         GetMetricsConfiguration ListAllMyBuckets ListenBucketNotification PutAccelerateConfiguration \
+         PutAnalyticsConfiguration PutBucketLogging PutBucketNotification PutBucketRequestPayment PutBucketWebsite \
+         PutEncryptionConfiguration PutIntelligentTieringConfiguration PutInventoryConfiguration \
+         PutMetricsConfiguration PutReplicationConfiguration",
+    ),
+];
+
+impl Action {
+    /// The action of the same request, if it may name a version.
+    pub(crate) fn of_version(self, version: Option<&str>) -> Self {
+        match (self, version) {
+            (Self::DeleteObject, Some(_)) => Self::DeleteObjectVersion,
+            (Self::DeleteObjectTagging, Some(_)) => Self::DeleteObjectVersionTagging,
+            (Self::GetObject, Some(_)) => Self::GetObjectVersion,
+            (Self::GetObjectAcl, Some(_)) => Self::GetObjectVersionAcl,
+            (Self::GetObjectAttributes, Some(_)) => Self::GetObjectVersionAttributes,
+            (Self::GetObjectTagging, Some(_)) => Self::GetObjectVersionTagging,
+            (Self::PutObjectAcl, Some(_)) => Self::PutObjectVersionAcl,
+            (Self::PutObjectTagging, Some(_)) => Self::PutObjectVersionTagging,
+            (action, _) => action,
+        }
+    }
+}
+
+/// A set of actions.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Actions(u64);
+
+const _: () = assert!(Action::ALL.len() <= u64::BITS as usize);
+
+impl Actions {
+    pub(super) fn add(&mut self, action: Action) {
+        self.0 |= 1 << action as u32;
+    }
+
+    pub(super) fn has(self, action: Action) -> bool {
+        self.0 >> action as u32 & 1 == 1
+    }
+
+    pub(super) fn others(self) -> Self {
+        Self(!self.0)
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = Action> {
+        let all = Action::ALL.iter().map(|(action, ..)| *action);
+        all.filter(move |action| self.has(*action))
+    }
+}

@@ -1,0 +1,262 @@
+//! The conditions of a statement.
+//!
+//! Invariant: an operator or a key that is not evaluated is refused when the policy is read.
+
+use std::cmp::Ordering;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use minfs_security::old_clients::parse_network;
+use time::format_description::well_known::Iso8601;
+use time::{Date, OffsetDateTime, PrimitiveDateTime};
+
+use super::pattern::{Pattern, Syntax};
+
+/// A longer value is not compared with patterns: that could take long.
+const MAX_VALUE: usize = 4096;
+
+/// What a condition is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Key {
+    /// With its name in lower case.
+    Header(&'static str),
+    /// Of the query.
+    Parameter(&'static str),
+    SourceIp,
+    SecureTransport,
+    Time,
+    User,
+    PrincipalType,
+    AuthType,
+    SignatureVersion,
+    /// False for the beginning and the parts of a multipart upload.
+    CreatesObject,
+    RemainingRetentionDays,
+    RequestTag(String),
+    RequestTagNames,
+    ExistingTag(String),
+}
+
+/// The headers that have the key `s3:` and their name.
+const HEADERS: [&str; 17] = [
+    "if-match",
+    "if-none-match",
+    "x-amz-acl",
+    "x-amz-content-sha256",
+    "x-amz-copy-source",
+    "x-amz-grant-full-control",
+    "x-amz-grant-read",
+    "x-amz-grant-read-acp",
+    "x-amz-grant-write",
+    "x-amz-grant-write-acp",
+    "x-amz-metadata-directive",
+    "x-amz-object-ownership",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-customer-algorithm",
+    "x-amz-storage-class",
+    "x-amz-website-redirect-location",
+];
+
+impl Key {
+    fn named(name: &str) -> Option<Self> {
+        let (name, tag) = name
+            .split_once('/')
+            .map_or((name, None), |(name, tag)| (name, Some(tag)));
+        Some(match (name.to_ascii_lowercase().as_str(), tag) {
+            ("s3:existingobjecttag", Some(tag)) => Self::ExistingTag(tag.to_owned()),
+            ("s3:requestobjecttag", Some(tag)) => Self::RequestTag(tag.to_owned()),
+            (_, Some(_)) => return None,
+            ("aws:currenttime" | "aws:epochtime", _) => Self::Time,
+            ("aws:principaltype", _) => Self::PrincipalType,
+            ("aws:referer", _) => Self::Header("referer"),
+            ("aws:securetransport", _) => Self::SecureTransport,
+            ("aws:sourceip", _) => Self::SourceIp,
+            ("aws:useragent", _) => Self::Header("user-agent"),
+            ("aws:userid" | "aws:username", _) => Self::User,
+            ("s3:authtype", _) => Self::AuthType,
+            ("s3:delimiter", _) => Self::Parameter("delimiter"),
+            ("s3:max-keys", _) => Self::Parameter("max-keys"),
+            ("s3:object-lock-legal-hold", _) => Self::Header("x-amz-object-lock-legal-hold"),
+            ("s3:object-lock-mode", _) => Self::Header("x-amz-object-lock-mode"),
+            ("s3:object-lock-remaining-retention-days", _) => Self::RemainingRetentionDays,
+            ("s3:object-lock-retain-until-date", _) => Self::Header("x-amz-object-lock-retain-until-date"),
+            ("s3:objectcreationoperation", _) => Self::CreatesObject,
+            ("s3:prefix", _) => Self::Parameter("prefix"),
+            ("s3:requestobjecttagkeys", _) => Self::RequestTagNames,
+            ("s3:signatureversion", _) => Self::SignatureVersion,
+            ("s3:versionid", _) => Self::Parameter("versionId"),
+            (name, _) => {
+                let name = name.strip_prefix("s3:")?;
+                Self::Header(HEADERS.into_iter().find(|header| *header == name)?)
+            }
+        })
+    }
+}
+
+/// What a request has for a key.
+pub(crate) enum Fact {
+    /// Empty: it does not have the key.
+    Values(Vec<String>),
+    /// The condition is not in the way: another request of the same upload is checked for it.
+    Elsewhere,
+}
+
+impl Fact {
+    pub(crate) fn of(value: Option<impl Into<String>>) -> Self {
+        Self::Values(value.map(Into::into).into_iter().collect())
+    }
+}
+
+/// What a value is compared with. One of them must fit.
+#[derive(Debug)]
+enum Test {
+    /// `true`: both are compared in lower case.
+    Texts(Vec<Pattern>, bool),
+    Numbers(Vec<f64>, &'static [Ordering]),
+    /// In Unix seconds.
+    Dates(Vec<f64>, &'static [Ordering]),
+    Networks(Vec<IpNet>),
+    IsMissing(Vec<bool>),
+}
+
+/// One operator with one key.
+#[derive(Debug)]
+pub(super) struct Condition {
+    pub(super) key: Key,
+    test: Test,
+    is_negated: bool,
+    /// Whether it holds if the request does not have the key.
+    if_missing: bool,
+    /// Each value of the request must pass, and not only one.
+    for_all: bool,
+}
+
+fn number(text: &str) -> Option<f64> {
+    text.trim().parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+/// A time of ISO 8601, or a number, in Unix seconds.
+pub(crate) fn seconds(text: &str) -> Option<f64> {
+    let format = &Iso8601::DEFAULT;
+    let time = OffsetDateTime::parse(text, format)
+        .or_else(|_| PrimitiveDateTime::parse(text, format).map(PrimitiveDateTime::assume_utc))
+        .or_else(|_| Date::parse(text, format).map(|date| date.midnight().assume_utc()));
+    number(text).or_else(|| Some(time.ok()?.unix_timestamp() as f64))
+}
+
+fn truth(text: &str) -> Option<bool> {
+    text.to_ascii_lowercase().parse().ok()
+}
+
+fn each<T>(values: &[String], what: &str, read: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, String> {
+    let read = |value: &String| read(value).ok_or_else(|| format!("`{value}` is not {what}"));
+    values.iter().map(read).collect()
+}
+
+impl Condition {
+    /// # Errors
+    /// The message says what is not understood.
+    pub(super) fn new(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
+        let unknown = || format!("MinFS does not evaluate the operator {operator}");
+        let (set, name) = operator
+            .split_once(':')
+            .map_or((None, operator), |(set, name)| (Some(set), name));
+        let (name, if_exists) = name
+            .strip_suffix("IfExists")
+            .map_or((name, false), |name| (name, true));
+        let is_negated = name.contains("Not");
+        let texts = |wildcards, ignores_case| {
+            let syntax = Syntax { wildcards, variables };
+            let pattern = |value: &String| match ignores_case {
+                true => Pattern::new(&value.to_lowercase(), syntax),
+                false => Pattern::new(value, syntax),
+            };
+            let patterns: Result<_, String> = values.iter().map(pattern).collect();
+            patterns.map(|patterns| Test::Texts(patterns, ignores_case))
+        };
+        let order = |name: &str| -> Result<&'static [Ordering], String> {
+            Ok(match name {
+                "Equals" | "NotEquals" => &[Ordering::Equal],
+                "LessThan" => &[Ordering::Less],
+                "LessThanEquals" => &[Ordering::Less, Ordering::Equal],
+                "GreaterThan" => &[Ordering::Greater],
+                "GreaterThanEquals" => &[Ordering::Greater, Ordering::Equal],
+                _ => return Err(unknown()),
+            })
+        };
+        let test = match name {
+            "StringEquals" | "StringNotEquals" => texts(false, false)?,
+            "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => texts(false, true)?,
+            "StringLike" | "StringNotLike" => texts(true, false)?,
+            "Bool" => each(values, "true or false", truth).and_then(|_| texts(false, true))?,
+            "Null" if !if_exists && set.is_none() => Test::IsMissing(each(values, "true or false", truth)?),
+            "IpAddress" | "NotIpAddress" => {
+                Test::Networks(each(values, "a network", |text| parse_network(text).ok())?)
+            }
+            name => match (name.strip_prefix("Numeric"), name.strip_prefix("Date")) {
+                (Some(name), _) => Test::Numbers(each(values, "a number", number)?, order(name)?),
+                (_, Some(name)) => Test::Dates(each(values, "a time", seconds)?, order(name)?),
+                (None, None) => return Err(unknown()),
+            },
+        };
+        let for_all = match set {
+            None => is_negated,
+            Some("ForAllValues") => true,
+            Some("ForAnyValue") => false,
+            Some(_) => return Err(unknown()),
+        };
+        Ok(Self {
+            key: Key::named(key).ok_or_else(|| format!("MinFS does not evaluate the condition key {key}"))?,
+            test,
+            is_negated,
+            if_missing: if_exists || for_all,
+            for_all,
+        })
+    }
+
+    /// Whether it holds for these values of its key. `None`: that cannot be told.
+    pub(super) fn holds(&self, values: &[String], user: Option<&str>) -> Option<bool> {
+        let compare = |value: Option<f64>, limits: &[f64], wanted: &[Ordering]| {
+            let is_wanted = |limit| value.and_then(|value| value.partial_cmp(limit));
+            limits
+                .iter()
+                .filter_map(is_wanted)
+                .any(|order| wanted.contains(&order))
+        };
+        let fits = |value: &String| match &self.test {
+            Test::Texts(patterns, false) => patterns.iter().any(|pattern| pattern.matches(value, user)),
+            Test::Texts(patterns, true) => {
+                let (value, user) = (value.to_lowercase(), user.map(str::to_lowercase));
+                patterns
+                    .iter()
+                    .any(|pattern| pattern.matches(&value, user.as_deref()))
+            }
+            Test::Numbers(limits, wanted) => compare(number(value), limits, wanted),
+            Test::Dates(limits, wanted) => compare(seconds(value), limits, wanted),
+            Test::Networks(networks) => value
+                .parse::<IpAddr>()
+                .is_ok_and(|address| networks.iter().any(|network| network.contains(&address))),
+            Test::IsMissing(_) => false,
+        };
+        let passes = |value| fits(value) != self.is_negated;
+        Some(match &self.test {
+            Test::IsMissing(wanted) => wanted.contains(&values.is_empty()),
+            _ if values.is_empty() => self.if_missing,
+            _ if values.iter().map(String::len).sum::<usize>() > MAX_VALUE => return None,
+            _ if self.for_all => values.iter().all(passes),
+            _ => values.iter().any(passes),
+        })
+    }
+
+    /// Whether only certain users or networks fulfil it. A statement with such a condition is not public, as in AWS.
+    pub(super) fn keeps_strangers_out(&self) -> bool {
+        let is_narrow = |network: &IpNet| network.prefix_len() >= network.max_prefix_len() / 4;
+        match (&self.key, &self.test) {
+            _ if self.is_negated => false,
+            (Key::SourceIp, Test::Networks(networks)) => networks.iter().all(is_narrow),
+            (Key::User, Test::Texts(names, _)) => !self.if_missing && names.iter().all(Pattern::is_fixed),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! A bucket policy.
+//!
+//! Invariant: a policy is evaluated whole, or it is refused.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use minfs_client::proto::admin::Right;
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+use super::actions::{Action, Actions, Subject, WITHOUT_EFFECT};
+use super::conditions::{Condition, Fact, Key};
+use super::pattern::{Pattern, Syntax};
+
+/// The most bytes of a policy, as in AWS.
+pub(crate) const MAX_BYTES: usize = 20 << 10;
+
+/// The version of the language that has variables.
+pub(crate) const VERSION: &str = "2012-10-17";
+
+/// What the name of each bucket and object begins with.
+pub(crate) const ARN: &str = "arn:aws:s3:::";
+
+const WILDCARDS: Syntax = Syntax {
+    wildcards: true,
+    variables: false,
+};
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(crate) struct Policy {
+    /// In the order of the text.
+    pub(crate) statements: Vec<Statement>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Statement {
+    pub(crate) allows: bool,
+    /// `None`: everybody.
+    users: Option<BTreeSet<String>>,
+    is_for_other_users: bool,
+    actions: Actions,
+    resources: Vec<Pattern>,
+    is_for_other_resources: bool,
+    conditions: Vec<Condition>,
+}
+
+/// One action of a request.
+pub(crate) struct Question<'q> {
+    /// `None`: it is not signed.
+    pub(crate) user: Option<&'q str>,
+    pub(crate) action: Action,
+    /// `bucket`, or `bucket/key`.
+    pub(crate) resource: &'q str,
+    pub(crate) facts: &'q dyn Fn(&Key) -> Fact,
+}
+
+/// Any JSON in which no object has a name twice. Parsers differ in which of the two counts.
+struct Unique;
+
+impl<'de> Deserialize<'de> for Unique {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Unique)
+    }
+}
+
+macro_rules! accept {
+    ($($visit:ident: $type:ty),*) => {
+        $(fn $visit<E>(self, _: $type) -> Result<Self, E> {
+            Ok(self)
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for Unique {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value other than null")
+    }
+
+    accept!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self, A::Error> {
+        while list.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self, A::Error> {
+        let mut names = BTreeSet::new();
+        while let Some((name, Self)) = map.next_entry::<String, Self>()? {
+            if let Some(name) = names.replace(name) {
+                return Err(de::Error::custom(format!("`{name}` is there twice")));
+            }
+        }
+        Ok(self)
+    }
+}
+
+/// The members of an object that has no others than `known`. Empty: any.
+fn members<'v>(value: &'v Value, what: &str, known: &[&str]) -> Result<&'v Map<String, Value>, String> {
+    let members = value
+        .as_object()
+        .ok_or_else(|| format!("{what} must be a JSON object"))?;
+    match members
+        .keys()
+        .find(|name| !known.is_empty() && !known.contains(&name.as_str()))
+    {
+        Some(name) => Err(format!("MinFS does not evaluate `{name}` in {what}")),
+        None => Ok(members),
+    }
+}
+
+/// A list, or one value for a list of one.
+pub(crate) fn list_of(value: &Value) -> &[Value] {
+    value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn texts(value: &Value, what: &str) -> Result<Vec<String>, String> {
+    let text = |value: &Value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    };
+    let texts: Option<Vec<_>> = list_of(value).iter().map(text).collect();
+    let texts = texts.filter(|texts| !texts.is_empty());
+    texts.ok_or_else(|| format!("{what} must be a text, or a list of texts"))
+}
+
+/// The member `name` or `Not` and `name`, and whether it is the second one.
+fn either<'v>(statement: &'v Map<String, Value>, name: &str) -> Result<(&'v Value, bool), String> {
+    match (statement.get(name), statement.get(&format!("Not{name}"))) {
+        (Some(value), None) => Ok((value, false)),
+        (None, Some(value)) => Ok((value, true)),
+        _ => Err(format!("it needs either {name} or Not{name}")),
+    }
+}
+
+/// `None`: everybody.
+fn users_in(principal: &Value) -> Result<Option<BTreeSet<String>>, String> {
+    if principal == "*" {
+        return Ok(None);
+    }
+    let mut names = Vec::new();
+    for value in members(principal, "a principal", &["AWS", "CanonicalUser"])?.values() {
+        names.extend(texts(value, "a principal")?);
+    }
+    if names.iter().any(|name| name == "*") {
+        return Ok(None);
+    }
+    let user = |name: &String| {
+        let user = match name
+            .strip_prefix("arn:aws:iam::")
+            .map(|rest| rest.split_once(':'))
+        {
+            None => Some(name.as_str()),
+            Some(Some((account, "root"))) => Some(account),
+            Some(rest) => rest.and_then(|(_, user)| user.strip_prefix("user/")),
+        };
+        user.map(str::to_owned)
+            .ok_or_else(|| format!("the principal {name} is no user"))
+    };
+    match names.is_empty() {
+        true => Err("the principal is empty".to_owned()),
+        false => names.iter().map(user).collect::<Result<_, _>>().map(Some),
+    }
+}
+
+/// Adds the actions of a name with wildcards. Returns what they are about.
+fn add_actions(actions: &mut Actions, name: &str) -> Result<Vec<Subject>, String> {
+    let pattern = Pattern::new(&name.to_ascii_lowercase(), WILDCARDS)?;
+    let is_meant = |name: &str| pattern.matches(&format!("s3:{}", name.to_ascii_lowercase()), None);
+    let mut subjects = Vec::new();
+    for (action, _, subject) in Action::ALL.iter().filter(|(_, name, _)| is_meant(name)) {
+        actions.add(*action);
+        subjects.push(*subject);
+    }
+    for (subject, names) in WITHOUT_EFFECT {
+        subjects.extend(names.split_whitespace().any(is_meant).then_some(subject));
+    }
+    match subjects.is_empty() {
+        true => Err(format!("S3 has no action {name}")),
+        false => Ok(subjects),
+    }
+}
+
+/// What a resource can be in this bucket.
+fn subjects_of(resource: &str, bucket: &str) -> Result<Vec<Subject>, String> {
+    let (name, key) = resource
+        .split_once('/')
+        .map_or((resource, None), |(name, key)| (name, Some(key)));
+    let syntax = Syntax {
+        variables: true,
+        ..WILDCARDS
+    };
+    // A bucket may have the name of a user.
+    match (Pattern::new(name, syntax)?.matches(bucket, Some(bucket)), key) {
+        (false, _) => Err(format!(
+            "the resource {ARN}{resource} is not in the bucket {bucket}"
+        )),
+        (true, Some(_)) => Ok(vec![Subject::Object]),
+        (true, None) if name.contains('*') => Ok(vec![Subject::Bucket, Subject::Object]),
+        (true, None) => Ok(vec![Subject::Bucket]),
+    }
+}
+
+impl Statement {
+    fn new(json: &Value, variables: bool, bucket: Option<&str>) -> Result<Self, String> {
+        let known = [
+            "Action",
+            "Condition",
+            "Effect",
+            "NotAction",
+            "NotPrincipal",
+            "NotResource",
+            "Principal",
+            "Resource",
+            "Sid",
+        ];
+        let json = members(json, "a statement", &known)?;
+        let allows = match json.get("Effect").and_then(Value::as_str) {
+            Some("Allow") => true,
+            Some("Deny") => false,
+            _ => return Err("Effect must be Allow or Deny".to_owned()),
+        };
+        let (principal, is_for_other_users) = either(json, "Principal")?;
+        if allows && is_for_other_users {
+            return Err("NotPrincipal goes only with Deny".to_owned());
+        }
+
+        let (named, is_for_other_resources) = either(json, "Resource")?;
+        let (mut resources, mut covered) = (Vec::new(), Vec::new());
+        for name in texts(named, "a resource")? {
+            let resource = name.strip_prefix(ARN).or((name == "*").then_some("*"));
+            let resource = resource.ok_or_else(|| format!("a resource begins with {ARN}, not as {name}"))?;
+            resources.push(Pattern::new(
+                resource,
+                Syntax {
+                    variables,
+                    ..WILDCARDS
+                },
+            )?);
+            if let Some(bucket) = bucket {
+                covered.extend(subjects_of(resource, bucket)?);
+            }
+        }
+
+        let (named, is_for_other_actions) = either(json, "Action")?;
+        let (mut actions, mut subjects) = (Actions::default(), Vec::new());
+        for name in texts(named, "an action")? {
+            subjects.extend(add_actions(&mut actions, &name)?);
+        }
+        let must_apply = bucket.is_some() && !is_for_other_actions && !is_for_other_resources;
+        if must_apply && !subjects.iter().any(|subject| covered.contains(subject)) {
+            return Err(format!(
+                "no action applies to its resources: objects are {ARN}BUCKET/*, and the bucket is {ARN}BUCKET"
+            ));
+        }
+
+        let mut conditions = Vec::new();
+        let operators = json.get("Condition").map(|json| members(json, "Condition", &[]));
+        for (operator, keys) in operators.transpose()?.into_iter().flatten() {
+            for (key, values) in members(keys, operator, &[])? {
+                conditions.push(Condition::new(operator, key, &texts(values, key)?, variables)?);
+            }
+        }
+        Ok(Self {
+            allows,
+            users: users_in(principal)?,
+            is_for_other_users,
+            actions: if is_for_other_actions {
+                actions.others()
+            } else {
+                actions
+            },
+            resources,
+            is_for_other_resources,
+            conditions,
+        })
+    }
+
+    fn applies_to(&self, question: &Question<'_>) -> bool {
+        let Question { user, resource, .. } = *question;
+        let is_named = |users: &BTreeSet<String>| user.is_some_and(|user| users.contains(user));
+        let holds = |condition: &Condition| match (question.facts)(&condition.key) {
+            Fact::Elsewhere => self.allows,
+            // What cannot be told allows nothing.
+            Fact::Values(values) => condition.holds(&values, user).unwrap_or(!self.allows),
+        };
+        self.actions.has(question.action)
+            && self.users.as_ref().is_none_or(is_named) != self.is_for_other_users
+            && self
+                .resources
+                .iter()
+                .any(|pattern| pattern.matches(resource, user))
+                != self.is_for_other_resources
+            && self.conditions.iter().all(holds)
+    }
+
+    /// Whether it allows something to requests that are not signed, perhaps on conditions.
+    pub(crate) fn is_for_everybody(&self) -> bool {
+        self.allows && self.users.is_none()
+    }
+
+    /// Whether one of its actions changes something.
+    pub(crate) fn changes(&self) -> bool {
+        self.actions.iter().any(|action| action.right() > Right::Read)
+    }
+
+    pub(crate) fn has(&self, action: Action) -> bool {
+        self.actions.has(action)
+    }
+
+    pub(crate) fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty()
+    }
+}
+
+impl Policy {
+    /// Reads a policy. With a `bucket`, it also refuses statements that can have no effect there.
+    ///
+    /// # Errors
+    /// The message says what is wrong, and in which statement.
+    pub(crate) fn new(text: &str, bucket: Option<&str>) -> Result<Self, String> {
+        if text.len() > MAX_BYTES {
+            return Err(format!(
+                "a policy has {MAX_BYTES} bytes at most, not {}",
+                text.len()
+            ));
+        }
+        let json = serde_json::from_str::<Unique>(text).and_then(|_| serde_json::from_str(text));
+        let json: Value = json.map_err(|why| format!("the policy is not valid JSON: {why}"))?;
+        // MinIO writes `ID`.
+        let json = members(&json, "a policy", &["ID", "Id", "Statement", "Version"])?;
+        let variables = match json.get("Version").map(Value::as_str) {
+            Some(Some(VERSION)) => true,
+            None | Some(Some("2008-10-17")) => false,
+            Some(_) => return Err(format!("Version must be {VERSION}")),
+        };
+        let statement = |(number, json): (usize, _)| {
+            Statement::new(json, variables, bucket).map_err(|why| format!("statement {number}: {why}"))
+        };
+        let statements = (1..).zip(json.get("Statement").map_or(&[][..], list_of));
+        let statements = statements.map(statement).collect::<Result<Vec<_>, _>>()?;
+        match statements.is_empty() {
+            true => Err("the policy has no statement".to_owned()),
+            false => Ok(Self { statements }),
+        }
+    }
+
+    /// Whether a statement with this effect applies.
+    pub(super) fn says(&self, allows: bool, question: &Question<'_>) -> bool {
+        let mut statements = self.statements.iter();
+        statements.any(|statement| statement.allows == allows && statement.applies_to(question))
+    }
+
+    /// The users whom it names.
+    pub(crate) fn users(&self) -> impl Iterator<Item = &String> {
+        self.statements
+            .iter()
+            .flat_map(|statement| statement.users.iter().flatten())
+    }
+
+    /// Whether it allows something to strangers.
+    pub(crate) fn is_public(&self) -> bool {
+        let mut open = self
+            .statements
+            .iter()
+            .filter(|statement| statement.is_for_everybody());
+        open.any(|statement| !statement.conditions.iter().any(Condition::keeps_strangers_out))
+    }
+
+    /// Whether the tags of an object can decide about this action.
+    pub(super) fn looks_at_objects(&self, action: Action) -> bool {
+        let statements = self.statements.iter().filter(|statement| statement.has(action));
+        let mut conditions = statements.flat_map(|statement| &statement.conditions);
+        conditions.any(|condition| matches!(condition.key, Key::ExistingTag(_)))
+    }
+}

@@ -1,0 +1,86 @@
+//! Texts of a policy with the wildcards `*` and `?`, and with variables such as `${aws:username}`.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Token {
+    Char(char),
+    One,
+    Any,
+    /// The name of the user. It is plain text.
+    User,
+}
+
+/// See the [module](self).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Pattern(Vec<Token>);
+
+/// What is special in a text.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Syntax {
+    pub(super) wildcards: bool,
+    /// Policies of the version 2008-10-17 have none.
+    pub(super) variables: bool,
+}
+
+impl Pattern {
+    /// # Errors
+    /// It has a variable that is not known.
+    pub(super) fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
+        let mut tokens = Vec::new();
+        while let Some(first) = text.chars().next() {
+            if let Some(rest) = text.strip_prefix("${").filter(|_| syntax.variables) {
+                let (name, rest) = rest.split_once('}').ok_or("a variable has no end")?;
+                tokens.push(match name.to_ascii_lowercase().as_str() {
+                    "*" => Token::Char('*'),
+                    "?" => Token::Char('?'),
+                    "$" => Token::Char('$'),
+                    "aws:username" | "aws:userid" => Token::User,
+                    _ => return Err(format!("MinFS does not know the variable ${{{name}}}")),
+                });
+                text = rest;
+                continue;
+            }
+            tokens.push(match first {
+                '*' if syntax.wildcards => Token::Any,
+                '?' if syntax.wildcards => Token::One,
+                plain => Token::Char(plain),
+            });
+            text = &text[first.len_utf8()..];
+        }
+        Ok(Self(tokens))
+    }
+
+    /// Whether it has no wildcard and no variable.
+    pub(super) fn is_fixed(&self) -> bool {
+        self.0.iter().all(|token| matches!(token, Token::Char(_)))
+    }
+
+    /// Without a `user`, a pattern with its variable matches nothing.
+    pub(super) fn matches(&self, text: &str, user: Option<&str>) -> bool {
+        // Where to go on if the last `*` takes one more character.
+        let (mut tokens, mut text, mut again) = (&self.0[..], text, None);
+        loop {
+            let rest = match tokens.first() {
+                None if text.is_empty() => return true,
+                None => None,
+                Some(Token::Any) if tokens.len() == 1 => return true,
+                Some(Token::Any) => {
+                    again = Some((&tokens[1..], text));
+                    Some(text)
+                }
+                Some(Token::Char(wanted)) => text.strip_prefix(*wanted),
+                Some(Token::One) => text.strip_prefix(|_| true),
+                Some(Token::User) => user.and_then(|user| text.strip_prefix(user)),
+            };
+            (tokens, text) = match rest {
+                Some(rest) => (&tokens[1..], rest),
+                None => {
+                    again = again.and_then(|(tokens, text)| Some((tokens, text.strip_prefix(|_| true)?)));
+                    match again {
+                        Some(again) => again,
+                        None => return false,
+                    }
+                }
+            };
+        }
+    }
+}

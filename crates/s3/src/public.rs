@@ -1,0 +1,353 @@
+//! Shows and switches what can be read through S3 without a signature.
+//!
+//! A switch edits the policy of the bucket, so S3 programs see and change the same.
+
+use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+use minfs_client::{Client, Error, Kind, Node, Result};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::policy::access::{Access, Stored, Verdict, is_in};
+use crate::policy::acl::Acl;
+use crate::policy::actions::Action;
+use crate::policy::conditions::{Fact, Key};
+use crate::policy::document::{ARN, Policy, Question, Statement, VERSION, list_of};
+use crate::store::access;
+use crate::store::attributes::Attributes;
+use crate::store::session::TRIES;
+
+/// The id of the statement that [`Bucket::switch`] adds to.
+const SID: &str = "MinfsPublic";
+
+/// Stands for any name in a folder.
+const ANY_NAME: char = '\u{1}';
+
+/// What everybody may do at a place. A condition that a stranger could meet, such as a referer, counts as met.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub struct Public {
+    /// Get the object, or those in the folder.
+    pub read: bool,
+    /// List the folder.
+    pub list: bool,
+    /// Put or delete.
+    pub write: bool,
+}
+
+impl Public {
+    /// Whether anything is allowed.
+    pub fn is_any(self) -> bool {
+        self != Self::default()
+    }
+}
+
+impl std::fmt::Display for Public {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let all = [(self.read, "read"), (self.list, "list"), (self.write, "write")];
+        let allowed = Vec::from_iter(
+            all.into_iter()
+                .filter_map(|(is_allowed, word)| is_allowed.then_some(word)),
+        );
+        match allowed.is_empty() {
+            true => f.write_str("private"),
+            false => write!(f, "public: {}", allowed.join(", ")),
+        }
+    }
+}
+
+/// Something that a bucket allows to everybody.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Opening {
+    /// `bucket` or `bucket/key`, with the wildcards of a policy.
+    pub resource: String,
+    /// What is allowed there.
+    #[serde(flatten)]
+    pub public: Public,
+    /// Whether conditions narrow it.
+    pub conditional: bool,
+}
+
+/// A bucket, as it was when it was read.
+#[derive(Debug)]
+pub struct Bucket {
+    path: String,
+    node: Node,
+    access: Access,
+}
+
+/// The bucket below `root` that has `path`, and the key or the prefix of that. `None`: it is in no bucket.
+pub fn place_of(root: &str, path: &str, is_folder: bool) -> Option<(String, String)> {
+    let root = root.trim_end_matches('/');
+    let below = path.trim_end_matches('/').strip_prefix(root)?.strip_prefix('/')?;
+    let (bucket, rest) = below.split_once('/').unwrap_or((below, ""));
+    let key = match (rest, is_folder) {
+        ("", true) => String::new(),
+        ("", false) => return None,
+        (rest, true) => key_of(&format!("{rest}/%"))?,
+        (rest, false) => key_of(rest)?,
+    };
+    is_bucket_name(bucket).then(|| (format!("{root}/{bucket}"), key))
+}
+
+fn is_folder(key: &str) -> bool {
+    key.is_empty() || key.ends_with('/')
+}
+
+/// A key as a policy has it, in which no character is a wildcard.
+fn escaped(key: &str) -> String {
+    let escape = |c: char| match "*?$".contains(c) {
+        true => format!("${{{c}}}"),
+        false => c.to_string(),
+    };
+    key.chars().map(escape).collect()
+}
+
+fn refused(why: String) -> Error {
+    Error::FailedPrecondition(why)
+}
+
+impl Bucket {
+    /// The bucket whose directory is `node`, at `path`.
+    pub fn new(path: &str, node: Node) -> Self {
+        Self {
+            path: path.to_owned(),
+            access: Access::of(&node.access),
+            node,
+        }
+    }
+
+    /// Reads the bucket at `path`.
+    ///
+    /// # Errors
+    /// Those of [`Client::stat`].
+    pub async fn at(client: &Client, path: &str) -> Result<Self> {
+        Ok(Self::new(path, client.stat(path).await?))
+    }
+
+    fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// What everybody may do with the `file` of this key, or in the folder with this prefix.
+    pub fn public(&self, key: &str, file: Option<&Node>) -> Public {
+        let (name, attributes) = (self.name(), file.map(Attributes::of));
+        let acl = attributes
+            .as_ref()
+            .map(|attributes| self.access.stored.of_object(name, key, attributes.acl.as_ref()));
+        let facts = |wanted: &Key| match (wanted, &attributes) {
+            (Key::Parameter("prefix"), _) => Fact::of(Some(key)),
+            (Key::User, _) => Fact::Values(Vec::new()),
+            (Key::ExistingTag(tag), Some(attributes)) => Fact::of(attributes.tags.get(tag)),
+            _ => Fact::Elsewhere,
+        };
+        let allows = |action, resource: &str| {
+            let question = Question {
+                user: None,
+                action,
+                resource,
+                facts: &facts,
+            };
+            self.access.decide(&question, acl.as_ref()) == Verdict::Allow
+        };
+        let mut object = format!("{name}/{key}");
+        object.extend(is_folder(key).then_some(ANY_NAME));
+        Public {
+            read: allows(Action::GetObject, &object),
+            list: is_folder(key) && allows(Action::ListBucket, name),
+            write: allows(Action::PutObject, &object) || allows(Action::DeleteObject, &object),
+        }
+    }
+
+    /// What the policy and the ACL of the bucket allow to everybody. A statement that denies may take parts of it back.
+    pub fn openings(&self) -> Vec<Opening> {
+        let (name, policy) = (self.name(), self.policy());
+        let gives = |action| self.access.bucket_gives(None, action);
+        let by_acl = Public {
+            read: false,
+            list: gives(Action::ListBucket),
+            write: gives(Action::PutObject),
+        };
+        let mut openings = vec![(name.to_owned(), by_acl, false)];
+        let statements = self
+            .access
+            .policy
+            .statements
+            .iter()
+            .zip(list_of(&policy["Statement"]));
+        for (statement, json) in
+            statements.filter(|(it, _)| it.is_for_everybody() && !self.access.is_restricted)
+        {
+            let all = [Value::from("*")];
+            for resource in json
+                .get("Resource")
+                .map_or(&all[..], list_of)
+                .iter()
+                .filter_map(Value::as_str)
+            {
+                let resource = resource.trim_start_matches(ARN);
+                let has_objects = resource.contains(['/', '*']);
+                let public = Public {
+                    read: has_objects && statement.has(Action::GetObject),
+                    list: !resource.contains('/') && statement.has(Action::ListBucket),
+                    write: has_objects && statement.changes(),
+                };
+                openings.push((resource.to_owned(), public, statement.has_conditions()));
+            }
+        }
+        let open = openings.into_iter().filter(|(_, public, _)| public.is_any());
+        open.map(|(resource, public, conditional)| Opening {
+            resource,
+            public,
+            conditional,
+        })
+        .collect()
+    }
+
+    fn policy(&self) -> Value {
+        let text = self.access.stored.policy.as_deref();
+        let policy = text.and_then(|text| serde_json::from_str(text).ok());
+        policy.unwrap_or_else(|| json!({"Version": VERSION, "Statement": []}))
+    }
+
+    /// The statements for everybody, and the others.
+    fn statements(&self) -> (Vec<Value>, Vec<Value>) {
+        let policy = self.policy();
+        let both = self
+            .access
+            .policy
+            .statements
+            .iter()
+            .zip(list_of(&policy["Statement"]));
+        let (open, other): (Vec<_>, Vec<_>) =
+            both.partition(|(statement, _)| Statement::is_for_everybody(statement));
+        let json = |some: Vec<(_, &Value)>| some.into_iter().map(|(_, json)| json.clone()).collect();
+        (json(open), json(other))
+    }
+
+    fn with_statements(&self, statements: Vec<Value>) -> Stored {
+        let (mut policy, has_any) = (self.policy(), !statements.is_empty());
+        policy["Statement"] = statements.into();
+        Stored {
+            policy: has_any.then(|| policy.to_string()),
+            ..self.access.stored.clone()
+        }
+    }
+
+    /// The settings with which everybody may read at `key`.
+    fn opened(&self, key: &str) -> Result<Stored> {
+        let (block, name) = (self.access.stored.block(), self.name());
+        if block.block_public_policy || block.restrict_public_buckets {
+            return Err(refused(format!(
+                "the bucket {name} has a public access block: delete that first"
+            )));
+        }
+        if escaped(key) != key && self.policy()["Version"] != VERSION {
+            return Err(refused(format!(
+                "only a policy of the version {VERSION} can have *, ? or $ in a key"
+            )));
+        }
+        let resource = Value::from(format!(
+            "{ARN}{name}/{}{}",
+            escaped(key),
+            if is_folder(key) { "*" } else { "" }
+        ));
+        let ours = |resources: Vec<Value>| json!({"Sid": SID, "Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": ["s3:GetObject"], "Resource": resources});
+        let ((mut open, other), mut resources) = (self.statements(), Vec::new());
+        open.retain(|statement| {
+            let its = list_of(&statement["Resource"]).to_vec();
+            let is_ours = *statement == ours(its.clone());
+            resources.extend(its.into_iter().filter(|known| is_ours && *known != resource));
+            !is_ours
+        });
+        resources.push(resource);
+        Ok(self.with_statements([other, open, vec![ours(resources)]].concat()))
+    }
+
+    /// The settings without what they allow to everybody at `key`, as far as that can be taken out.
+    fn closed(&self, key: &str) -> Stored {
+        let (mut open, other) = self.statements();
+        let place = format!("{ARN}{}/{}", self.name(), escaped(key));
+        open.retain_mut(|statement| {
+            // `mc anonymous` lets everybody list with this condition.
+            let prefixes = ["StringEquals", "StringLike"].map(|test| format!("/Condition/{test}/s3:prefix"));
+            let lists = prefixes
+                .iter()
+                .map(|at| (at.as_str(), key))
+                .chain([("/Resource", place.as_str())]);
+            let mut is_left = !key.is_empty();
+            for (at, place) in lists {
+                if let Some(list) = statement.pointer_mut(at) {
+                    let is_here = |text: &str| {
+                        is_in(text, place) || text.trim_end_matches('*') == place.trim_end_matches('/')
+                    };
+                    let left = Vec::from_iter(
+                        list_of(list)
+                            .iter()
+                            .filter(|it| !it.as_str().is_some_and(is_here))
+                            .cloned(),
+                    );
+                    is_left &= !left.is_empty();
+                    *list = left.into();
+                }
+            }
+            is_left
+        });
+        let mut stored = self.with_statements([other, open].concat());
+        if key.is_empty() {
+            stored.acl = Acl::without_public(stored.acl);
+        }
+        stored.close(key);
+        stored
+    }
+
+    /// Lets everybody read the object with this `key`, or those with this prefix. Or takes back all that everybody may do there.
+    /// Returns the bucket as it is then.
+    ///
+    /// # Errors
+    /// [`Error::Denied`] without the right to administer the bucket. [`Error::FailedPrecondition`] if another part of its settings
+    /// is in the way. Nothing has changed then.
+    pub async fn switch(client: &Client, path: &str, key: &str, is_public: bool) -> Result<Self> {
+        for _ in 0..TRIES {
+            let old = Self::at(client, path).await?;
+            if old.node.kind() != Kind::Directory || old.access.stored.bytes() != old.node.access {
+                return Err(refused(format!(
+                    "not a bucket, or a later release has written its policy: {path}"
+                )));
+            }
+            let stored = if is_public {
+                old.opened(key)?
+            } else {
+                old.closed(key)
+            };
+            stored
+                .policy
+                .as_deref()
+                .map(|text| Policy::new(text, None))
+                .transpose()
+                .map_err(refused)?;
+            let new = Self::new(
+                path,
+                Node {
+                    access: stored.bytes(),
+                    ..old.node.clone()
+                },
+            );
+            let (name, now) = (new.name(), new.public(key, None));
+            if is_public && !now.read {
+                return Err(refused(format!(
+                    "a statement in the policy of {name} denies reading {name}/{key}"
+                )));
+            }
+            if !is_public && (now.read || now.write) {
+                return Err(refused(format!(
+                    "{name}/{key} is public as a part of more: make the folder or the bucket above it private"
+                )));
+            }
+            if access::replace(client, path, &old.node, &stored).await? {
+                return Ok(new);
+            }
+        }
+        Err(Error::Unavailable(format!(
+            "others change the same bucket: {path}"
+        )))
+    }
+}

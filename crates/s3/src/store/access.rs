@@ -1,0 +1,48 @@
+//! Changes what a bucket says about who may use it. That needs the right to administer it.
+
+use minfs_client::proto::v1::ConfigureBucket;
+use minfs_client::{Client, Error, Node, Operation, Reason};
+
+use crate::policy::access::Stored;
+use crate::store::directories::require;
+use crate::store::error::StoreError;
+use crate::store::session::{Session, TRIES};
+
+/// Gives the bucket at `path` these settings.
+pub(crate) fn configuration(path: &str, access: &Stored) -> Operation {
+    Operation::ConfigureBucket(ConfigureBucket {
+        bucket: Some(path.into()),
+        access: Some(access.bytes()),
+        object_lock: None,
+    })
+}
+
+/// Stores new settings, unless the directory of the bucket has changed since it was `seen`. Returns whether it has stored them.
+pub(crate) async fn replace(client: &Client, path: &str, seen: &Node, new: &Stored) -> Result<bool, Error> {
+    match client
+        .change_all(vec![require(path, seen.version), configuration(path, new)])
+        .await
+    {
+        Err(failure) if failure.reason() == Some(Reason::ConditionFailed) => Ok(false),
+        replaced => replaced.map(|_| true),
+    }
+}
+
+/// Changes the settings as they are now. Those that cannot be read are replaced.
+pub(crate) async fn change<E: From<StoreError>>(
+    session: &Session,
+    bucket: &str,
+    change: impl Fn(&mut Stored) -> Result<(), E>,
+) -> Result<(), E> {
+    for _ in 0..TRIES {
+        let node = session.bucket_node(bucket).await?;
+        let mut stored = Stored::of(&node.access).unwrap_or_default();
+        change(&mut stored)?;
+        let replaced = replace(session.client(), &session.bucket_path(bucket), &node, &stored).await;
+        session.store.forget_bucket(bucket);
+        if replaced.map_err(StoreError::from)? {
+            return Ok(());
+        }
+    }
+    Err(StoreError::Contended(format!("others change the same bucket: {bucket}")).into())
+}

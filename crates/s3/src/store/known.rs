@@ -1,0 +1,118 @@
+//! What a gateway remembers about buckets and users, so that a request needs no call for them.
+//!
+//! Invariant: a change through this gateway holds for each request that begins after it, and any other one after [`KNOWN_FOR`].
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use minfs_client::Node;
+use minfs_client::proto::admin::User;
+
+use crate::store::settings::{BucketSettings, bucket_attributes};
+
+/// How long it takes until all gateways know of a change.
+const KNOWN_FOR: Duration = Duration::from_secs(1);
+
+/// The most memory for the settings of buckets that are remembered, in bytes.
+const MAX_KNOWN: usize = 32 << 20;
+
+#[derive(Default)]
+pub(super) struct KnownBuckets {
+    by_name: HashMap<String, KnownBucket>,
+    /// The memory of all that were added since it was empty.
+    bytes: usize,
+    /// How often one was forgotten.
+    changes: u64,
+}
+
+pub(super) struct KnownBucket {
+    since: Instant,
+    pub(super) settings: Arc<BucketSettings>,
+    /// The users who may know that it exists.
+    pub(super) seen_by: HashSet<String>,
+}
+
+/// When the MetaServers were asked for a bucket.
+pub(super) struct Asked {
+    at: Instant,
+    changes: u64,
+}
+
+/// The settings that requests for objects need, and their memory in bytes.
+pub(super) fn needed_of(mut bucket: Node) -> (Arc<BucketSettings>, usize) {
+    let needed = [bucket_attributes::CORS, bucket_attributes::VERSIONING];
+    bucket.extended.retain(|name, _| needed.contains(&name.as_str()));
+    // A list of empty texts takes 16 times the bytes of its JSON.
+    let json = bucket.access.len() + bucket.extended.values().map(Vec::len).sum::<usize>();
+    (Arc::new(BucketSettings::of(&bucket)), 1024 + 16 * json)
+}
+
+impl KnownBuckets {
+    pub(super) fn fresh(&mut self, bucket: &str) -> Option<&mut KnownBucket> {
+        let known = self.by_name.get_mut(bucket);
+        known.filter(|known| known.since.elapsed() < KNOWN_FOR)
+    }
+
+    pub(super) fn ask(&self) -> Asked {
+        Asked {
+            at: Instant::now(),
+            changes: self.changes,
+        }
+    }
+
+    /// Remembers an answer, unless a change may have overtaken it.
+    pub(super) fn add(&mut self, bucket: &str, asked: &Asked, settings: Arc<BucketSettings>, bytes: usize) {
+        if asked.changes != self.changes || self.fresh(bucket).is_some() {
+            return;
+        }
+        if self.bytes + bytes > MAX_KNOWN {
+            (self.by_name, self.bytes) = Default::default();
+        }
+        self.bytes += bytes;
+        let known = KnownBucket {
+            since: asked.at,
+            settings,
+            seen_by: HashSet::new(),
+        };
+        self.by_name.insert(bucket.to_owned(), known);
+    }
+
+    pub(super) fn forget(&mut self, bucket: &str) {
+        self.by_name.remove(bucket);
+        self.changes += 1;
+    }
+}
+
+/// The users of the cluster.
+pub(crate) struct Users {
+    since: Instant,
+    names: HashSet<String>,
+    by_uid: BTreeMap<u32, String>,
+}
+
+impl Users {
+    pub(super) fn new(users: Vec<User>) -> Self {
+        Self {
+            since: Instant::now(),
+            names: users.iter().map(|user| user.name.clone()).collect(),
+            by_uid: users.into_iter().map(|user| (user.uid, user.name)).collect(),
+        }
+    }
+
+    pub(super) fn is_fresh(&self) -> bool {
+        self.since.elapsed() < KNOWN_FOR
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    pub(crate) fn are_several(&self) -> bool {
+        self.names.len() > 1
+    }
+
+    pub(crate) fn with_uid(&self, uid: u32) -> Option<&str> {
+        self.by_uid.get(&uid).map(String::as_str)
+    }
+}

@@ -1,0 +1,75 @@
+//! Retentions and legal holds. The MetaServers enforce them.
+
+use minfs_client::Operation;
+use minfs_client::proto::object_keys::version_id;
+use minfs_client::proto::v1::{ChangeVersion, ObjectLock, Retention};
+use serde::{Deserialize, Serialize};
+
+use crate::store::attributes::stored_at;
+use crate::store::error::{Result, StoreError};
+use crate::store::objects::Object;
+use crate::store::session::Session;
+
+/// The lock that a client wants for a new object, in place of the bucket's default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lock {
+    /// The number of a `RetentionMode`, and its end in Unix milliseconds.
+    pub(crate) retention: Option<(i32, i64)>,
+    pub(crate) legal_hold: Option<bool>,
+}
+
+impl Lock {
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// What follows the write of an object in the same step.
+    pub(crate) fn operation(self, session: &Session, (bucket, key): (&str, &str)) -> Option<Operation> {
+        (!self.is_none()).then(|| Operation::ChangeVersion(self.change(session, bucket, key)))
+    }
+
+    fn change(self, session: &Session, bucket: &str, key: &str) -> ChangeVersion {
+        ChangeVersion {
+            bucket: Some(session.bucket_target(bucket)),
+            key: key.to_owned(),
+            lock: Some(ObjectLock {
+                retention: self
+                    .retention
+                    .map(|(mode, until_ms)| Retention { mode, until_ms }),
+                legal_hold: self.legal_hold,
+            }),
+            ..ChangeVersion::default()
+        }
+    }
+}
+
+/// Fails unless the bucket has object lock.
+pub(crate) async fn check_enabled(session: &Session, bucket: &str) -> Result<()> {
+    // Another gateway may have enabled it a moment ago.
+    if !session.bucket(bucket).await?.has_object_lock {
+        session.store.forget_bucket(bucket);
+    }
+    match session.bucket(bucket).await?.has_object_lock {
+        true => Ok(()),
+        false => Err(StoreError::InvalidRequest(format!(
+            "the bucket has no object lock: {bucket}"
+        ))),
+    }
+}
+
+/// Changes the lock of a version that was found.
+pub(crate) async fn change(
+    session: &Session,
+    (bucket, key): (&str, &str),
+    version: &Object,
+    lock: Lock,
+    bypass_governance: bool,
+) -> Result<()> {
+    let change = Operation::ChangeVersion(ChangeVersion {
+        id: version_id(stored_at(&version.node)),
+        bypass_governance,
+        ..lock.change(session, bucket, key)
+    });
+    session.client().change(change).await?;
+    Ok(())
+}

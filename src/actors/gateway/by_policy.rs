@@ -1,0 +1,63 @@
+//! The rights that a gateway has found for one request in the policy or the ACLs of a bucket. [`guard`](super::guard) adds them to
+//! whoever asks.
+//!
+//! Invariant: only a gateway adds rights, which can act for any user anyway. From everybody else they can only take rights away.
+
+use minfs_proto::admin::Grant;
+use minfs_proto::metadata::{ANONYMOUS, BY_POLICY, MAX_BY_POLICY, USER};
+use minfs_proto::path::CleanPath;
+use prost::Message;
+use tonic::codegen::http::HeaderMap;
+use tonic::metadata::MetadataMap;
+
+use crate::domain::command::{Credential, Limit, Subject};
+use crate::domain::state::Right;
+use crate::encoding::grant_from_proto;
+
+/// What a request says about itself.
+pub(super) struct ByPolicy {
+    grants: Vec<(CleanPath, Right)>,
+    is_anonymous: bool,
+    is_from_gateway: bool,
+}
+
+impl ByPolicy {
+    /// A grant that cannot be read gives nothing.
+    pub fn of(headers: &HeaderMap, is_from_gateway: bool) -> Self {
+        let mut sent = HeaderMap::new();
+        for value in headers.get_all(BY_POLICY).iter().take(MAX_BY_POLICY) {
+            sent.append(BY_POLICY, value.clone());
+        }
+        let sent = MetadataMap::from_headers(sent);
+        let grants = sent.get_all_bin(BY_POLICY).into_iter().filter_map(|value| {
+            let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
+            grant_from_proto(&grant).ok()
+        });
+        ByPolicy {
+            grants: grants.collect(),
+            is_anonymous: headers.get(USER).is_some_and(|user| user == ANONYMOUS),
+            is_from_gateway,
+        }
+    }
+
+    /// Changes the rights that count.
+    pub fn apply_to(self, subject: &mut Subject) {
+        match subject {
+            Subject::User(credential) if self.is_from_gateway => credential.by_policy = self.grants,
+            // In an open cluster, only S3 keeps strangers out.
+            Subject::Anyone if self.is_anonymous => {
+                *subject = Subject::User(Credential {
+                    user: ANONYMOUS.to_owned(),
+                    by_policy: self.grants,
+                    ..Credential::default()
+                });
+            }
+            // A gateway with the token of a user.
+            Subject::User(credential) if self.is_anonymous => {
+                let confined = self.grants.into_iter().map(|(path, _)| Limit::Below(path));
+                credential.limits.extend(confined);
+            }
+            Subject::User(_) | Subject::Anyone | Subject::DataServer => {}
+        }
+    }
+}

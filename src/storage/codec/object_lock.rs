@@ -1,0 +1,77 @@
+//! The parts of records that object lock needs.
+
+use prost::Message;
+
+use crate::domain::state::{LockClock, LockTime, ObjectLock, Tenure};
+use crate::encoding::{DecodeError, retention_mode_from_proto, retention_mode_to_proto};
+
+/// An [`ObjectLock`], or only a [`LockTime`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct LockRecord {
+    #[prost(int64, tag = "1")]
+    date_ms: i64,
+    #[prost(uint64, tag = "2")]
+    clock_ms: u64,
+    /// A `minfs.v1.RetentionMode`.
+    #[prost(int32, tag = "3")]
+    mode: i32,
+    #[prost(bool, optional, tag = "4")]
+    legal_hold: Option<bool>,
+}
+
+impl LockRecord {
+    pub(super) fn of_time(time: LockTime) -> Option<LockRecord> {
+        (time != LockTime::default()).then_some(LockRecord {
+            date_ms: time.date_ms,
+            clock_ms: time.clock_ms,
+            ..LockRecord::default()
+        })
+    }
+
+    pub(super) fn of(lock: ObjectLock) -> Option<LockRecord> {
+        let (mode, end) = lock.retention.unzip();
+        (lock != ObjectLock::default()).then(|| LockRecord {
+            mode: retention_mode_to_proto(mode),
+            legal_hold: lock.legal_hold,
+            ..end.and_then(LockRecord::of_time).unwrap_or_default()
+        })
+    }
+
+    pub(super) fn time(self) -> LockTime {
+        let LockRecord {
+            date_ms, clock_ms, ..
+        } = self;
+        LockTime { date_ms, clock_ms }
+    }
+
+    pub(super) fn lock(self) -> Result<ObjectLock, DecodeError> {
+        Ok(ObjectLock {
+            retention: retention_mode_from_proto(self.mode)?.map(|mode| (mode, self.time())),
+            legal_hold: self.legal_hold,
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct ClockRecord {
+    #[prost(uint64, tag = "1")]
+    ms: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    led_ms: u64,
+}
+
+impl From<LockClock> for ClockRecord {
+    fn from(LockClock { ms, read }: LockClock) -> Self {
+        let (term, led_ms) = (read.term, read.ms);
+        ClockRecord { ms, term, led_ms }
+    }
+}
+
+impl From<ClockRecord> for LockClock {
+    fn from(ClockRecord { ms, term, led_ms }: ClockRecord) -> Self {
+        let read = Tenure { term, ms: led_ms };
+        LockClock { ms, read }
+    }
+}

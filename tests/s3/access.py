@@ -1,0 +1,271 @@
+"""Anonymous access, bucket policies and ACLs in a secured cluster.
+
+Usage: access.py ENDPOINT [NAME...], like behaviour.py. anna administers everything, carl may write everything, and bert has no
+right in any bucket. Their keys are in KEY_OF_anna and so on, as ID:SECRET. MINFS is the command, set up for an administrator.
+"""
+
+import http.client
+import json
+import os
+import ssl
+import time
+
+import boto3
+from behaviour import ENDPOINT, S3, content, keys, main, put, refused
+from botocore.config import Config
+from botocore.exceptions import ClientError
+from doors import STRANGER, denied, in_days, minfs, set_policy, statement
+
+EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"
+
+
+def user(name):
+    key, secret = os.environ[f"KEY_OF_{name}"].split(":")
+    config = Config(signature_version="s3v4")
+    return boto3.client("s3", endpoint_url=ENDPOINT, aws_access_key_id=key, aws_secret_access_key=secret, config=config)
+
+
+BERT, CARL = user("bert"), user("carl")
+
+
+def browse(method, path, headers=(), body=None):
+    context = ssl.create_default_context(cafile=os.environ["AWS_CA_BUNDLE"])
+    connection = http.client.HTTPSConnection(ENDPOINT.removeprefix("https://"), context=context, timeout=60)
+    connection.request(method, path, body, dict(headers))
+    answer = connection.getresponse()
+    answer.body = answer.read()
+    connection.close()
+    return answer
+
+
+def reads(who, bucket, key, **more):
+    try:
+        return who.get_object(Bucket=bucket, Key=key, **more)["Body"].read() == b"content"
+    except ClientError as error:
+        assert error.response["Error"]["Code"] == "AccessDenied", error
+        return False
+
+
+def grants(answer):
+    return {(one["Grantee"].get("ID") or one["Grantee"]["URI"], one["Permission"]) for one in answer["Grants"]}
+
+
+def test_a_stranger_gets_what_a_policy_names_and_nothing_else(bucket):
+    put(bucket, "public/a", "private/a", body=b"content")
+    large = os.urandom(600_000)
+    put(bucket, "public/large", body=large)
+    assert not reads(STRANGER, bucket, "public/a")
+    set_policy(bucket, statement(bucket, "GetObject", "public/*"))
+    assert reads(STRANGER, bucket, "public/a") and reads(BERT, bucket, "public/a")
+    assert browse("GET", f"/{bucket}/public/large").body == large
+    for key in ("private/a", "public/missing", "public/../private/a", "public"):
+        assert not reads(STRANGER, bucket, key), key
+    assert not reads(STRANGER, bucket, "public/a", VersionId="null")
+    at = {"Bucket": bucket, "Key": "public/a"}
+    for call in (STRANGER.put_object, STRANGER.delete_object, STRANGER.get_object_tagging, BERT.put_object, BERT.get_object_acl):
+        denied(call, **at)
+    for call in (STRANGER.list_objects, STRANGER.get_bucket_policy, STRANGER.head_bucket, BERT.delete_bucket_policy):
+        denied(call, Bucket=bucket)
+    denied(STRANGER.list_buckets)
+    refused("InvalidRequest", 400, STRANGER.get_object, **at, ResponseContentType="text/html")
+    set_policy(bucket, statement(bucket, "GetObject"), statement(bucket, "ListBucket", None, StringLike={"s3:prefix": "public/*"}))
+    assert STRANGER.list_objects_v2(Bucket=bucket, Prefix="public/")["KeyCount"] == 2
+    denied(STRANGER.list_objects_v2, Bucket=bucket)
+    assert browse("GET", f"/{bucket}/missing?prefix=public/").status == 403
+    assert b"private" not in browse("GET", f"/{bucket}?prefix=private/&prefix=public/").body
+    set_policy(bucket, statement(bucket, "GetObject"), statement(bucket, "ListBucket", None))
+    refused("NoSuchKey", 404, STRANGER.get_object, Bucket=bucket, Key="missing")
+    S3.delete_bucket_policy(Bucket=bucket)
+    assert not reads(STRANGER, bucket, "public/a")
+    hidden, missing = (denied(STRANGER.get_object, Bucket=name, Key="a")["Error"] for name in (bucket, "missing"))
+    assert hidden == missing
+
+
+def test_a_link_or_a_copy_makes_nothing_else_public(bucket):
+    S3.create_bucket(Bucket=f"{bucket}-secret")
+    put(f"{bucket}-secret", "a", body=b"content")
+    S3.put_object(Bucket=bucket, Key="open", Body=b"content", ACL="public-read")
+    minfs("cp", f"/{bucket}/open", f"/{bucket}/copy")
+    S3.copy_object(Bucket=bucket, Key="copied", CopySource=f"{bucket}/open")
+    assert [reads(STRANGER, bucket, key) for key in ("open", "copy", "copied")] == [True, False, False]
+    set_policy(bucket, statement(bucket, "*"))
+    minfs("ln", "-s", f"/{bucket}-secret", f"/{bucket}/link")
+    assert reads(S3, bucket, "link/a") and not reads(STRANGER, bucket, "link/a") and not reads(BERT, bucket, "link/a")
+    denied(STRANGER.put_object, Bucket=bucket, Key="link/b")
+    denied(BERT.copy_object, Bucket=bucket, Key="stolen", CopySource=f"{bucket}-secret/a")
+    assert keys(f"{bucket}-secret")[0] == ["a"]
+
+
+def test_a_deny_binds_all_but_an_administrator_can_mend_it(bucket):
+    put(bucket, "kept/a", "b", body=b"content")
+    set_policy(bucket, statement(bucket, "DeleteObject GetObject", "kept/*", "Deny"), statement(bucket, "*", None, "Deny"))
+    denied(S3.delete_object, Bucket=bucket, Key="kept/a")
+    denied(S3.copy_object, Bucket=bucket, Key="c", CopySource=f"{bucket}/kept/a")
+    denied(S3.rename_object, Bucket=bucket, Key="c", RenameSource="kept/a")
+    answer = CARL.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "kept/a"}, {"Key": "b"}]})
+    assert ([one["Key"] for one in answer["Errors"]], [one["Key"] for one in answer["Deleted"]]) == (["kept/a"], ["b"])
+    denied(S3.list_objects, Bucket=bucket)
+    denied(CARL.delete_bucket_policy, Bucket=bucket)
+    assert minfs("cat", f"/{bucket}/kept/a") == "content", "a policy binds only S3"
+    S3.delete_bucket_policy(Bucket=bucket)
+    assert keys(bucket)[0] == ["kept/a"]
+    denied(CARL.put_bucket_policy, Bucket=bucket, Policy=json.dumps({"Statement": statement(bucket, "GetObject")}))
+
+
+def test_a_policy_is_kept_as_it_was_sent_or_refused_whole(bucket):
+    text = json.dumps({"Statement": statement(bucket, "GetObject", who="arn:aws:iam::1:user/bert")}, indent=1)
+    S3.put_bucket_policy(Bucket=bucket, Policy="\ufeff" + text.replace("\n", "\r\n"))
+    for wrong, named in [("{", "JSON"), (text.replace("bert", "nobody"), "nobody"), (text.replace(bucket, "other"), "other")]:
+        assert named in refused("MalformedPolicy", 400, S3.put_bucket_policy, Bucket=bucket, Policy=wrong)["Error"]["Message"]
+    assert S3.get_bucket_policy(Bucket=bucket)["Policy"] == text.replace("\n", "\r\n")
+    assert S3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"] == {"IsPublic": False}
+
+
+def test_conditions_see_the_address_the_transport_the_referer_and_tags(bucket):
+    put(bucket, "a", body=b"content")
+    proxied = {"X-Forwarded-For": "192.0.2.7", "X-Forwarded-Proto": "http", "Referer": "https://example.com/page"}
+    for condition, expected in [
+        ({"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}, [403, 200]),
+        ({"IpAddress": {"aws:SourceIp": ["127.0.0.0/8", "::1"]}}, [200, 403]),
+        ({"Bool": {"aws:SecureTransport": "true"}}, [200, 403]),
+        ({"StringLike": {"aws:Referer": "https://example.com/*"}}, [403, 200]),
+        ({"DateGreaterThan": {"aws:CurrentTime": "2020-01-01T00:00:00Z"}}, [200, 200]),
+    ]:
+        set_policy(bucket, statement(bucket, "GetObject", **condition))
+        assert [browse("GET", f"/{bucket}/a", headers).status for headers in ({}, proxied)] == expected, condition
+    for key in ("public", "secret"):
+        S3.put_object(Bucket=bucket, Key=key, Body=b"content", Tagging=f"class={key}")
+    set_policy(bucket, statement(bucket, "GetObject", StringEquals={"s3:ExistingObjectTag/class": "public"}),
+               statement(bucket, "GetObject", effect="Deny", StringEquals={"s3:ExistingObjectTag/class": "secret"}))
+    assert [reads(STRANGER, bucket, key) for key in ("public", "secret", "a", "missing")] == [True, False, False, False]
+    assert [reads(S3, bucket, key) for key in ("public", "secret", "a")] == [True, False, True]
+
+
+def test_who_may_only_put_can_upload_in_every_way(bucket):
+    set_policy(bucket, statement(bucket, "PutObject", "in/*", StringEquals={"s3:x-amz-storage-class": "STANDARD"}))
+    body = os.urandom(300_000)
+    for name, who in (("bert", BERT), ("stranger", STRANGER)):
+        at, plain = {"Bucket": bucket, "Key": f"in/{name}/a"}, {"StorageClass": "STANDARD"}
+        denied(who.put_object, **at)
+        for more in ({"ACL": "public-read"}, {"Tagging": "a=b"}, {"Key": "out"}):
+            denied(who.put_object, **at | plain | more)
+        who.put_object(**at, **plain, Body=body, ChecksumAlgorithm="CRC32")
+        assert content(bucket, at["Key"]) == body
+        upload = at | {"UploadId": who.create_multipart_upload(**at, **plain)["UploadId"]}
+        part = {"PartNumber": 1, "ETag": who.upload_part(**upload, PartNumber=1, Body=b"content")["ETag"]}
+        who.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        assert reads(S3, bucket, at["Key"]) and not reads(who, bucket, at["Key"])
+        other = S3.create_multipart_upload(Bucket=bucket, Key="out")["UploadId"]
+        refused("NoSuchUpload", 404, who.upload_part, **at, UploadId=other, PartNumber=1, Body=b"x")
+    fields = {"key": "in/form", "x-amz-storage-class": "STANDARD", "file": "content"}
+    form = "".join(f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n' for name, value in fields.items())
+    for key, status in (("in/form", 204), ("form", 403)):
+        sent = form.replace("in/form", key) + "--x--\r\n"
+        assert browse("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=x"}, sent).status == status
+    assert keys(bucket)[0] == ["in/bert/a", "in/form", "in/stranger/a"]
+
+
+def test_acls_of_buckets_and_objects(bucket):
+    put(bucket, "private", body=b"content")
+    CARL.put_object(Bucket=bucket, Key="public", Body=b"content", ACL="public-read", Metadata={"a": "b"})
+    S3.put_object(Bucket=bucket, Key="users", Body=b"content", ACL="authenticated-read")
+    S3.put_object(Bucket=bucket, Key="his", Body=b"content", GrantRead='id="bert"')
+    names = ("private", "public", "users", "his")
+    assert [[reads(who, bucket, key) for key in names] for who in (STRANGER, BERT)] == [[0, 1, 0, 0], [0, 1, 1, 1]]
+    assert grants(S3.get_object_acl(Bucket=bucket, Key="public")) == {(EVERYBODY, "READ"), ("carl", "FULL_CONTROL")}
+    assert [one["Owner"]["ID"] for one in S3.list_objects(Bucket=bucket)["Contents"]] == ["anna", "anna", "carl", "anna"]
+    S3.put_object_acl(Bucket=bucket, Key="public", ACL="private")
+    assert not reads(STRANGER, bucket, "public") and S3.head_object(Bucket=bucket, Key="public")["Metadata"] == {"a": "b"}
+    refused("InvalidArgument", 400, S3.put_object_acl, Bucket=bucket, Key="his", GrantRead="id=nobody")
+
+    denied(CARL.put_bucket_acl, Bucket=bucket, ACL="public-read")
+    CARL.put_bucket_acl(Bucket=bucket, ACL="private")
+    S3.create_bucket(Bucket=f"{bucket}-open", ACL="public-read")
+    put(f"{bucket}-open", "a", body=b"content")
+    assert STRANGER.list_objects_v2(Bucket=f"{bucket}-open")["KeyCount"] == 1 and not reads(STRANGER, f"{bucket}-open", "a")
+    answer = S3.get_bucket_acl(Bucket=f"{bucket}-open")
+    assert (answer["Owner"]["ID"], grants(answer)) == ("anna", {(EVERYBODY, "READ"), ("anna", "FULL_CONTROL")})
+    S3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
+    STRANGER.delete_object(Bucket=bucket, Key="private")
+    S3.head_bucket(Bucket=bucket, ExpectedBucketOwner="anna")
+    denied(S3.delete_object, Bucket=bucket, Key="his", ExpectedBucketOwner="carl")
+    assert keys(bucket)[0] == ["his", "public", "users"]
+
+
+def test_the_public_access_block_and_ownership_controls(bucket):
+    def block(name):
+        S3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={name: True})
+
+    def own(name):
+        S3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": name}]})
+
+    S3.put_object(Bucket=bucket, Key="acl", Body=b"content", ACL="public-read")
+    put(bucket, "policy", body=b"content")
+    set_policy(bucket, statement(bucket, "GetObject", "policy"))
+    for name, expected in [("IgnorePublicAcls", [0, 1]), ("RestrictPublicBuckets", [1, 0]), ("BlockPublicPolicy", [1, 1])]:
+        block(name)
+        assert [reads(STRANGER, bucket, key) for key in ("acl", "policy")] == expected, name
+    refused("AccessDenied", 403, lambda: set_policy(bucket, statement(bucket, "GetObject")))
+    block("BlockPublicAcls")
+    denied(S3.put_object, Bucket=bucket, Key="b", ACL="public-read")
+    denied(S3.put_bucket_acl, Bucket=bucket, ACL="authenticated-read")
+    S3.delete_public_access_block(Bucket=bucket)
+    for name, owner in [("ObjectWriter", "carl"), ("BucketOwnerPreferred", "anna"), ("BucketOwnerEnforced", "anna")]:
+        own(name)
+        CARL.put_object(Bucket=bucket, Key="b", ACL="bucket-owner-full-control")
+        assert S3.get_object_acl(Bucket=bucket, Key="b")["Owner"]["ID"] == owner, name
+    assert not reads(STRANGER, bucket, "acl")
+    refused("AccessControlListNotSupported", 400, S3.put_object, Bucket=bucket, Key="b", ACL="public-read")
+    CARL.create_bucket(Bucket=f"{bucket}-his", ObjectOwnership="BucketOwnerEnforced")
+    assert S3.get_bucket_acl(Bucket=f"{bucket}-his")["Owner"]["ID"] == "carl"
+
+
+def test_pages_of_other_sites_read_public_objects(bucket):
+    S3.put_object(Bucket=bucket, Key="font", Body=b"content", ACL="public-read")
+    S3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedOrigins": ["https://a"], "AllowedMethods": ["GET"]}]})
+    for origin, allowed in (("https://a", "https://a"), ("https://b", None)):
+        answer = browse("GET", f"/{bucket}/font", {"Origin": origin})
+        assert (answer.body, answer.headers["Access-Control-Allow-Origin"]) == (b"content", allowed)
+        assert "Origin" in answer.headers["Vary"]
+
+
+def test_only_who_may_bypass_a_retention_does(bucket):
+    bucket += "-lock"
+    denied(CARL.create_bucket, Bucket=bucket, ObjectLockEnabledForBucket=True)
+    S3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    at = {"Bucket": bucket, "Key": "a"}
+    lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": in_days(1), "ObjectLockLegalHoldStatus": "ON"}
+    at["VersionId"] = CARL.put_object(**at, Body=b"content", **lock)["VersionId"]
+    denied(CARL.put_object_legal_hold, **at, LegalHold={"Status": "OFF"})
+    S3.put_object_legal_hold(**at, LegalHold={"Status": "OFF"})
+    set_policy(bucket, statement(bucket, "DeleteObjectVersion PutObjectRetention", who="bert"))
+    for who in (CARL, BERT):
+        denied(who.delete_object, **at, BypassGovernanceRetention=True)
+        denied(who.put_object_retention, **at, Retention={}, BypassGovernanceRetention=True)
+    set_policy(bucket, statement(bucket, "DeleteObjectVersion BypassGovernanceRetention", who="bert"))
+    BERT.delete_object(**at, BypassGovernanceRetention=True)
+    assert "Versions" not in S3.list_object_versions(Bucket=bucket)
+
+
+def test_minfs_shows_and_switches_what_is_public(bucket):
+    def becomes(expected):
+        deadline = time.monotonic() + 30
+        while [reads(STRANGER, bucket, key) for key in ("a*/1", "a*/acl", "ab/1")] != expected:
+            assert time.monotonic() < deadline, expected
+            time.sleep(0.1)
+
+    put(bucket, "a*/1", "ab/1", body=b"content")
+    S3.put_object(Bucket=bucket, Key="a*/acl", Body=b"content", ACL="public-read")
+    set_policy(bucket, statement(bucket, "PutObject", who="bert"))
+    assert [json.loads(minfs("--json", "public", f"/{bucket}/a*/{name}"))["read"] for name in ("1", "acl")] == [False, True]
+    assert minfs("public", "--on", f"/{bucket}/a*") == f"/{bucket}/a* is public: read\n"
+    becomes([True, True, False])
+    assert f"{bucket}/a${{*}}/* is public: read\n" in minfs("public")
+    minfs("public", "--off", f"/{bucket}/a*/1", fails="as a part of more")
+    minfs("public", "--off", f"/{bucket}/a*")
+    becomes([False, False, False])
+    assert json.loads(S3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"] == [statement(bucket, "PutObject", who="bert")]
+
+
+if __name__ == "__main__":
+    main(globals())
