@@ -287,7 +287,7 @@ hadoop() {
         run TeraGen 100000 "s3a://hadoop/$committer/made"
         run TeraSort -Dmapreduce.job.reduces=2 "s3a://hadoop/$committer/made" "s3a://hadoop/$committer/sorted"
         "$programs/aws/bin/aws" s3 sync "s3://hadoop/$committer" "$committer"
-        grep "\"committer\" : \"$committer\"" "$committer/sorted/_SUCCESS"
+        [[ "$(jq -r .committer "$committer/sorted/_SUCCESS")" == "$committer" ]]
         python3 - "$committer" <<'PYTHON'
 import pathlib, sys
 

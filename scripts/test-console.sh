@@ -13,7 +13,7 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 "$root/scripts/setup.sh" browser
 export PYTHONPATH="$root/tests/console:$HOME/.cache/minfs/playwright" PYTHONDONTWRITEBYTECODE=1
 case "${1:-}" in
-quick) exec "$0" -k wreck -k dropped -k odd_names -k printed_link -k another_origin -k metaservers_allow -k dead_dataserver ;;
+quick) exec "$0" -k wreck -k dropped -k odd_names -k printed_link -k another_origin -k metaservers_allow -k dead_dataserver -k made_public ;;
 large) python3 -m unittest --verbose large "${@:2}" ;;
 screenshots) MINFS_SCREENSHOTS="${2:?name a directory}" python3 -m unittest --verbose test_looks ;;
 *) python3 -m unittest discover --verbose --start-directory "$root/tests/console" "$@" ;;

@@ -1,11 +1,21 @@
 //! Anonymous access, bucket policies, ACLs and object lock, through a gateway and beside it.
 
+use std::time::Duration;
+
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::{AttributeChange, Operation};
 use minfs_proto::admin::Right;
+use minfs_proto::dfs::DeleteBlockRequest;
+use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
+use minfs_proto::object_keys::VERSIONING;
+use minfs_proto::v1::{BucketLock, ConfigureBucket, RetentionMode};
 use minfs_security::Role;
+use tonic::Code;
 
 use crate::s3::{cluster_of, python, succeeds};
-use crate::support::blocks::DataServers;
+use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::minfs::{done, got, put};
 use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until_newest_format;
 
@@ -64,4 +74,56 @@ async fn object_lock_binds_every_door_of_an_open_cluster() {
         command.envs([("MINFS", MINFS), ("MINFS_SERVER", &cluster.servers())]);
         succeeds(command.arg(&gateway.endpoint));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version() {
+    let _turn = shared_turn();
+    let (cluster, _data_servers) = cluster_of(1).await;
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    done(&servers, &["mkdir", "/b"]);
+    let versioning = AttributeChange {
+        set_extended: [(VERSIONING.to_owned(), "Enabled".into())].into(),
+        ..AttributeChange::default()
+    };
+    client.set_attributes("/b", versioning).await.unwrap();
+    let configure = Operation::ConfigureBucket(ConfigureBucket {
+        bucket: Some("/b".into()),
+        access: None,
+        object_lock: Some(BucketLock {
+            mode: RetentionMode::Compliance.into(),
+            days: 1,
+            years: 0,
+        }),
+    });
+    client.change(configure).await.unwrap();
+    let (local, bytes) = (tempfile::NamedTempFile::new().unwrap(), content(1, 400_000));
+    std::fs::write(&local, &bytes).unwrap();
+    put(&servers, local.path(), "/b/file");
+
+    let block = client.locate("/b/file").await.unwrap().blocks.remove(0);
+    let options = TransferOptions {
+        pause: Duration::ZERO,
+        ..TransferOptions::default()
+    };
+    let other = content(2, bytes.len()).into();
+    let refusal = Files::new(client, options)
+        .store(&block, 1, other)
+        .await
+        .unwrap_err();
+    assert!(refusal.to_string().contains("has other content"), "{refusal}");
+    for address in &block.locations {
+        let mut server = DataServerServiceClient::connect(format!("http://{address}"))
+            .await
+            .unwrap();
+        let request = DeleteBlockRequest {
+            block_id: block.id,
+            ..DeleteBlockRequest::default()
+        };
+        assert_eq!(
+            server.delete_block(request).await.unwrap_err().code(),
+            Code::PermissionDenied
+        );
+    }
+    assert!(got(&servers, "/b/file") == bytes);
 }

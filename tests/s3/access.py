@@ -85,7 +85,7 @@ def test_a_link_or_a_copy_makes_nothing_else_public(bucket):
     S3.create_bucket(Bucket=f"{bucket}-secret")
     put(f"{bucket}-secret", "a", body=b"content")
     S3.put_object(Bucket=bucket, Key="open", Body=b"content", ACL="public-read")
-    minfs("cp", f"/{bucket}/open", f"/{bucket}/copy")
+    minfs("cp", f"minfs:/{bucket}/open", f"minfs:/{bucket}/copy")
     S3.copy_object(Bucket=bucket, Key="copied", CopySource=f"{bucket}/open")
     assert [reads(STRANGER, bucket, key) for key in ("open", "copy", "copied")] == [True, False, False]
     set_policy(bucket, statement(bucket, "*"))

@@ -564,7 +564,7 @@ def test_buckets(bucket):
     grants = S3.get_bucket_acl(Bucket=bucket)["Grants"]
     assert [grant["Permission"] for grant in grants] == ["FULL_CONTROL"]
     S3.put_bucket_acl(Bucket=bucket, ACL="private")
-    refused("AccessControlListNotSupported", 400, S3.put_bucket_acl, Bucket=bucket, ACL="public-read")
+    refused("InvalidArgument", 400, S3.put_bucket_acl, Bucket=bucket, ACL="public-ready")
     for name in ("foo.-bar", "foo-.bar", "foo..bar", "192.168.5.1"):
         refused("InvalidBucketName", 400, S3.create_bucket, Bucket=name)
 

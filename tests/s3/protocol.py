@@ -105,7 +105,7 @@ def test_what_aws_invents_next_year_is_refused(bucket):
     assert send("PUT", f"{bucket}/k", {"Content-Range": "bytes 1-1/8"}, b"x").status == 400
     assert "x-amz-new" in unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-new=8")).message
     assert post(bucket, {"key": "k", "x-amz-new": "1"}).status == 501
-    assert post(bucket, {"key": "k", "acl": "public-read"}).code == "AccessControlListNotSupported"
+    assert post(bucket, {"key": "k", "acl": "new"}).code == "InvalidArgument"
     assert send("POST", f"{bucket}?delete", body=b"<Delete><Object><Key>k</Key></Object><DryRun/></Delete>").status == 501
     assert content(bucket, "k") == b"precious"
 

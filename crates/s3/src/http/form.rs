@@ -161,7 +161,7 @@ pub(crate) async fn answer(
             ));
         }
         (false, false) => {
-            gateway.admit_stranger(&parts.method, bucket).await?;
+            gateway.admit_stranger(&parts.method, bucket.as_deref()).await?;
             None
         }
     };

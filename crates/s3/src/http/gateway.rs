@@ -34,18 +34,26 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     /// Refuses a request without a signature that no bucket can allow, before its body takes memory.
-    pub(crate) async fn admit_stranger(&self, method: &Method, bucket: Option<String>) -> S3Result<()> {
+    pub(crate) async fn admit_stranger(&self, method: &Method, bucket: Option<&str>) -> S3Result<()> {
         let bucket = bucket
             .filter(|name| is_bucket_name(name))
             .ok_or_else(not_public)?;
         match method.is_safe()
-            || settings_of(&self.store, &bucket)
+            || settings_of(&self.store, bucket)
                 .await?
                 .access
                 .lets_strangers_write()
         {
             true => Ok(()),
             false => Err(not_public()),
+        }
+    }
+
+    /// Whether a stranger is told why the gateway does not understand a request for this bucket.
+    pub(crate) async fn is_public(&self, bucket: Option<&str>) -> S3Result<bool> {
+        match bucket {
+            Some(bucket) => Ok(settings_of(&self.store, bucket).await?.access.is_public()),
+            None => Ok(false),
         }
     }
 

@@ -13,6 +13,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::stream::ByteStream;
 use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::asker::not_public;
 use crate::handlers::call::Trailers;
 use crate::handlers::content::{Announced, whole_body};
 use crate::handlers::fields::text_of;
@@ -71,11 +72,12 @@ impl Service {
             Signature::of(request.uri(), request.headers())?,
             &self.gateway.settings,
         );
-        let mut is_aside = true;
+        let (mut is_aside, mut bucket) = (true, None);
         match signature {
             Signature::Missing if !request.headers().contains_key(header::AUTHORIZATION) => {
+                bucket = bucket_of(&request, settings);
                 self.gateway
-                    .admit_stranger(request.method(), bucket_of(&request, settings))
+                    .admit_stranger(request.method(), bucket.as_deref())
                     .await?;
             }
             Signature::V2Header => check_date(request.headers(), now_ms() / 1000)?,
@@ -96,6 +98,7 @@ impl Service {
             service: self.clone(),
             caller: caller.clone(),
             signature,
+            bucket,
             aside: Mutex::new(is_aside.then(|| std::mem::take(request.body_mut()))),
         });
         let (s3s, (mut parts, body)) = (s3s.build(), request.into_parts());
@@ -172,6 +175,8 @@ struct Verified {
     service: Service,
     caller: Caller,
     signature: Signature,
+    /// That of a request without a signature.
+    bucket: Option<String>,
     /// The body, if s3s has not got it.
     aside: Mutex<Option<Body>>,
 }
@@ -203,12 +208,13 @@ impl S3Route for Verified {
             ..
         } = request;
         let Service { gateway, dispatcher } = &self.service;
-        let operation = admit(
-            &method,
-            level_of(&uri, &headers, &gateway.settings),
-            &uri,
-            &headers,
-        )?;
+        let level = level_of(&uri, &headers, &gateway.settings);
+        let operation = match admit(&method, level, &uri, &headers) {
+            Err(_) if !self.caller.is_proven() && !gateway.is_public(self.bucket.as_deref()).await? => {
+                return Err(not_public());
+            }
+            admitted => admitted?,
+        };
         let mut trailers = trailing_headers.map(|headers| -> Trailers {
             Arc::new(move |name| headers.read(|headers| text_of(headers, name))?)
         });

@@ -285,6 +285,6 @@ fn the_stored_form_stays() {
     let acl = stored.for_object("b", "k", Acl::canned("authenticated-read").unwrap());
     assert_eq!(
         serde_json::to_string(&acl).unwrap(),
-        r#"{"grants":[["users","read"],["owner","full_control"]],"of":"HASH","epoch":2}"#
+        r#"{"grants":[["users","read"],["owner","full_control"]],"of":"bcad96c5a93a065fb51707e44396e6f1","epoch":2}"#
     );
 }
