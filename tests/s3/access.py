@@ -96,6 +96,22 @@ def test_a_link_or_a_copy_makes_nothing_else_public(bucket):
     assert keys(f"{bucket}-secret")[0] == ["a"]
 
 
+def test_what_is_deleted_without_versioning_does_not_stay_public(bucket):
+    for key in ("deleted", "kept", "kept", "later"):
+        S3.put_object(Bucket=bucket, Key=key, Body=b"content", ACL="public-read")
+    S3.delete_object(Bucket=bucket, Key="deleted")
+    set_policy(bucket, statement(bucket, "*"), statement(bucket, "*", None))
+    past = [one for one in S3.list_object_versions(Bucket=bucket)["Versions"] if not one["IsLatest"]]
+    assert [one["Key"] for one in past] == ["deleted", "kept"]
+    for who in (STRANGER, BERT):
+        for one in past:
+            assert [reads(it, bucket, one["Key"], VersionId=one["VersionId"]) for it in (S3, who)] == [True, False]
+            denied(who.delete_object, Bucket=bucket, Key=one["Key"], VersionId=one["VersionId"])
+        pages = list(who.get_paginator("list_object_versions").paginate(Bucket=bucket, PaginationConfig={"PageSize": 1}))
+        assert [(one["Key"], one["VersionId"]) for page in pages for one in page["Versions"]] == [("kept", "null"), ("later", "null")]
+        assert not any("DeleteMarkers" in page for page in pages)
+
+
 def test_a_deny_binds_all_but_an_administrator_can_mend_it(bucket):
     put(bucket, "kept/a", "b", body=b"content")
     set_policy(bucket, statement(bucket, "DeleteObject GetObject", "kept/*", "Deny"), statement(bucket, "*", None, "Deny"))
@@ -265,6 +281,8 @@ def test_minfs_shows_and_switches_what_is_public(bucket):
     minfs("public", "--off", f"/{bucket}/a*")
     becomes([False, False, False])
     assert json.loads(S3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"] == [statement(bucket, "PutObject", who="bert")]
+    set_policy(bucket, statement(bucket, "GetObject", "*.jpg"))
+    minfs("public", "--off", f"/{bucket}/ab", fails="as a part of more")
 
 
 if __name__ == "__main__":

@@ -202,6 +202,26 @@ impl Bucket {
         .collect()
     }
 
+    /// Whether a resource such as `bucket/*.jpg` opens some of the files in the folder with this prefix.
+    fn has_pattern_for(&self, prefix: &str) -> bool {
+        let plain = |text: &str| {
+            text.replace("${*}", "\u{1}")
+                .replace("${?}", "\u{2}")
+                .replace("${$}", "\u{3}")
+        };
+        let folder = plain(&format!("{}/{}", self.name(), escaped(prefix)));
+        let reaches = |resource: String| {
+            resource
+                .split_once(['*', '?'])
+                .is_some_and(|(fixed, _)| folder.starts_with(fixed))
+        };
+        let mut openings = self
+            .openings()
+            .into_iter()
+            .filter(|it| it.public.read || it.public.write);
+        is_folder(prefix) && openings.any(|opening| reaches(plain(&opening.resource)))
+    }
+
     fn policy(&self) -> Value {
         let text = self.access.stored.policy.as_deref();
         let policy = text.and_then(|text| serde_json::from_str(text).ok());
@@ -337,7 +357,7 @@ impl Bucket {
                     "a statement in the policy of {name} denies reading {name}/{key}"
                 )));
             }
-            if !is_public && (now.read || now.write) {
+            if !is_public && (now.read || now.write || new.has_pattern_for(key)) {
                 return Err(refused(format!(
                     "{name}/{key} is public as a part of more: make the folder or the bucket above it private"
                 )));

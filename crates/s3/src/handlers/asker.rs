@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use minfs_client::proto::object_keys::NULL;
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::call::{ANY_OWNER, Call};
@@ -23,7 +24,7 @@ use crate::policy::document::Question;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::session::Store;
-use crate::store::settings::BucketSettings;
+use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::versions;
 
 /// A request of which it is not known yet whether it is allowed.
@@ -111,7 +112,7 @@ impl InBucket<'_> {
     }
 
     /// `object`: the one at `key`, if it was looked for and found.
-    pub(crate) fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
+    fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
         let (access, user) = (&self.settings.access, self.user());
         let resource = key.map(|key| format!("{}/{key}", self.name));
         let attributes = object.map(|object| &object.attributes);
@@ -128,6 +129,22 @@ impl InBucket<'_> {
         let stored = key.zip(attributes.and_then(|attributes| attributes.acl.as_ref()));
         let acl = stored.map(|(key, acl)| access.stored.of_object(self.name, key, Some(acl)));
         access.decide(&question, acl.as_ref())
+    }
+
+    /// The same for a request that may name a `version`. Also returns the action that it is then.
+    pub(crate) fn about(
+        &self,
+        action: Action,
+        (key, version): (&str, Option<&str>),
+        object: Option<&Object>,
+    ) -> (Verdict, Action) {
+        let action = action.of_version(version);
+        let verdict = self.verdict(action, Some(key), object);
+        // Without versioning, the other versions are the history. What was deleted there must not stay public.
+        match self.settings.versioning == Versioning::Never && version.is_some_and(|id| id != NULL) {
+            true => (verdict.min(Verdict::Silent), action),
+            false => (verdict, action),
+        }
     }
 
     /// Allows all of these actions, each on the bucket or on a key.
@@ -208,12 +225,13 @@ impl InBucket<'_> {
         what: Find,
     ) -> S3Result<(Call, Object)> {
         let access = &self.settings.access;
-        let actions = || actions.iter().map(|action| action.of_version(version));
         let call_for = |object: Option<&Object>| {
-            self.call_for(&Vec::from_iter(
-                actions().map(|action| (self.verdict(action, Some(key), object), action)),
-            ))
+            let verdicts = actions
+                .iter()
+                .map(|action| self.about(*action, (key, version), object));
+            self.call_for(&Vec::from_iter(verdicts))
         };
+        let actions = || actions.iter().map(|action| action.of_version(version));
         let looks_at_tags = actions().any(|action| access.looks_at_tags(action));
         let first = match looks_at_tags {
             true => self.asker.as_user(),

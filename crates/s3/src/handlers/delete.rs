@@ -27,11 +27,11 @@ async fn allow(
     deletion: &mut Deletion,
     administers: &mut Option<bool>,
 ) -> S3Result<Call> {
-    let verdict = |action| bucket.verdict(action, Some(&deletion.key), None);
-    let action = Action::DeleteObject.of_version(deletion.version.as_deref());
-    let call = bucket.call_for(&[(verdict(action), action)])?;
+    let named = (deletion.key.as_str(), deletion.version.as_deref());
+    let call = bucket.call_for(&[bucket.about(Action::DeleteObject, named, None)])?;
+    let (bypass, _) = bucket.about(Action::BypassGovernanceRetention, named, None);
     if deletion.bypass_governance && deletion.version.is_some() {
-        deletion.bypass_governance = match (verdict(Action::BypassGovernanceRetention), *administers) {
+        deletion.bypass_governance = match (bypass, *administers) {
             (Verdict::Deny, _) => false,
             (Verdict::Allow, _) => true,
             (Verdict::Silent, _) if call.session.by_policy.is_empty() => true,

@@ -5,7 +5,7 @@ use minfs_client::proto::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{ObjectVersion, Position};
 use minfs_client::{Error, Kind, Moment};
 
-use crate::store::attributes::Attributes;
+use crate::store::attributes::{Attributes, stored_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
 use crate::store::objects::{self, Find, Object};
@@ -124,7 +124,40 @@ pub(crate) async fn missing(session: &Session, bucket: &str, key: &str) -> Store
 }
 
 /// Lists versions, delete markers and common prefixes. `behind`: the id of the last version of the page before.
+///
+/// A bucket without versioning shows its history only to those with a right of their own. A policy gives the present objects.
 pub(crate) async fn page_of_versions(
+    session: &Session,
+    bucket: &str,
+    wanted: Wanted,
+    behind: Option<&str>,
+) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
+    if session.by_policy.is_empty() || session.bucket(bucket).await?.versioning != Versioning::Never {
+        return page(session, bucket, wanted, behind).await;
+    }
+    match page(
+        &session.store.session(&session.user),
+        bucket,
+        wanted.clone(),
+        behind,
+    )
+    .await
+    {
+        Err(failure) if failure.is_denied() => (),
+        listed => return listed,
+    }
+    let (found, next) = list::list(session, bucket, &wanted).await?;
+    let versions = found.into_iter().map(|found| ObjectVersion {
+        id: found.node.as_ref().map_or("", |_| NULL).to_owned(),
+        stored: found.node.as_ref().map_or(0, stored_at),
+        is_latest: true,
+        key: found.key,
+        node: found.node,
+    });
+    Ok((versions.collect(), next))
+}
+
+async fn page(
     session: &Session,
     bucket: &str,
     mut wanted: Wanted,
