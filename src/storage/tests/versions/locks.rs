@@ -301,13 +301,11 @@ impl World {
             }
             .into(),
             20 => self.pick(&[restore(raw, raw), restore(raw, other)]),
-            21 => {
-                let change = self.past().choose(&mut self.random)?.until;
-                ClientOp::ForgetChange {
-                    target: target(raw),
-                    change,
-                }
-                .into()
+            21 | 28 => {
+                let ((key, _), (change, _)) =
+                    Vec::from_iter(self.versions()).choose(&mut self.random)?.clone();
+                let target = target(&self.bucket.file_of(&key));
+                ClientOp::ForgetChange { target, change }.into()
             }
             22 => self.pick(&[
                 setting("/b", VERSIONING, Some("Suspended")),
