@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Times everyday work in two mounts (benches/mount) of MinFS, JuiceFS and SeaweedFS, one after the other, and prints a table.
+# Times everyday work in two mounts (benches/mount) of MinFS, JuiceFS and SeaweedFS, and on the local disk, one after the other, and prints a table.
 #
 #   scripts/bench-mount.sh [--scale N] [--rounds N] [--limit SECONDS] [SYSTEM...]
 #
 # It measures the programs of `cargo build --release`, or those in MINFS_BIN_DIR. --scale N divides the sizes by N. The table has
-# the median of the rounds [1]. --limit is for one workload [600]. SYSTEM is minfs, juicefs or seaweedfs [all]. All data is in TMPDIR.
+# the median of the rounds [1]. --limit is for one workload [600]. SYSTEM is minfs, local, juicefs or seaweedfs [all]. All data is in TMPDIR.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

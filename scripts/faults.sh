@@ -9,6 +9,7 @@
 # Some clients use two mounts, if this machine has FUSE.
 # The fault "repeated restore" has a cluster of its own. It runs for a tenth of the time, or all of it if --only names it.
 # So have the faults of the DataServers' disks. They run beside the others, or alone with --only "data disks".
+# --only mounts kills and freezes two mounts, and checks what they and S3 read (tests/mount/histories.py). It runs only by this name.
 # The script always removes its processes, network namespaces, mounts and directories, also when it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -37,6 +38,11 @@ while (($# > 0)); do
 done
 
 scripts/setup.sh fuse || true
+if [[ "$only" == mounts ]]; then
+    scripts/setup.sh s3
+    MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed \
+        exec cargo test --locked "${profile[@]}" --workspace --test cluster -- --ignored --exact --nocapture mount::histories
+fi
 cargo test --locked "${profile[@]}" --test faults --no-run
 
 # The cluster's data are in this directory, which is deleted at the end. Tests lock their ports in a shared directory.

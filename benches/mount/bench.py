@@ -16,8 +16,10 @@ from systems import SYSTEMS, Site, free_ports
 # The seconds of each round, by workload. None: it failed.
 Times = dict[str, list[float | None]]
 
-# The workloads that `minfs put` and `minfs get` are compared with.
-TRANSFERS = {"put": "write-large-fsync", "get": "read-large-cold"}
+THREE_COPIES = "Writing and flushing three local copies"
+
+# Other ways to move the large file, and the workloads that they are compared with.
+TRANSFERS = {THREE_COPIES: "write-large-fsync", "`minfs put`": "write-large-fsync", "`minfs get`": "read-large-cold"}
 
 
 def run_workloads(site: Site, times: Times, scale: int, limit: int) -> str:
@@ -37,15 +39,18 @@ def run_workloads(site: Site, times: Times, scale: int, limit: int) -> str:
 
 
 def run_transfers(site: Site, times: Times, scale: int) -> None:
-    large = site.dir / "large"
-    with large.open("wb") as file:
-        file.write(os.urandom(256 // scale << 20))
-        os.fsync(file)
+    content = os.urandom(256 // scale << 20)
+    began = time.monotonic()
+    for large in (site.dir / f"large-{n}" for n in range(3)):
+        with large.open("wb") as file:
+            file.write(content)
+            os.fsync(file)
+    times.setdefault(THREE_COPIES, []).append(time.monotonic() - began)
     # As in the workloads, what is read goes to no disk.
     for name, arguments in [("put", [str(large), "/large"]), ("get", ["/large", os.devnull])]:
         began = time.monotonic()
         site.run(*site.minfs(name, *arguments))
-        times.setdefault(name, []).append(time.monotonic() - began)
+        times.setdefault(f"`minfs {name}`", []).append(time.monotonic() - began)
 
 
 def median(times: Times, name: str) -> float | None:
@@ -72,7 +77,7 @@ def report(results: dict[str, Times], transfers: Times) -> None:
     print(*(f"| {' | '.join(row)} |" for row in rows), sep="\n", end="\n\n")
     for command in transfers:
         workload, took = TRANSFERS[command], median(transfers, command)
-        print(f"- `minfs {command}` takes {shown(took)} s: {workload} has {ratio(took, median(ours, workload))} of its rate.")
+        print(f"- {command} takes {shown(took)} s: {workload} has {ratio(took, median(ours, workload))} of its rate.")
     for name in results:
         print(f"- {SYSTEMS[name].title}: {SYSTEMS[name].durable}")
 

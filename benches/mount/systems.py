@@ -133,6 +133,12 @@ def seaweedfs(site: Site) -> None:
         site.mount(at, program, "mount", f"-filer={filer}", f"-dir={at}", f"-cacheDir={site.directory(f'cache-{n}')}")
 
 
+def local(site: Site) -> None:
+    first, second = site.mount_points()
+    first.mkdir()
+    second.symlink_to(first)
+
+
 @dataclass
 class System:
     title: str
@@ -148,6 +154,7 @@ SYSTEMS = {
         "three MetaServers and four DataServers, three replicas. Each change is flushed on two MetaServers, and each block on "
         "at least two DataServers.",
     ),
+    "local": System("local disk", local, "one copy, flushed. Its cold reads come from the page cache, as those of all servers do."),
     "juicefs": System(
         "JuiceFS",
         juicefs,

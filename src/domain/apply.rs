@@ -8,20 +8,24 @@
 //!   abandoned.
 //! - An entry takes a bounded amount of [`work`](super::work). A change that needs more is reverted.
 
+use minfs_leases::Need;
+use minfs_leases::table::{self, By};
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::access::Access;
+use super::claims::Leases;
 use super::command::{Applied, ClientOp, Command, Condition, Group, MountOp, Op, Outcome, Refusal, UpkeepOp};
+use super::leases::guarded;
 use super::past::Cause;
 use super::quotas::Quotas;
-use super::state::{Counters, Directory, Right, Stamp, Time, WITH_LIMITS};
+use super::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
 use super::tables::{ReadTables, Tables};
 use super::tree::{LastLink, allowed, place_of};
 use super::work::{MAX_WORK, Metered, Stop, allowance};
 use super::{
-    allocations, bucket_commands, compose, epoch, expiry, forget, format, in_place, inline, keys, links,
-    locks, namespace, object_lock, replicas, requests, restore, servers, sessions, users, writes,
+    allocations, bucket_commands, compose, epoch, expiry, forget, format, in_place, inline, keys, leases,
+    links, locks, namespace, object_lock, replicas, requests, restore, servers, sessions, users, writes,
 };
 
 /// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
@@ -42,7 +46,7 @@ pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> R
         return Ok(first.answer(command.digest));
     }
     let applied = perform_bounded(tables, command, spent)?;
-    if applied != Ok(Outcome::Postponed) {
+    if !matches!(applied, Ok(Outcome::Postponed | Outcome::Leased { .. })) {
         requests::record(tables, id, command, &applied)?;
     }
     Ok(applied)
@@ -61,7 +65,11 @@ fn perform_bounded<T: Tables>(
         Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),
         Op::User(_) | Op::Upkeep(_) => u64::MAX,
     };
+    let session = command.op.session();
+    let has_leases = tables.counters()?.format >= WITH_LEASES
+        && (session.is_some() || table::any(&Leases(&*tables), Need::Change)?);
     let mut metered = Metered::new(tables, limit, has_limits);
+    (metered.claims.are_possible, metered.claims.session) = (has_leases, session.unwrap_or_default());
     let result = match limit {
         u64::MAX => perform(&mut metered, command),
         _ => metered.whole(|tables| perform(tables, command)),
@@ -104,9 +112,11 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Ok(access) => access,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let began = tables.counters()?.last_stamp;
+    let (began, now) = (tables.counters()?.last_stamp, command.time_ms);
     match &command.op {
-        Op::Client(op) => perform_with_stamp(tables, command, &access, (began, command.time_ms, None), op),
+        Op::Client(op) => guarded(tables, now, |tables| {
+            perform_with_stamp(tables, command, &access, (began, now, None), op)
+        }),
         Op::Group(Group { ops, atomic }) => {
             let time_ms = began.ms_for_group(command.time_ms, ops.len() as u64);
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
@@ -115,35 +125,62 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
             match atomic {
                 true => {
                     let deferred = deferred_quotas(tables, command, &access, ops)?;
-                    perform_all(tables, ops, change, deferred)
+                    guarded(tables, now, |tables| perform_all(tables, ops, change, deferred))
                 }
-                false => perform_each(tables, ops.iter(), change),
+                false => {
+                    let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
+                    let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
+                    let mut answers =
+                        perform_each(tables, (now, ops.len()), change, |_, answer| is_leased(answer))?;
+                    // That change goes into the next command, with those behind it.
+                    let leased = answers
+                        .pop_if(|last| is_leased(last))
+                        .filter(|_| answers.is_empty());
+                    Ok(leased.unwrap_or(Ok(Outcome::Group(answers))))
+                }
             }
         }
         Op::Session(group) => {
-            let change = |tables: &mut Metered<'_, T>, (op, time): (&ClientOp, &Time)| {
-                perform_with_stamp(
-                    tables,
-                    command,
-                    &access,
-                    (began, command.time_ms, Some(*time)),
-                    op,
-                )
+            let change = |tables: &mut Metered<'_, T>, n: usize| {
+                let step = Some((group.times[n], group.returned.contains(&n)));
+                perform_with_stamp(tables, command, &access, (began, now, step), &group.ops[n])
             };
-            perform_each(tables, group.ops.iter().zip(&group.times), change)
+            let is_last = |n, answer: &Applied| {
+                group.returned.contains(&n)
+                    && matches!(
+                        answer,
+                        Err(_) | Ok(Outcome::Leased { .. } | Outcome::LockConflict { .. })
+                    )
+            };
+            Ok(Ok(Outcome::Group(perform_each(
+                tables,
+                (now, group.ops.len()),
+                change,
+                is_last,
+            )?)))
         }
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
-        Op::User(op) => users::change(tables, command.time_ms, &access, op),
+        Op::User(op) => {
+            let outcome = allowed!(users::change(tables, now, &access, op)?);
+            if let Some(user) = command
+                .op
+                .restricted_user()
+                .filter(|_| tables.claims.are_possible)
+            {
+                leases::recall_of_user(tables, user)?;
+            }
+            Ok(Ok(outcome))
+        }
     }
 }
 
-/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `time` is that of a
-/// step of a session.
+/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `step`: the time of a
+/// step of a session, and whether it has returned.
 fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    (began, time_ms, time): (Stamp, i64, Option<Time>),
+    (began, time_ms, step): (Stamp, i64, Option<(Time, bool)>),
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -153,19 +190,26 @@ fn perform_with_stamp<T: Tables>(
         )));
     }
     let stamp = tables.counters()?.last_stamp.next(time_ms);
+    let (time, has_returned) = step.unwrap_or((Time::of_ms(command.time_ms), false));
+    if tables.claims.are_possible {
+        tables.claims.counted = leases::counted(op, has_returned);
+    }
     let cause = Cause {
         stamp,
         began,
         now_ms: command.time_ms,
-        time: time.unwrap_or(Time::of_ms(command.time_ms)),
-        session: match &command.op {
-            Op::Session(group) => Some(group.session),
-            Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => None,
-        },
+        time,
+        session: command.op.session(),
+        inode: None,
         caller: &command.caller.name,
         access,
     };
-    let applied = perform_client_op(tables, cause, op, command)?;
+    let applied = match has_returned {
+        true => leases::returned(tables, cause, op, |tables, cause| {
+            perform_client_op(tables, cause, op, command)
+        })?,
+        false => perform_client_op(tables, cause, op, command)?,
+    };
     if applied.is_ok() {
         let counters = tables.counters()?;
         tables.put_counters(Counters {
@@ -263,18 +307,19 @@ fn deferred_quotas<T: ReadTables>(
         .transpose()
 }
 
-/// Carries out changes each by itself, as many as the work allows.
-fn perform_each<'t, T: Tables, O>(
+/// Carries out `count` changes each by itself, as many as the work allows, and none behind one that `is_last`.
+fn perform_each<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
-    ops: impl ExactSizeIterator<Item = O>,
-    change: impl Fn(&mut Metered<'t, T>, O) -> Result<Applied, Stop<T::Error>>,
-) -> Result<Applied, Stop<T::Error>> {
-    let mut answers = Vec::with_capacity(ops.len());
-    for op in ops {
-        if tables.should_pause() {
+    (now, count): (i64, usize),
+    change: impl Fn(&mut Metered<'t, T>, usize) -> Result<Applied, Stop<T::Error>>,
+    is_last: impl Fn(usize, &Applied) -> bool,
+) -> Result<Vec<Applied>, Stop<T::Error>> {
+    let mut answers = Vec::with_capacity(count);
+    for n in 0..count {
+        if tables.should_pause() || answers.last().is_some_and(|last| is_last(n - 1, last)) {
             break;
         }
-        match tables.whole(|tables| change(tables, op)) {
+        match tables.whole(|tables| guarded(tables, now, |tables| change(tables, n))) {
             Ok(Ok(Outcome::Unfinished)) => break,
             Ok(answer) => answers.push(answer),
             Err(Stop::Exhausted) if tables.limit() == MAX_WORK => {
@@ -287,7 +332,7 @@ fn perform_each<'t, T: Tables, O>(
             Err(stop) => return Err(stop),
         }
     }
-    Ok(Ok(Outcome::Group(answers)))
+    Ok(answers)
 }
 
 fn perform_client_op<T: Tables>(
@@ -421,7 +466,12 @@ fn perform_client_op<T: Tables>(
             *object_lock,
         ),
         ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, cause, change),
-        ClientOp::Stage { file, size, plan } => in_place::stage(tables, cause, file, *size, plan.as_ref()),
+        ClientOp::Stage {
+            file,
+            ahead,
+            size,
+            plan,
+        } => in_place::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
         ClientOp::Write(write) => in_place::write(tables, cause, write, command.max_file_size),
         ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
     }
@@ -446,6 +496,7 @@ fn perform_mount_op<T: Tables>(
             mtime,
             atime,
         } => links::set_inode(tables, cause, file, attributes, (*mtime, *atime)),
+        MountOp::Lease(op) => leases::change(tables, cause, op),
         MountOp::Pin(file) => locks::pin(tables, cause, file),
         MountOp::Unpin(inode) => {
             let session = allowed!(locks::session_of(tables, cause)?);
@@ -483,6 +534,19 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
+        UpkeepOp::RecallLeases { directories, need } => {
+            let needs = directories.iter().map(|directory| (directory.0, *need));
+            leases::recall(
+                tables,
+                By {
+                    session: 0,
+                    now_ms: now,
+                },
+                needs,
+            )
+            .map(|()| Ok(Outcome::Changed))
+        }
+        UpkeepOp::RevokeLeases(revocation) => leases::revoke(tables, now, *revocation),
         UpkeepOp::AddServedTime { ms } => expiry::add_served_time(tables, *ms),
         UpkeepOp::BeginEpoch { skip } => epoch::begin(tables, *skip),
         UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),

@@ -16,7 +16,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::state::Tenure;
+use super::state::{SessionId, Tenure};
 
 mod answer;
 mod buckets;
@@ -32,7 +32,7 @@ pub use caller::{Caller, Credential, Limit, Subject};
 pub use client::{
     AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Replace,
 };
-pub use mounts::{Handle, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
+pub use mounts::{Handle, LeaseOp, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
 pub use upkeep::{Orphan, UpkeepOp};
 pub use user::{UserChange, UserOp};
 
@@ -181,6 +181,22 @@ impl Op {
     pub fn creates_snapshot(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::CreateSnapshot { .. }))
+    }
+
+    /// The session that asks for it.
+    pub fn session(&self) -> Option<SessionId> {
+        match self {
+            Op::Session(group) => Some(group.session),
+            Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => None,
+        }
+    }
+
+    /// The user who may lose a right by it.
+    pub fn restricted_user(&self) -> Option<&str> {
+        match self {
+            Op::User(UserOp { user, change }) if !matches!(change, UserChange::AddKey { .. }) => Some(user),
+            Op::Client(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) | Op::User(_) => None,
+        }
     }
 
     /// Whether it makes the state larger by more than a few bytes. A node whose state is full refuses such commands.

@@ -21,11 +21,12 @@ use super::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, 
 use super::inodes::{Found, Revision, resolve, revise};
 use super::layout::{Layout, Stored, block_size_of};
 use super::past::Cause;
+use super::quotas::Quotas;
 use super::state::{
     Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
 use super::tables::{ReadTables, Tables};
-use super::tree::allowed;
+use super::tree::{LastLink, allowed, place_of};
 use super::writes::close_run;
 use super::{inline, patching};
 
@@ -40,7 +41,7 @@ const PART_SIZES: &str = "s3.parts";
 pub(super) fn stage<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
-    file: &Handle,
+    (file, ahead): (&Handle, bool),
     size: u64,
     plan: Option<&AllocationPlan>,
 ) -> Result<Applied, T::Error> {
@@ -49,8 +50,23 @@ pub(super) fn stage<T: Tables>(
         let why = format!("allocation of {size} bytes without a sound plan: {target}");
         return Ok(Err(Refusal::invalid_argument(why)));
     };
-    let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
-    plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
+    let (place, found) = match ahead {
+        true => (
+            allowed!(place_of(
+                tables,
+                cause.to_write(),
+                target,
+                Stamp::PRESENT,
+                LastLink::Keep
+            )?),
+            None,
+        ),
+        false => {
+            let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
+            plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
+            (found.clone().into(), Some(found))
+        }
+    };
     let run = allowed!(next_run(tables, size, &plan)?);
     if run.count > MAX_ALLOCATED_BLOCKS {
         let why = format!(
@@ -61,15 +77,18 @@ pub(super) fn stage<T: Tables>(
     }
     tables.count_work(run.count * BLOCK_WORK)?;
     // Only the Write knows whether the file grows. So an overwrite is possible in a full quota.
-    let quotas = found.quotas(tables)?;
+    let quotas = found.map_or_else(
+        || Quotas::at(tables, place.directory),
+        |found| found.quotas(tables),
+    )?;
     allowed!(quotas.check_open(tables, size)?);
     take_numbers(tables, &run)?;
     let mut write = OpenWrite {
         inode: file.inode,
         since_ms: cause.now_ms,
         size,
-        parent: found.directory,
-        name: found.name,
+        parent: place.directory,
+        name: place.name,
         staged: true,
         for_write: true,
         reservation: None,

@@ -17,7 +17,7 @@
 //! - [`versions`]: reads the versions of an object. `versioning`: makes and deletes them.
 //! - [`inodes`]: finds a file by its inode, and changes it at all its names.
 //! - `restore`: brings back what was deleted. `namespace`: the rules of names. `links`: those for a file by its inode.
-//! - `locks`: pins and locks. [`sessions`]: who has them.
+//! - [`claims`]: what a change needs of leases. `locks`: pins and locks. [`sessions`]: who has them.
 //! - [`allocations`]: begins writes. `writes`: ends them.
 //!   [`inline`]: content that comes with the command. `compose`: new files of old content. `forget`: takes single changes out
 //!   of the past.
@@ -26,7 +26,7 @@
 //!   [`objects`]: lists directories as an object store does.
 //! - [`kept_files`]: the files that only snapshots have, and the noncurrent versions of objects.
 //! - [`epoch`]: the jump of all numbers after a recovery.
-//! - [`requests`]: keeps answers for repeats. [`work`]: counts what a command costs.
+//! - [`requests`]: keeps answers for repeats. [`work`]: counts what a command costs. `leases`: who may cache a directory.
 //! - [`apply`]: applies a command. The same commands in the same order give the same state on every node.
 //!
 //! What the leader's upkeep does:
@@ -43,6 +43,7 @@ pub mod apply;
 pub mod balance;
 mod bucket_commands;
 mod buckets;
+pub mod claims;
 pub mod command;
 mod compose;
 mod depth;
@@ -59,6 +60,7 @@ pub mod inodes;
 pub mod kept_files;
 pub mod keys;
 mod layout;
+mod leases;
 mod links;
 mod locks;
 pub mod names;

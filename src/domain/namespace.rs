@@ -107,7 +107,10 @@ pub(super) fn new_entry<T: Tables>(
     };
     entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
     allowed!(set_attributes_of(&mut entry, attributes));
-    entry.inode = allowed!(assign_inode(tables)?);
+    entry.inode = match cause.inode {
+        Some(reserved) => reserved,
+        None => allowed!(assign_inode(tables)?),
+    };
     if entry.is_directory() {
         place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
     }

@@ -36,6 +36,8 @@ pub(super) struct Cause<'c> {
     /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.
     pub(super) time: Time,
     pub(super) session: Option<SessionId>,
+    /// The reserved number of what it creates.
+    pub(super) inode: Option<InodeId>,
     pub(super) caller: &'c str,
     /// What whoever asked for it may do.
     pub(super) access: &'c Access,

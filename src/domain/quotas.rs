@@ -5,6 +5,7 @@
 //!   that are still open. Whoever removes an open run calls [`release`].
 //! - [`Directory::quotas`] counts the quotas at and below a directory. Those of older formats are counted in small steps.
 
+use minfs_leases::Need;
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
@@ -377,6 +378,7 @@ pub(super) fn count_change<T: Tables>(
     old: Quota,
     new: Quota,
 ) -> Result<(), T::Error> {
+    tables.claim(directory, Need::Flush);
     let counters = tables.counters()?;
     if counters.format < WITH_LIMITS || counters.uncounted_from.is_some_and(|from| directory >= from) {
         return Ok(());

@@ -5,14 +5,16 @@
 //! - A request is applied only if its number is higher than all before it.
 //! - [`Counters::sessions`](super::state::Counters::sessions) counts the sessions that have not ended.
 
+use minfs_leases::table;
 use minfs_proto::refusals;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::access::Access;
+use super::claims::Leases;
 use super::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
 use super::locks::release_hold;
 use super::names::end_forward;
-use super::state::{Session, SessionId, Stamp};
+use super::state::{Session, SessionId, Stamp, WITH_LEASES};
 use super::tables::{ReadTables, RequestRecord, Tables};
 use super::tree::{allowed, assign_inode};
 
@@ -140,6 +142,9 @@ pub(super) fn end<T: Tables>(tables: &mut T, id: SessionId) -> Result<(), T::Err
     session.has_ended = true;
     tables.put_session(&session)?;
     let mut counters = tables.counters()?;
+    if counters.format >= WITH_LEASES {
+        table::end(&mut Leases(&mut *tables), id.0)?;
+    }
     counters.sessions = counters.sessions.saturating_sub(1);
     tables.put_counters(counters)
 }

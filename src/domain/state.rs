@@ -19,7 +19,7 @@ mod version;
 pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UNDELIVERED, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
-    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_MOUNTS, Writer,
+    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_LEASES, WITH_MOUNTS, Writer,
 };
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,

@@ -1,8 +1,10 @@
 //! Access to the replicated state: the rules read and change it only through these traits. `storage` implements them
 //! over LMDB.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
+use minfs_leases::Need;
+use minfs_leases::records::Key;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::command::{Applied, Refusal, RequestId};
@@ -149,6 +151,14 @@ pub trait ReadTables {
     fn names(&self, inode: InodeId) -> Result<Option<Names>, Self::Error>;
     /// The oldest forward that is [queued](Names::queued).
     fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, Self::Error>;
+    /// The first `limit` records of leases with these keys.
+    fn lease_records(
+        &self,
+        keys: RangeInclusive<Key>,
+        limit: usize,
+    ) -> Result<Vec<(Key, Vec<u8>)>, Self::Error>;
+    /// The error for such a record that does not decode.
+    fn damaged(what: String) -> Self::Error;
     /// The record of the request with this id.
     fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, Self::Error>;
     /// The first request with this sequence number or a later one: its number, its id, and the time of its command in Unix
@@ -237,6 +247,10 @@ pub trait Tables: ReadTables {
     fn put_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
     /// Takes a forward out of the queue.
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
+    /// Writes a record of leases, or removes it.
+    fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
+    /// Says that the present change needs this, beside what its [accesses](super::claims) show.
+    fn claim(&self, _directory: InodeId, _need: Need) {}
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
     /// Removes the record of a user.

@@ -4,10 +4,13 @@
 //! records alone. So every node stops at the same access. The prices are part of the format: never change one.
 
 use std::cell::Cell;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
+use minfs_leases::Need;
+use minfs_leases::records::Key;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
+use super::claims::Claims;
 use super::command::RequestId;
 use super::state::{
     Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Names, PastEntry, Piece,
@@ -62,6 +65,7 @@ pub(super) struct Metered<'t, T> {
     before_change: u64,
     /// The format lets work go on in later commands.
     pauses: bool,
+    pub(super) claims: Claims,
 }
 
 impl<'t, T: Tables> Metered<'t, T> {
@@ -72,7 +76,13 @@ impl<'t, T: Tables> Metered<'t, T> {
             spent: Cell::new(0),
             before_change: 0,
             pauses,
+            claims: Claims::default(),
         }
+    }
+
+    /// For work that has a bound of its own. Whether a change is refused must not depend on the leases of others.
+    pub(super) fn unmetered(&mut self) -> &mut T {
+        self.tables
     }
 
     pub(super) fn limit(&self) -> u64 {
@@ -182,9 +192,6 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
     type Error = Stop<T::Error>;
 
     reads! {
-        entry(parent: InodeId, name: &str) -> Option<Entry> = |found| READ + found.as_ref().map_or(0, of_entry);
-        children(parent: InodeId, from: &str, limit: usize) -> Vec<(String, Entry)> =
-            |found| READ + of_each(found, |(_, entry)| of_entry(entry));
         directory(inode: InodeId) -> Option<Directory> =
             |found| READ_DIRECTORY + found.as_ref().map_or(0, |record| record.name.len() as u64 / 128);
         directories_from(from: InodeId, limit: usize) -> Vec<InodeId> = |found| READ + found.len() as u64;
@@ -224,8 +231,25 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         first_hold_of(session: SessionId) -> Option<InodeId> = |_| READ;
         names(inode: InodeId) -> Option<Names> = |found| found.as_ref().map_or(0, |names| READ + of_names(names));
         first_forward() -> Option<(Stamp, InodeId)> = |_| READ;
+        lease_records(keys: RangeInclusive<Key>, limit: usize) -> Vec<(Key, Vec<u8>)> = |found| READ + of_each(found, |_| 0);
         request(id: &RequestId) -> Option<RequestRecord> = |_| READ;
         request_from(sequence: u64) -> Option<(u64, RequestId, i64)> = |_| READ;
+    }
+
+    fn entry(&self, parent: InodeId, name: &str) -> Result<Option<Entry>, Self::Error> {
+        let found = self.tables.entry(parent, name).map_err(Stop::Tables)?;
+        self.claims.read(self.tables, parent, found.as_ref()).map_err(Stop::Tables)?;
+        self.charge(READ + found.as_ref().map_or(0, of_entry)).map(|()| found)
+    }
+
+    fn children(&self, parent: InodeId, from: &str, limit: usize) -> Result<Vec<(String, Entry)>, Self::Error> {
+        let found = self.tables.children(parent, from, limit).map_err(Stop::Tables)?;
+        self.claims.read(self.tables, parent, None).map_err(Stop::Tables)?;
+        self.charge(READ + of_each(&found, |(_, entry)| of_entry(entry))).map(|()| found)
+    }
+
+    fn damaged(what: String) -> Self::Error {
+        Stop::Tables(T::damaged(what))
     }
 
     fn counters(&self) -> Result<Counters, Self::Error> {
@@ -255,9 +279,31 @@ impl<T: Tables> Tables for Metered<'_, T> {
         self.tables.roll_back().map_err(Stop::Tables)
     }
 
+    fn claim(&self, directory: InodeId, need: Need) {
+        self.claims.add(directory, need);
+    }
+
+    fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), Self::Error> {
+        self.charge(WRITE + 3 * of_entry(entry))?;
+        self.claims.write(self.tables, (parent, name), Some(entry)).map_err(Stop::Tables)?;
+        self.tables.put_entry(parent, name, entry).map_err(Stop::Tables)
+    }
+
+    fn remove_entry(&mut self, parent: InodeId, name: &str) -> Result<(), Self::Error> {
+        self.charge(WRITE)?;
+        self.claims.write(self.tables, (parent, name), None).map_err(Stop::Tables)?;
+        self.tables.remove_entry(parent, name).map_err(Stop::Tables)
+    }
+
+    /// Each name shows the number of all.
+    fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), Self::Error> {
+        self.charge(WRITE + 3 * of_names(names))?;
+        names.places.iter().for_each(|(directory, _)| self.claim(*directory, Need::Change));
+        self.tables.put_names(inode, names).map_err(Stop::Tables)
+    }
+
     writes! {
-        put_entry(parent: InodeId, name: &str, entry: &Entry) = WRITE + 3 * of_entry(entry);
-        remove_entry(parent: InodeId, name: &str) = WRITE;
+        set_lease_record(key: Key, value: Option<&[u8]>) = WRITE;
         put_directory(inode: InodeId, directory: &Directory) = WRITE_DIRECTORY;
         remove_directory(inode: InodeId) = WRITE;
         put_past(parent: InodeId, name: &str, past: &PastEntry) = 2 * WRITE + 3 * of_past(past);
@@ -286,7 +332,6 @@ impl<T: Tables> Tables for Metered<'_, T> {
         put_session_answer(id: SessionId, answer: &RequestRecord) = WRITE;
         put_hold(inode: InodeId, session: SessionId, hold: &Hold) = 2 * WRITE + 3 * of_hold(hold);
         remove_hold(inode: InodeId, session: SessionId) = 2 * WRITE;
-        put_names(inode: InodeId, names: &Names) = WRITE + 3 * of_names(names);
         remove_names(inode: InodeId) = WRITE;
         put_forward(stamp: Stamp, inode: InodeId) = WRITE;
         remove_forward(stamp: Stamp, inode: InodeId) = WRITE;

@@ -1,5 +1,6 @@
 //! Commands and their answers to and from the messages of `raft.proto`.
 
+use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::object_keys::VERSION_MOMENTS;
@@ -10,6 +11,7 @@ use minfs_proto::v1::operation::Operation;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::leases::need_from_proto;
 use super::mounts::{
     conflict_from_proto, conflict_to_proto, session_group_from_proto, session_group_to_proto,
 };
@@ -21,11 +23,11 @@ use super::{
 };
 use crate::domain::access::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, NewKind, Op, Orphan, Outcome, Part, Refusal,
-    RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
+    Applied, Caller, ClientOp, Command, Credential, Group, MountOp, NewKind, Op, Orphan, Outcome, Part,
+    Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
 use crate::domain::state::{
-    SessionId, Stamp, Tenure, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
+    SessionId, Stamp, Tenure, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -94,7 +96,13 @@ fn format_of_op(op: &Op) -> u32 {
         Op::Upkeep(
             UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. },
         ) => WITH_LIMITS,
-        Op::Session(_) | Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
+        Op::Session(group) if group.returned.is_empty() => group
+            .ops
+            .iter()
+            .map(format_of_client_op)
+            .fold(WITH_MOUNTS, u32::max),
+        Op::Session(_) | Op::Upkeep(UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_)) => WITH_LEASES,
+        Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
         Op::Upkeep(
             UpkeepOp::AbandonWrites { .. }
@@ -146,6 +154,7 @@ fn is_of_version(part: &Part) -> bool {
 
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
         ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
         ClientOp::Create {
             kind: NewKind::Special(_),
@@ -204,6 +213,9 @@ pub fn digest(op: &Op) -> u64 {
                 // Its hash is as good, and the content is not copied.
                 put.content = xxh3_64(&put.content).to_be_bytes().to_vec().into();
             }
+            Some(Operation::Lease(v1::Lease {
+                action: Some(v1::lease::Action::Reserve(reserve)),
+            })) => reserve.lacks_space = false,
             Some(Operation::Stage(stage)) => stage.plan = None,
             Some(Operation::Write(write)) => write.plan = None,
             Some(Operation::Finalize(finalize)) => finalize.crc32c = None,
@@ -310,6 +322,19 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         UpkeepOp::TidySessions { ended, through } => P::TidySessions(pb::TidySessions {
             ended: ended.iter().map(|session| session.0).collect(),
             through: through.0,
+        }),
+        UpkeepOp::RecallLeases { directories, need } => P::RecallLeases(pb::RecallLeases {
+            directories: directories.iter().map(|it| it.0).collect(),
+            need: *need as u32,
+        }),
+        &UpkeepOp::RevokeLeases(Revocation {
+            session,
+            recall,
+            ends,
+        }) => P::RevokeLeases(pb::RevokeLeases {
+            session,
+            recall,
+            ends,
         }),
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
@@ -428,6 +453,19 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             ended: c.ended.into_iter().map(SessionId).collect(),
             through: Stamp(c.through),
         }),
+        P::RecallLeases(c) => Op::Upkeep(UpkeepOp::RecallLeases {
+            directories: c.directories.into_iter().map(InodeId).collect(),
+            need: need_from_proto(c.need)?,
+        }),
+        P::RevokeLeases(pb::RevokeLeases {
+            session,
+            recall,
+            ends,
+        }) => Op::Upkeep(UpkeepOp::RevokeLeases(Revocation {
+            session,
+            recall,
+            ends,
+        })),
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
@@ -460,6 +498,10 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
         Ok(Outcome::LockConflict { session, lock }) => P::LockConflict(conflict_to_proto(*session, lock)),
         Ok(Outcome::Changed) => P::Changed(done),
         Ok(Outcome::Postponed) => P::Postponed(done),
+        Ok(Outcome::Leased { directory, need }) => P::Leased(pb::Leased {
+            directory: directory.0,
+            need: *need as u32,
+        }),
         Ok(Outcome::Unfinished) => P::Unfinished(done),
         Ok(Outcome::Restored { at, complete }) => P::Restored(v1::Restored {
             at: at.0,
@@ -520,6 +562,10 @@ pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> 
             }),
             P::Changed(_) => Ok(Outcome::Changed),
             P::Postponed(_) => Ok(Outcome::Postponed),
+            P::Leased(o) => Ok(Outcome::Leased {
+                directory: InodeId(o.directory),
+                need: need_from_proto(o.need)?,
+            }),
             P::Unfinished(_) => Ok(Outcome::Unfinished),
             P::Restored(o) => Ok(Outcome::Restored {
                 at: Stamp(o.at),

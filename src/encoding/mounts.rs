@@ -25,14 +25,15 @@ use crate::domain::state::{Lock, SessionId, Special, Time};
 const MAX_OFFSET: u64 = i64::MAX as u64;
 
 pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest {
-    let step = |(op, time): (&ClientOp, &Time)| v1::Step {
+    let step = |(n, (op, time)): (usize, (&ClientOp, &Time))| v1::Step {
+        has_returned: group.returned.contains(&n),
         operation: Some(operation_to_proto(op)),
         time: Some(time_to_proto(*time)),
     };
     v1::SessionRequest {
         session: group.session.0,
         number: group.number,
-        steps: group.ops.iter().zip(&group.times).map(step).collect(),
+        steps: group.ops.iter().zip(&group.times).enumerate().map(step).collect(),
     }
 }
 
@@ -51,6 +52,9 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
         let op = operation_from_proto(step.operation.unwrap_or_default())?;
         Ok((op, time_from_proto(time)?))
     };
+    let returned = (0..request.steps.len())
+        .filter(|n| request.steps[*n].has_returned)
+        .collect();
     let steps = request.steps.into_iter().map(step);
     let (ops, times) = steps.collect::<Result<_, DecodeError>>()?;
     Ok(SessionGroup {
@@ -58,6 +62,7 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
         number: request.number,
         ops,
         times,
+        returned,
     })
 }
 
@@ -146,6 +151,7 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
             mtime: mtime.map(time_to_proto),
             atime: atime.map(time_to_proto),
         }),
+        MountOp::Lease(op) => P::Lease(super::leases::lease_to_proto(op)),
         MountOp::Pin(file) => P::Pin(v1::Pin {
             file: handle_to_proto(file),
         }),

@@ -213,7 +213,13 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             object_lock: object_lock.map(bucket_lock_to_proto),
         }),
         ClientOp::ChangeVersion(change) => P::ChangeVersion(version_change_to_proto(change)),
-        ClientOp::Stage { file, size, plan } => P::Stage(v1::Stage {
+        ClientOp::Stage {
+            file,
+            ahead,
+            size,
+            plan,
+        } => P::Stage(v1::Stage {
+            ahead: *ahead,
             file: handle_to_proto(file),
             size: *size,
             plan: plan.as_ref().map(plan_to_proto),
@@ -331,10 +337,12 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
         P::CreateSpecial(create) => create_special_from_proto(create)?,
         P::Stage(stage) => ClientOp::Stage {
             file: handle_from_proto(stage.file)?,
+            ahead: stage.ahead,
             size: stage.size,
             plan: stage.plan.map(plan_from_proto),
         },
         P::Write(write) => ClientOp::Write(Box::new(write_from_proto(write)?)),
+        P::Lease(lease) => ClientOp::Mount(MountOp::Lease(super::leases::lease_from_proto(lease)?)),
         P::OpenSession(_) => ClientOp::Mount(MountOp::OpenSession),
         P::CloseSession(_) => ClientOp::Mount(MountOp::CloseSession),
         P::Link(link) => ClientOp::Mount(MountOp::Link {

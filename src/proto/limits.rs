@@ -33,3 +33,6 @@ pub const MAX_ACCESS_BYTES: usize = 48 << 10;
 
 /// The longest retention, as in AWS.
 pub const MAX_RETENTION_YEARS: u32 = 100;
+
+/// The most bytes of the description of a mount.
+pub const MAX_DESCRIPTION: usize = 256;

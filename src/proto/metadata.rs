@@ -20,6 +20,9 @@ pub const PAGED: &str = "minfs-paged";
 /// From a client, with any value: the read sees every acknowledged change, whatever the server's setting `reads` says.
 pub const LINEARIZABLE: &str = "minfs-linearizable";
 
+/// From a mount: the number of its session. A read does not wait for the write leases of this session.
+pub const SESSION: &str = "minfs-session";
+
 /// To a client, in a trailer: the gRPC address of the leader.
 pub const LEADER: &str = "minfs-leader";
 

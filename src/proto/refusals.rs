@@ -93,6 +93,7 @@ wordings! {
         Fragmented: fragmented(offset, path) = "the block at byte {offset} has too many extents: {path}";
 
         SessionEnded: session_ended(session) = "session {session} has ended";
+        Leased: leased() = "a mount has not given back its lease yet";
         TooManyNames: too_many_names(most, path) = "a file can have at most {most} hard links: {path}";
         NotSupported: link_to_directory(path) = "a directory cannot have hard links: {path}";
         NotSupported: link_with_versioning(path) = "a bucket with versioning cannot have hard links: {path}";
@@ -125,6 +126,7 @@ wordings! {
         LimitReached: too_many_of_user(most, what, text) = "a user can have at most {most} {what}: {text}";
         LimitReached: too_many_sessions(most) = "there can be at most {most} sessions";
         LimitReached: too_many_of_session(most, what) = "a session can have at most {most} {what}";
+        LimitReached: no_lease() = "the lease is declined";
         LimitReached: too_deep(most, path) = "a tree can have at most {most} levels of directories: {path}";
         LimitReached: too_much_work() =
             "the change needs too much work for one step: send fewer operations, or use fewer levels, pieces or versions";

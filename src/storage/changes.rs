@@ -1,4 +1,4 @@
-//! The names that changed lately, for clients that watch a directory.
+//! The names that changed lately, for clients that watch a directory; and the recalls of leases, for mounts.
 //!
 //! The writer publishes them after each transaction. Each node does so for itself, and stamps are the same on all nodes:
 //! a client can continue at another node.
@@ -9,8 +9,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use minfs_proto::ids::InodeId;
+use tokio::sync::Notify;
 
-use crate::domain::state::Stamp;
+use crate::domain::state::{SessionId, Stamp};
 
 /// The most names that are remembered: some MiB.
 const MAX_NAMES: usize = 100_000;
@@ -60,6 +61,21 @@ impl RecentChanges {
         }
         let first = self.entries.partition_point(|changed| changed.stamp <= stamp);
         Some(self.entries.range(first..).take(most).cloned().collect())
+    }
+}
+
+/// Wakes those who wait for the recall of a lease. Sessions share the places, so nothing has to be removed.
+pub(super) struct Recalls([Notify; 251]);
+
+impl Default for Recalls {
+    fn default() -> Self {
+        Recalls(std::array::from_fn(|_| Notify::new()))
+    }
+}
+
+impl Recalls {
+    pub(super) fn of(&self, session: SessionId) -> &Notify {
+        &self.0[session.0 as usize % self.0.len()]
     }
 }
 

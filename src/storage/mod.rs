@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use crate::domain::apply::apply;
 use crate::domain::command::Applied;
+use crate::domain::state::SessionId;
 use crate::domain::tables::ReadTables;
 use crate::encoding;
 
@@ -41,7 +42,7 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 
-use changes::RecentChanges;
+use changes::{Recalls, RecentChanges};
 pub use error::{REFILL_HINT, StorageError};
 use generation::Generation;
 use state_dir::{Opened, StateDir, VerifyWhen};
@@ -83,6 +84,7 @@ pub struct Storage {
     dir: StateDir,
     current: Arc<ArcSwap<Generation>>,
     changes: watch::Sender<RecentChanges>,
+    recalls: Arc<Recalls>,
     costs: costs::ApplyCosts,
     snapshots: snapshot::SnapshotStore,
 }
@@ -161,6 +163,7 @@ impl Storage {
             dir,
             current: Arc::new(ArcSwap::new(generation)),
             changes: watch::Sender::new(RecentChanges::since(last_stamp)),
+            recalls: Arc::default(),
             costs: costs::ApplyCosts::default(),
             snapshots,
         };
@@ -177,6 +180,7 @@ impl Storage {
         StateReader {
             current: self.current.clone(),
             changes: self.changes.subscribe(),
+            recalls: self.recalls.clone(),
         }
     }
 
@@ -221,8 +225,11 @@ impl Storage {
             txn.end_entry(&record.log_id)?;
         }
         let changes = txn.take_changes();
-        let format = txn.format();
+        let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
         txn.commit()?;
+        recalled
+            .into_iter()
+            .for_each(|session| self.recalls.of(session).notify_waiters());
         self.dir.set_format(format)?;
         if !changes.is_empty() {
             self.changes
@@ -358,6 +365,7 @@ impl UnverifiedState {
 pub struct StateReader {
     current: Arc<ArcSwap<Generation>>,
     changes: watch::Receiver<RecentChanges>,
+    recalls: Arc<Recalls>,
 }
 
 impl StateReader {
@@ -378,6 +386,11 @@ impl StateReader {
     /// The names that changed lately, always up to date.
     pub fn changes(&self) -> watch::Receiver<RecentChanges> {
         self.changes.clone()
+    }
+
+    /// Completes when a lease of `session` is recalled after this call, and sometimes without that.
+    pub fn next_recall(&self, session: SessionId) -> impl Future<Output = ()> {
+        self.recalls.of(session).notified()
     }
 
     /// The size of the state and its maximum.

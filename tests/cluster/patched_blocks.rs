@@ -62,7 +62,14 @@ impl File {
         let mut source = Source::Content(bytes.to_vec().into());
         if bytes.len() > minfs_proto::blocks::MAX_INLINE_BYTES {
             let (file, plan) = (file.clone(), None);
-            let staged = client.change(Operation::Stage(Stage { file, size, plan })).await;
+            let staged = client
+                .change(Operation::Stage(Stage {
+                    ahead: false,
+                    file,
+                    size,
+                    plan,
+                }))
+                .await;
             let Ok(Outcome::Allocated(staged)) = staged else {
                 panic!("{staged:?}");
             };

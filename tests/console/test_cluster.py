@@ -2,6 +2,7 @@
 
 import os
 import re
+import subprocess
 
 import servers
 from browser import Case, expect
@@ -40,6 +41,19 @@ class Cluster(Case):
         self.servers.wait_until_whole()
         self.expect_answer("good")
         self.expect_text("#requests", "a second")
+
+    def test_a_dead_mount_is_listed_and_ended(self):
+        point = servers.local_tree({"<img onerror>/": ""}) / "<img onerror>"
+        mount = servers.start("minfs", *self.servers.options, "mount", point)
+        self.addCleanup(subprocess.run, ["fusermount3", "-uzq", point])
+        (listed,) = servers.until("it is described", lambda: [it for it in self.servers.json("mounts") if it["description"]])
+        mount.kill()
+        self.press("Users")
+        self.press("Mounts")
+        self.expect_text("#mounts", str(point))
+        self.press(f"End the session {listed['id']}")
+        self.expect_text("#mounts", "Nothing is mounted")
+        self.assertEqual(self.servers.json("mounts"), [])
 
     def test_maintenance_and_drain(self):
         self.press("Cluster")

@@ -96,7 +96,7 @@ class Looks(Case):
         self.drop(servers.local_tree({"a.txt": "a"}) / "a.txt")
         self.expect_text("#upload-state", "Upload complete")
         self.check("upload")
-        for name, url in [("users", "users"), ("user", "users?user=clara"), ("quotas",) * 2, ("snapshots",) * 2, ("backups",) * 2, ("keys",) * 2]:
+        for name, url in [("users", "users"), ("user", "users?user=clara"), ("quotas",) * 2, ("snapshots",) * 2, ("backups",) * 2, ("mounts",) * 2, ("keys",) * 2]:
             self.page.goto(self.servers.url + url)
             self.check(name)
         self.check_dialog("New key", "secret")

@@ -83,6 +83,12 @@ def minfs(*arguments, **options):
     return run(PROGRAM, *arguments, **options)
 
 
+def s3(path, *arguments):
+    key = f"{os.environ['AWS_ACCESS_KEY_ID']}:{os.environ['AWS_SECRET_ACCESS_KEY']}"
+    signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", key, "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+    return run("curl", "-sS", "--fail-with-body", "--noproxy", "*", *signed, *arguments, os.environ["AWS_ENDPOINT_URL"] + path)
+
+
 def python(program, *arguments):
     """Starts another process, whose locks and signals are its own. It can wait for a line on stdin."""
     return start(sys.executable, "-S", "-c", program, *arguments, stdin=subprocess.PIPE)

@@ -16,7 +16,7 @@ from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, 
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
-from harness import write_durably
+from harness import s3, write_durably
 
 NOREPLACE, EXCHANGE = 1, 2
 
@@ -29,12 +29,6 @@ def rename(source, target, flags):
     libc, here = ctypes.CDLL(None, use_errno=True), -100
     if libc.renameat2(here, bytes(source), here, bytes(target), flags) != 0:
         raise OSError(ctypes.get_errno(), "renameat2")
-
-
-def s3(path, *arguments):
-    key = f"{os.environ['AWS_ACCESS_KEY_ID']}:{os.environ['AWS_SECRET_ACCESS_KEY']}"
-    signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", key, "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
-    return run("curl", "-sS", "--fail-with-body", "--noproxy", "*", *signed, *arguments, os.environ["AWS_ENDPOINT_URL"] + path)
 
 
 def blocks_of(path):

@@ -36,6 +36,16 @@ def a_certificate_or_a_token_gives_the_rights_of_its_user(a, b):
         refused(EACCES, os.unlink, mount.path / "by-token")
 
 
+@check
+def a_right_that_is_taken_away_is_gone_from_the_cache(a, b):
+    write_durably(a / "f", CONTENT)
+    minfs("user", "grant", "anna", "read", f"/{a.name}")
+    with Mount("--security-dir", CERTIFICATES / "anna", f"/{a.name}") as anna:
+        assert (anna.path / "f").read_bytes() == (anna.path / "f").read_bytes() == CONTENT
+        minfs("user", "revoke", "anna", f"/{a.name}")
+        refused(EACCES, (anna.path / "f").read_bytes)
+
+
 def facts(root):
     """What a copy of this tree must have, too."""
     found = {}

@@ -26,6 +26,7 @@ use super::init_cluster::InitCluster;
 use super::list::Ls;
 use super::members::NodeCommand;
 use super::mount::Mount;
+use super::mounts::Mounts;
 use super::nodes::{Ln, Rm};
 use super::past::{Log, Restore, Snapshot};
 use super::profile::ProfileCommand;
@@ -369,6 +370,8 @@ pub(super) enum Command {
     /// It runs until the directory is unmounted (umount DIR, or fusermount3 -u DIR), or until SIGTERM or SIGINT. Then it
     /// stores its buffered writes, and ends. --timeout is for the start: afterwards, calls wait for the servers.
     Mount(Box<Mount>),
+    /// List the mounts of the cluster, or end the session of one
+    Mounts(Mounts),
     /// Make certificates for the servers and users of a secured cluster
     ///
     /// No server is needed. docs/guides/security.md says how a cluster is secured.

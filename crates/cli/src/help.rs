@@ -40,6 +40,7 @@ Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication
   leader       show the leader            ready        health check of a server
+  mounts       list mounts, or end one
 Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory

@@ -4,7 +4,7 @@
 //! one file per group of commands: `list` (ls), `find`, `stat`, `nodes` (mkdir, touch, rm, ln), `rename` (mv), `attributes`
 //! (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit` (append,
 //! truncate, join), `copy` (cp, sync, migrate), `share`, `public`, `mirror`, `diff`, `replicas`, `fsck`, `cluster` (cluster, leader),
-//! `members` and `data_servers` (node), `users` (user, token), `security`, `init_cluster`, `backup`, `s3`, `mount`, `ready`,
+//! `members` and `data_servers` (node), `users` (user, token), `security`, `init_cluster`, `backup`, `s3`, `mount`, `mounts`, `ready`,
 //! `profile`, `help` (completions, man-pages), and `shell`, which runs the others.
 //! `connection` finds the cluster, `moment` reads the option `--at`, `stand_ins` says where the past is not exact, `paths` reads
 //! cluster paths, and `glob` and `pattern` the wildcards in them.
@@ -38,6 +38,7 @@ mod members;
 mod mirror;
 mod moment;
 mod mount;
+mod mounts;
 mod nodes;
 mod output;
 mod past;
@@ -495,6 +496,7 @@ impl Session {
             Command::Touch { paths } => nodes::touch(client, out, &paths).await,
             Command::Ls(ls) => ls.run(client, out).await,
             Command::Find(find) => find.run(client, out).await,
+            Command::Mounts(mounts) => mounts.run(client, out).await,
             Command::Public(public) => public.run(client, out).await,
             Command::Share(share) => share.run(client, &self.settings, out).await,
             Command::Stat(stat) => stat.run(client, out).await,

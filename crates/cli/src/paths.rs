@@ -159,6 +159,7 @@ impl Command {
             | Command::Backup { .. }
             | Command::Server(_)
             | Command::Mount(_)
+            | Command::Mounts(_)
             | Command::Security { .. }
             | Command::Node { .. }
             | Command::User { .. }

@@ -1,5 +1,6 @@
 //! The client itself: its options, its connections, and how it finds the MetaServers.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -75,6 +76,8 @@ pub struct Client {
     by_policy: Vec<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
+    /// See [`Client::for_mount`].
+    session: Option<Arc<AtomicU64>>,
     /// See [`Client::on_stand_in`].
     pub(super) stand_ins: Option<Observer>,
     local: Option<Arc<dyn LocalDataServer>>,
@@ -118,6 +121,7 @@ impl Client {
             acts_for: None,
             by_policy: Vec::new(),
             is_linearizable: false,
+            session: None,
             stand_ins: None,
             local: None,
             inner: Arc::new(Inner {
@@ -213,12 +217,30 @@ impl Client {
         }
     }
 
+    /// The same, and its reads pass the write leases of the last [`Session`](crate::Session) that it or a clone has opened. So they
+    /// lack what that session has queued.
+    pub fn for_mount(&self) -> Self {
+        Self {
+            session: Some(Arc::default()),
+            ..self.linearizable()
+        }
+    }
+
+    pub(super) fn read_in_session(&self, id: u64) {
+        self.session
+            .iter()
+            .for_each(|session| session.store(id, Ordering::Relaxed));
+    }
+
     /// A request that says who asks.
     pub(super) fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         let headers = request.metadata_mut();
         if let Some(token) = &self.inner.token {
             headers.insert(metadata::TOKEN, token.clone());
+        }
+        if let Some(session) = &self.session {
+            headers.insert(metadata::SESSION, session.load(Ordering::Relaxed).into());
         }
         if self.is_linearizable {
             headers.insert(metadata::LINEARIZABLE, MetadataValue::from_static("1"));

@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
-    CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, GetBlockSizesRequest,
-    GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, VerifyStateRequest,
-    VerifyStateResponse,
+    CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, EndMountRequest,
+    GetBlockSizesRequest, GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse,
+    ListMountsRequest, Mount, VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
@@ -23,6 +23,22 @@ use super::servers::Server;
 use super::{Error, Result};
 
 impl Client {
+    /// The mounts that have a session.
+    ///
+    /// # Errors
+    /// Those of every request.
+    pub async fn mounts(&self) -> Result<Vec<Mount>> {
+        Ok(rpc::list_mounts(self, ListMountsRequest {}).await?.mounts)
+    }
+
+    /// Ends the session of a mount. It loses its locks, its leases and what it has not committed.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`](crate::Error::NotFound), and those of every request.
+    pub async fn end_mount(&self, id: u64) -> Result<()> {
+        rpc::end_mount(self, EndMountRequest { id }).await.map(drop)
+    }
+
     /// The MetaServers and DataServers of the cluster.
     ///
     /// # Errors

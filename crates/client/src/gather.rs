@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -21,6 +22,8 @@ pub(crate) struct Limits {
     pub(crate) questions: usize,
     /// Bytes of one call. A single larger question gets a call of its own.
     pub(crate) bytes: usize,
+    /// A call that takes longer holds up no further one. `None`: it does.
+    pub(crate) patience: Option<Duration>,
 }
 
 /// Questions of the type `Q` to one place, and their answers of the type `A`.
@@ -107,29 +110,40 @@ fn lock<Q, A>(state: &Mutex<State<Q, A>>) -> MutexGuard<'_, State<Q, A>> {
 }
 
 /// Makes one call after the other until no question waits.
-async fn make_calls<Q, A, F>(mut calls: Calls<Q, A>, limits: Limits, send: F)
+async fn make_calls<Q, A: Send + 'static, F>(mut calls: Calls<Q, A>, limits: Limits, send: F)
 where
     F: Fn(Vec<Q>) -> BoxFuture<'static, Vec<A>>,
 {
     loop {
         calls.others_asked().await;
-        let (questions, mut callers): (Vec<_>, Vec<_>) = calls.next(limits).into_iter().unzip();
+        let (questions, callers): (Vec<_>, Vec<_>) = calls.next(limits).into_iter().unzip();
         if questions.is_empty() {
             return;
         }
-        let abandoned = async {
-            for caller in &mut callers {
-                caller.closed().await;
+        let mut call = Box::pin(answer_all(send(questions), callers));
+        match limits.patience {
+            Some(patience) if tokio::time::timeout(patience, &mut call).await.is_err() => {
+                drop(tokio::spawn(call))
             }
-        };
-        let answers = tokio::select! {
-            answers = send(questions) => answers,
-            () = abandoned => continue,
-        };
-        for (answer, caller) in answers.into_iter().zip(callers) {
-            // The caller may have stopped waiting.
-            let _ = caller.send(answer);
+            Some(_) => {}
+            None => call.await,
         }
+    }
+}
+
+async fn answer_all<A>(call: BoxFuture<'static, Vec<A>>, mut callers: Vec<oneshot::Sender<A>>) {
+    let abandoned = async {
+        for caller in &mut callers {
+            caller.closed().await;
+        }
+    };
+    let answers = tokio::select! {
+        answers = call => answers,
+        () = abandoned => return,
+    };
+    for (answer, caller) in answers.into_iter().zip(callers) {
+        // The caller may have stopped waiting.
+        let _ = caller.send(answer);
     }
 }
 
@@ -202,6 +216,7 @@ mod tests {
     use super::*;
 
     const LIMITS: Limits = Limits {
+        patience: None,
         calls: 1,
         questions: 4,
         bytes: 100,

@@ -54,5 +54,7 @@ calls! {
     Read admin.get_key(admin::GetKeyRequest) -> admin::GetKeyResponse;
     Read admin.locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse;
     Read admin.place_lost_blocks(admin::PlaceLostBlocksRequest) -> admin::PlaceLostBlocksResponse;
+    Read admin.list_mounts(admin::ListMountsRequest) -> admin::ListMountsResponse;
+    Write admin.end_mount(admin::EndMountRequest) -> admin::EndMountResponse;
     Read admin.list_backups(admin::ListBackupsRequest) -> admin::ListBackupsResponse;
 }

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::failure::{Failure, Result};
 use crate::pages::{
-    assets, axis, backups, cluster, content, edit, file, folder, login, public, restore, servers, share,
-    storage, upload, users,
+    assets, axis, backups, cluster, content, edit, file, folder, login, mounts, public, restore, servers,
+    share, storage, upload, users,
 };
 use crate::response::{self, Response, redirect};
 use crate::visit::{Request, Visit};
@@ -112,6 +112,7 @@ async fn read(visit: &Visit) -> Result<Response> {
         "keys" => users::keys(visit).await,
         "quotas" => storage::quotas(visit).await,
         "snapshots" => storage::snapshots(visit).await,
+        "mounts" => mounts::mounts(visit).await,
         "backups" => backups::backups(visit).await,
         _ => Err(no_such_page()),
     }
@@ -151,6 +152,7 @@ async fn change(visit: &Visit) -> Result<Response> {
         "drain" | "maintenance" => servers::change(visit).await,
         "users" | "keys" => users::change(visit).await,
         "quotas" => storage::set_quota(visit).await,
+        "mounts" => mounts::end(visit).await,
         "snapshots" => storage::change_snapshot(visit).await,
         _ => Err(no_such_page()),
     }

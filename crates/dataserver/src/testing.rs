@@ -283,6 +283,14 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn list_mounts(&self, _: Request<ListMountsRequest>) -> Answer<ListMountsResponse> {
+        unsupported()
+    }
+
+    async fn end_mount(&self, _: Request<EndMountRequest>) -> Answer<EndMountResponse> {
+        unsupported()
+    }
+
     async fn check_files(&self, _: Request<CheckFilesRequest>) -> Answer<CheckFilesResponse> {
         unsupported()
     }

@@ -40,6 +40,14 @@ pub(crate) fn set_written(node: &mut Node, time: Time) {
     (node.mtime_ms, node.mtime_ns, node.ctime) = (time.ms, time.ns, Some(time));
 }
 
+/// Call it before the mtime is set. Without an atime of its own, a node shows that.
+pub(crate) fn keep_atime(node: &mut Node) {
+    node.atime.get_or_insert(Time {
+        ms: node.mtime_ms,
+        ns: node.mtime_ns,
+    });
+}
+
 pub(crate) fn file_type(node: &Node) -> FileType {
     match (node.kind(), node.special()) {
         (Kind::Directory, _) => FileType::Directory,

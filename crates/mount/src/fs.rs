@@ -1,6 +1,7 @@
 //! The state of one mount, which all requests share.
 //!
-//! Invariant: no mutex is held across an `await`. Where two are held, the table of files comes first, then a file, then the inodes.
+//! Invariant: no mutex is held across an `await`. Where two are held, the table of files comes first, then a file, then the small
+//! files, then the leases or the inodes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,12 +10,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use fuser::Errno;
 use minfs_client::files::Files;
 use minfs_client::proto::limits::MAX_DEPTH;
-use minfs_client::{Client, Moment, Node};
+use minfs_client::{Client, Moment};
+use minfs_leases::Mode;
 use tokio::sync::Semaphore;
 
-use crate::errno::{Result, gone, patiently};
-use crate::file::{File, MAX_BUFFERED, OpenFile};
+use crate::Options;
+use crate::errno::Result;
+use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles};
 use crate::inodes::{Address, Inodes, Place, ROOT, Tree, What};
+use crate::leases::Leases;
 use crate::listing::Listing;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
@@ -77,18 +81,36 @@ pub(crate) struct Fs {
     /// One permit for each byte.
     pub(crate) write_buffer: Arc<Semaphore>,
     pub(crate) read_ahead: Arc<Semaphore>,
-    pub(crate) notices: Notices,
+    pub(crate) known_bytes: Arc<Semaphore>,
+    pub(crate) small_files: Mutex<SmallFiles>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) notices: Arc<Notices>,
     pub(crate) metrics: Metrics,
 }
 
 impl Fs {
-    /// `root`: the inode of `path`.
-    pub(crate) fn new(transfers: Files, path: String, root: u64, cache_bytes: u64) -> Self {
+    /// `root`: the inode of the mounted directory.
+    pub(crate) fn new(transfers: Files, options: &Options, root: u64) -> Self {
         let moment = transfers.client().moment();
-        let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
+        let eighth = usize::try_from(options.cache_bytes)
+            .unwrap_or(usize::MAX)
+            .min(Semaphore::MAX_PERMITS)
+            / 8;
+        let is_sync = options
+            .mount_options
+            .iter()
+            .any(|it| it == "sync" || it == "dirsync");
+        let most = options
+            .read_leases
+            .then_some(if options.write_leases && !is_sync {
+                Mode::Write
+            } else {
+                Mode::Read
+            });
+        let notices = Arc::<Notices>::default();
         Self {
             transfers,
-            path,
+            path: options.path.clone(),
             root: Address::of_directory(Tree { moment, id: 0 }, root),
             sessions: Sessions::default(),
             inodes: Mutex::default(),
@@ -97,8 +119,11 @@ impl Fs {
             listings: Handles::default(),
             links: Mutex::default(),
             write_buffer: Arc::new(Semaphore::new(MAX_BUFFERED)),
-            read_ahead: Arc::new(Semaphore::new(cache_bytes.min(Semaphore::MAX_PERMITS))),
-            notices: Notices::default(),
+            read_ahead: Arc::new(Semaphore::new(5 * eighth)),
+            known_bytes: Arc::new(Semaphore::new(eighth)),
+            small_files: Mutex::new(SmallFiles::new(2 * eighth as u64)),
+            leases: Leases::new(most, notices.clone()),
+            notices,
             metrics: Metrics::default(),
         }
     }
@@ -141,15 +166,8 @@ impl Fs {
         }
     }
 
-    /// Asks the servers for the attributes of an inode.
-    pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
-        let client = self.client(address.tree.moment);
-        let node = match address.is_present() && !address.target.path.is_empty() {
-            true => patiently(|| client.stat_handle(address.handle())).await,
-            false => patiently(|| client.stat_link(address.target.clone())).await,
-        };
-        // Servers of an earlier release answer with whatever has the name.
-        let node = node.map_err(gone)?;
-        (node.inode == address.inode).then_some(node).ok_or(Errno::ESTALE)
+    /// The inode that the kernel knows by this number. Of what is in `.past`, it is none.
+    pub(crate) fn inode_of(&self, number: u64) -> u64 {
+        if number == ROOT { self.root.inode } else { number }
     }
 }

@@ -6,12 +6,13 @@
 //!                                                               → Files → DataServers
 //! ```
 //!
-//! Only `write` is buffered. Every other change waits for the servers, and every name and attribute is read from them.
+//! Names and attributes are cached under leases. Without one, only `write` is buffered.
 //!
 //! - `mount_point`: attaches the file system
 //! - `kernel`: translates requests. `requests`, `processes`: run and interrupt them. `notices`: what the kernel is told
 //! - `fs`: the shared state. `inodes`: what the kernel knows. `sessions`: the session and its pins
 //! - `names`, `metadata`, `listing`, `space`: directories, attributes and `statfs`
+//! - `leases`: their cache, and the changes that return before they are committed
 //! - `long_names`: names that are too long when they are escaped
 //! - `past`: the directory `.past`
 //! - `file`: open files
@@ -25,6 +26,7 @@ mod file;
 mod fs;
 mod inodes;
 mod kernel;
+mod leases;
 mod listing;
 mod long_names;
 mod metadata;
@@ -46,6 +48,7 @@ use std::time::Duration;
 use fuser::{Errno, SessionUnmounter};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use minfs_client::files::{Files, writes_given_up};
+use minfs_client::proto::limits::MAX_DESCRIPTION;
 use minfs_client::{Kind, Moment, Reason, Session};
 use minfs_daemon::monitoring::Monitored;
 use tokio::sync::oneshot;
@@ -74,6 +77,10 @@ pub struct Options {
     pub allow_other: bool,
     /// The most memory for read-ahead, in bytes. Default: 128 MiB.
     pub cache_bytes: u64,
+    /// Cache names and attributes. Default: true.
+    pub read_leases: bool,
+    /// Let changes return before they are committed. That needs read leases. Default: true.
+    pub write_leases: bool,
     /// For the kernel: `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`, `noatime`, `nodiratime`,
     /// `relatime`. Default: none, which means `nodev` and `nosuid`.
     pub mount_options: Vec<String>,
@@ -86,6 +93,8 @@ impl Default for Options {
             read_only: false,
             allow_other: false,
             cache_bytes: 128 << 20,
+            read_leases: true,
+            write_leases: true,
             mount_options: Vec::new(),
         }
     }
@@ -125,9 +134,9 @@ pub fn mount(
         let is_present = files.client().moment() == Moment::PRESENT;
         options.read_only |= !is_present;
         let config = mount_point::config(&options)?;
-        let files = files.with_client(files.client().linearizable());
+        let files = files.with_client(files.client().for_mount());
         let root = root_of(&files, &options.path).await?;
-        let fs = Arc::new(Fs::new(files, options.path, root, options.cache_bytes));
+        let fs = Arc::new(Fs::new(files, &options, root));
         let mut mounted = Mounted {
             fs: fs.clone(),
             directory: directory.clone(),
@@ -146,12 +155,22 @@ pub fn mount(
             return Err(error);
         }
         if is_present {
-            mounted.upkeep.spawn(fs.clone().keep_session());
+            mounted
+                .upkeep
+                .spawn(fs.clone().keep_session(description(&options.path, &directory)));
         }
         mounted.upkeep.spawn(tend_files(fs.clone()));
         mounted.upkeep.spawn(tend_inodes(fs));
         Ok(mounted)
     })
+}
+
+/// What `minfs mounts` shows.
+fn description(path: &str, directory: &Path) -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let mut text = format!("{path} on {}:{}", host.trim(), directory.display());
+    text.truncate(text.floor_char_boundary(MAX_DESCRIPTION));
+    text
 }
 
 async fn root_of(files: &Files, path: &str) -> Result<u64, Error> {
@@ -168,6 +187,7 @@ async fn tend_files(fs: Arc<Fs>) {
     loop {
         tokio::time::sleep(TICK).await;
         fs.tend_files();
+        fs.leases.tend();
     }
 }
 
@@ -246,7 +266,7 @@ impl Mounted {
             join_all(fs.all_files().iter().map(|file| file.write_mapped_pages(&fs))).await;
             self.upkeep.shutdown().await;
             self.closing = fs.sessions.refuse(Errno::EIO).or(self.closing.take());
-            let lost = fs.flush_all().await.len();
+            let lost = fs.leases.close().await + fs.flush_all().await.len();
             writes_given_up().await;
             if let Some(session) = self.closing.take() {
                 let _ = tokio::time::timeout(CLOSE_WITHIN, session.close()).await;

@@ -6,27 +6,37 @@ use std::collections::VecDeque;
 use std::ffi::OsStr;
 
 use fuser::{Errno, FileType, INodeNo, ReplyDirectory};
+use minfs_client::Node;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::attributes::file_type;
-use crate::errno::{Result, patiently};
+use crate::errno::Result;
 use crate::fs::Fs;
-use crate::inodes::{Address, ROOT, What};
+use crate::inodes::{ROOT, What};
 use crate::long_names::local_name;
 
 /// The names of one request to the servers.
-const PAGE: u32 = 1000;
+pub(crate) const PAGE: usize = 1000;
 
 /// The most entries that are kept before the offset.
 const KEPT: u64 = 4096;
 
+#[derive(Clone)]
 pub(crate) struct Entry {
-    name: Box<OsStr>,
-    number: u64,
-    kind: FileType,
+    pub(crate) name: Box<OsStr>,
+    pub(crate) number: u64,
+    pub(crate) kind: FileType,
 }
 
 impl Entry {
+    pub(crate) fn of(number: u64, node: &Node) -> Self {
+        Self {
+            name: local_name(node),
+            number,
+            kind: file_type(node),
+        }
+    }
+
     pub(crate) fn directory(name: &OsStr, number: u64) -> Self {
         Self {
             name: name.into(),
@@ -92,7 +102,7 @@ impl Fs {
         while !window.is_complete && window.end() <= offset.max(2) {
             let page = match self.what(number) {
                 What::Real(directory) => {
-                    let (page, last) = patiently(|| self.page(&directory, &window.after)).await?;
+                    let (page, last) = self.page(&directory, &window.after).await?;
                     window.after = last;
                     page
                 }
@@ -103,29 +113,12 @@ impl Fs {
                 }
                 What::Link(_) => return Err(Errno::ENOTDIR),
             };
-            window.is_complete |= page.len() < PAGE as usize;
+            window.is_complete |= page.len() < PAGE;
             let old = (window.entries.len() as u64).saturating_sub(KEPT);
             window.entries.drain(..old as usize);
             window.start += old;
             window.entries.extend(page);
         }
         Ok(window)
-    }
-
-    /// The entries behind the name `after`, and the last name of them.
-    async fn page(&self, directory: &Address, after: &str) -> minfs_client::Result<(Vec<Entry>, String)> {
-        let pages = self
-            .client(directory.tree.moment)
-            .pages(directory.target.clone(), "")?;
-        let (mut pages, mut entries, mut last) = (pages.after(after, PAGE), Vec::new(), String::new());
-        while let Some(nodes) = pages.next().await? {
-            entries.extend(nodes.iter().map(|node| Entry {
-                number: directory.tree.number(node.inode),
-                kind: file_type(node),
-                name: local_name(node),
-            }));
-            last = nodes.into_iter().next_back().map_or(last, |node| node.name);
-        }
-        Ok((entries, last))
     }
 }

@@ -12,9 +12,9 @@ use minfs_client::{AttributeChange, Node, Operation};
 
 use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
-use crate::file::MAX_AGE;
 use crate::fs::Fs;
 use crate::inodes::What;
+use crate::leases::Effect;
 
 /// The kernel asks for it before each write, to remove it.
 pub(crate) const CAPABILITY: &str = "security.capability";
@@ -36,7 +36,7 @@ fn is_shown(name: &str) -> bool {
 }
 
 impl Fs {
-    /// The attributes as the servers have them now. `None`: it is part of `.past`.
+    /// The attributes as they are now. `None`: it is part of `.past`.
     async fn node(&self, number: u64) -> Result<Option<Node>> {
         if let Some(file) = self.open_file(number) {
             file.refresh(self, Duration::ZERO).await?;
@@ -57,7 +57,7 @@ impl Fs {
         let attr = match (self.open_file(number), self.what(number)) {
             (Some(file), _) => {
                 match handle {
-                    Some(_) => file.catch_up(self, MAX_AGE).await?,
+                    Some(_) => file.catch_up(self, file.max_age(self)).await?,
                     None => file.refresh(self, Duration::ZERO).await?,
                 }
                 Ok(Some(file.attr()))
@@ -106,21 +106,26 @@ impl Fs {
     }
 
     pub(crate) async fn set_inode(self: &Arc<Self>, pid: u32, number: u64, changes: Changes) -> Result<()> {
-        let file = Some(self.present(number)?.handle());
+        let address = self.present(number)?;
         // A later commit would undo the times.
-        self.flush_number(Some(number)).await;
+        self.hand_over(Some(number)).await;
         let time = now();
         let of = |given| match given {
             TimeOrNow::SpecificTime(given) => cluster_time(given),
             TimeOrNow::Now => time,
         };
         let set = SetInode {
-            file,
+            file: Some(address.handle()),
             attributes: Some(changes.attributes),
             mtime: changes.mtime.map(of),
             atime: changes.atime.map(of),
         };
-        let changed = self.sessions.change(pid, Operation::SetInode(set), time).await;
+        let parent = self
+            .inodes()
+            .get(number)
+            .map(|inode| self.inode_of(inode.place.parent));
+        let effect = Effect::Set(address.inode, parent, set.clone().into());
+        let changed = self.change(pid, Operation::SetInode(set), time, effect).await;
         changed.map_err(gone)?;
         match self.open_file(number) {
             Some(file) => file.refresh(self, Duration::ZERO).await,

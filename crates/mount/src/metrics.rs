@@ -23,6 +23,7 @@ pub(crate) struct Metrics {
     pub(crate) written: Counter,
     pub(crate) lost_writes: Counter,
     pub(crate) sessions: Counter,
+    pub(crate) queued: Counter,
 }
 
 #[derive(Default)]
@@ -65,6 +66,8 @@ impl Metrics {
         registry.register_with_unit("written", help, Unit::Bytes, self.written.clone());
         let help = "How often buffered writes were refused, or lost with their session";
         registry.register("lost_writes", help, self.lost_writes.clone());
+        let help = "Changes that have returned under a write lease, before they were committed";
+        registry.register("queued_changes", help, self.queued.clone());
         let help = "Sessions that were opened. Each one after the first means that one was lost";
         registry.register("sessions", help, self.sessions.clone());
     }
@@ -94,6 +97,13 @@ impl Monitored for Monitor {
         let buffered = gauge(MAX_BUFFERED - fs.write_buffer.available_permits());
         let help = "Bytes that were written and are not committed yet";
         registry.register_with_unit("buffered", help, Unit::Bytes, buffered);
+        let (leases, write_leases) = fs.leases.counts();
+        registry.register("leases", "Directories that are cached", gauge(leases));
+        registry.register(
+            "write_leases",
+            "Those of them where changes are queued",
+            gauge(write_leases),
+        );
         let has_session = gauge(fs.sessions.current().is_some().into());
         registry.register("session_open", "1 while the mount has a session", has_session);
         registry.register(

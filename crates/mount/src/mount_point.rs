@@ -31,7 +31,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "sync" => MountOption::Sync,
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
-            // These hold anyway.
+            // These need nothing of the kernel.
             "dirsync" | "default_permissions" | "nodiratime" | "relatime" => continue,
             _ => return Err(Error::Option(option.clone())),
         };

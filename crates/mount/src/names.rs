@@ -1,18 +1,19 @@
-//! Looks names up, and changes them. The kernel keeps no name and no attribute, so each answer is true when it is given.
+//! Looks names up, and changes them.
 
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
 use minfs_client::proto::path::MAX_PATH_BYTES;
 use minfs_client::proto::v1::{Create, CreateSpecial, Delete, Link, Rename, Special};
-use minfs_client::{AttributeChange, Kind, Node, Operation, Outcome, Replace, Target};
+use minfs_client::{AttributeChange, Kind, Node, Operation, Replace, Target};
 use rustix::fs::OFlags;
 
 use crate::attributes::{SETGID, attr_of, now, set_written};
-use crate::errno::{Result, patiently};
+use crate::errno::Result;
 use crate::file::has;
 use crate::fs::Fs;
 use crate::inodes::{Address, Place, What};
+use crate::leases::{Effect, Name};
 use crate::metadata::Changes;
 use crate::past::PAST;
 
@@ -38,6 +39,23 @@ pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
     }
 }
 
+impl Name {
+    fn new(parent: &Address, place: &Place, inode: Option<u64>) -> Self {
+        Name {
+            directory: parent.inode,
+            place: place.clone(),
+            inode,
+        }
+    }
+
+    fn target(&self) -> Target {
+        Target {
+            directory: self.directory,
+            path: self.place.name.to_string(),
+        }
+    }
+}
+
 impl Fs {
     pub(crate) async fn lookup(&self, place: Place) -> Result<FileAttr> {
         let parent = match self.what(place.parent) {
@@ -45,8 +63,7 @@ impl Fs {
             What::Past(directory) => return self.lookup_moment(directory, place).await,
             What::Link(_) => return Err(Errno::ENOTDIR),
         };
-        let client = self.client(parent.tree.moment);
-        let node = match patiently(|| client.stat_link(parent.child(&place.name))).await {
+        let node = match self.child(&parent, &place.name).await {
             Err(Errno::ENOENT) if &*place.name == PAST && parent.tree.id == 0 => {
                 return self.lookup_past(&parent, place).await;
             }
@@ -111,11 +128,11 @@ impl Fs {
             }),
         };
         let time = now();
-        let Outcome::Created(created) = self.sessions.change(pid, operation, time).await? else {
-            return Err(Errno::EIO);
-        };
-        node.inode = created.inode;
         set_written(&mut node, time);
+        (node.name, node.atime) = (place.name.to_string(), Some(time));
+        node.links = (node.kind() == Kind::Directory).then_some(2);
+        let effect = Effect::Create(Name::new(&parent, &place, None), node.clone().into());
+        node.inode = self.change(pid, operation, time, effect).await?;
         Ok(self.enter(&parent, place, &node))
     }
 
@@ -159,14 +176,15 @@ impl Fs {
     pub(crate) async fn link(self: &Arc<Self>, pid: u32, number: u64, place: Place) -> Result<FileAttr> {
         let parent = self.present(place.parent)?;
         let mut address = self.present(number).map_err(|_| Errno::EXDEV)?;
-        self.flush_number(Some(number)).await;
+        self.hand_over(Some(number)).await;
         self.prepare_for(pid, Some(number), &place).await?;
         let to = parent.child(&place.name);
         let link = Link {
             file: Some(address.handle()),
             to: Some(to.clone()),
         };
-        self.sessions.change(pid, Operation::Link(link), now()).await?;
+        let effect = Effect::Link(Name::new(&parent, &place, None), number);
+        self.change(pid, Operation::Link(link), now(), effect).await?;
         address.target = to;
         let attr = self.getattr(number, None).await?;
         self.inodes().remember(place, What::Real(address), attr);
@@ -175,13 +193,14 @@ impl Fs {
 
     /// Removes a file, a link or an empty directory.
     pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place) -> Result<()> {
-        let delete = Delete {
-            target: Some(self.to_change(&place).await?),
+        let name = self.to_change(&place).await?;
+        let (removed, target) = (name.inode, Some(name.target()));
+        let delete = Operation::Delete(Delete {
+            target,
             recursive: false,
-        };
-        self.sessions
-            .change(pid, Operation::Delete(delete), now())
-            .await?;
+        });
+        self.change(pid, delete, now(), Effect::Remove(name)).await?;
+        self.left_their_leases([removed, None]);
         self.inodes().unlink(&place);
         Ok(())
     }
@@ -199,11 +218,8 @@ impl Fs {
             flags if flags.is_empty() => Replace::Yes,
             _ => return Err(Errno::EINVAL),
         };
-        let (source, destination) = (self.to_change(&from).await?, self.to_change(&to).await?);
-        let (moving, replaced) = {
-            let inodes = self.inodes();
-            (inodes.at(&from), inodes.at(&to))
-        };
+        let (old, new) = (self.to_change(&from).await?, self.to_change(&to).await?);
+        let (source, destination, moving, replaced) = (old.target(), new.target(), old.inode, new.inode);
         self.prepare_for(pid, moving, &to).await?;
         if replace == Replace::Exchange {
             self.prepare_for(pid, replaced, &from).await?;
@@ -214,9 +230,21 @@ impl Fs {
             to: Some(destination.clone()),
             replace: replace.into(),
         };
-        self.sessions
-            .change(pid, Operation::Rename(rename), now())
-            .await?;
+        let is_directory = |number| {
+            self.inodes()
+                .get(number)
+                .is_none_or(|it| it.attr.kind == FileType::Directory)
+        };
+        if moving.into_iter().chain(replaced).any(is_directory) {
+            self.leases.before_moving_directory();
+        }
+        let effect = Effect::Rename(old.clone(), new.clone(), replace);
+        self.change(pid, Operation::Rename(rename), now(), effect).await?;
+        self.leases.moved(&old, &new);
+        if replace == Replace::Exchange {
+            self.leases.moved(&new, &old);
+        }
+        self.left_their_leases([moving, replaced]);
         let moved = self.inodes().unlink(&from);
         let exchanged = self.inodes().unlink(&to).filter(|_| replace == Replace::Exchange);
         for (number, place, target) in [(moved, to, destination), (exchanged, from, source)] {
@@ -250,14 +278,23 @@ impl Fs {
         self.set_inode(pid, number.ok_or(Errno::ESTALE)?, changes).await
     }
 
-    /// The target of a name that is about to change. Buffered writes of its file come first, as the program has ordered them.
-    async fn to_change(self: &Arc<Self>, place: &Place) -> Result<Target> {
+    /// The kernel has their attributes under the lease of a directory that they have left.
+    fn left_their_leases(&self, numbers: [Option<u64>; 2]) {
+        numbers
+            .into_iter()
+            .flatten()
+            .for_each(|number| self.notices.drop_attributes(number));
+    }
+
+    /// A name that is about to change. Buffered writes of its file come first, as the program has ordered them.
+    async fn to_change(self: &Arc<Self>, place: &Place) -> Result<Name> {
         let parent = self.present(place.parent)?;
-        let number = self.inodes().at(place);
-        if let Some(number) = number {
+        let seen = self.inodes().at(place);
+        if let Some(number) = seen {
             self.present(number)?;
         }
-        self.flush_number(number).await;
-        Ok(parent.child(&place.name))
+        let number = self.leases.inode_at(parent.inode, &place.name).or(seen);
+        self.hand_over(number).await;
+        Ok(Name::new(&parent, place, number))
     }
 }

@@ -1,8 +1,9 @@
-//! Tells the kernel to drop pages and inodes. That can wait for requests to this mount, so it happens on other threads.
+//! Tells the kernel to drop what it keeps. Most of that can wait for requests to this mount, so it happens on other threads.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use fuser::{FileType, Filesystem, INodeNo, Notifier, Session};
@@ -10,28 +11,32 @@ use minfs_client::proto::ids::ID_LIMIT;
 use tokio::task::spawn_blocking;
 
 use crate::fs::locked;
-use crate::inodes::Inode;
+use crate::inodes::{Inode, Place};
 
 /// `FUSE_NOTIFY_PRUNE` of Linux 6.18, which fuser lacks.
 const PRUNE: u32 = 9;
 
 #[derive(Default)]
-pub(crate) struct Notices(Mutex<Option<Arc<(Notifier, File)>>>);
+pub(crate) struct Notices {
+    kernel: Mutex<Option<Arc<(Notifier, File)>>>,
+    /// The kernel can expire a name without detaching it: Linux 6.5 and later.
+    pub(crate) expires: AtomicBool,
+}
 
 impl Notices {
     pub(crate) fn connect<F: Filesystem>(&self, session: &Session<F>) -> io::Result<()> {
         let device = session.as_fd().try_clone_to_owned()?.into();
-        *locked(&self.0) = Some(Arc::new((session.notifier(), device)));
+        *locked(&self.kernel) = Some(Arc::new((session.notifier(), device)));
         Ok(())
     }
 
     /// Closes the device. As long as it is open, the kernel waits for answers.
     pub(crate) fn disconnect(&self) {
-        *locked(&self.0) = None;
+        *locked(&self.kernel) = None;
     }
 
     async fn send(&self, notice: impl FnOnce(&Notifier, &File) -> io::Result<()> + Send + 'static) {
-        let Some(kernel) = locked(&self.0).clone() else {
+        let Some(kernel) = locked(&self.kernel).clone() else {
             return;
         };
         if let Ok(Err(error)) = spawn_blocking(move || notice(&kernel.0, &kernel.1)).await {
@@ -44,6 +49,29 @@ impl Notices {
         self.send(move |notifier, _| {
             let _guard = guard;
             notifier.inval_inode(INodeNo(number), 0, 0)
+        })
+        .await;
+    }
+
+    /// Makes the kernel ask for the attributes of an inode again. That never waits.
+    pub(crate) fn drop_attributes(&self, number: u64) {
+        if let Some(kernel) = &*locked(&self.kernel) {
+            // It fails if the kernel has forgotten the inode.
+            let _ = kernel.0.inval_inode(INodeNo(number), -1, 0);
+        }
+    }
+
+    pub(crate) fn can_expire(&self) -> bool {
+        self.expires.load(Ordering::Relaxed)
+    }
+
+    /// Makes it look these names up again.
+    pub(crate) async fn expire_names(&self, names: Vec<Place>) {
+        self.send(move |notifier, _| {
+            let each = names
+                .iter()
+                .map(|place| notifier.expire_entry(INodeNo(place.parent), &place.local_name()));
+            each.filter_map(Result::err).last().map_or(Ok(()), Err)
         })
         .await;
     }

@@ -1,4 +1,4 @@
-//! Decides when a request that waits is given up, by what `/proc` says about its process.
+//! What `/proc` says about the process of a request: whether it has its answer, and when it gives up waiting.
 //!
 //! The kernel reports every signal as an interrupt. But few programs expect `EINTR` from a file because a child has ended or a timer
 //! has fired. So only signals that ask a program to end count. A change that is given up is withdrawn, but may have happened.
@@ -32,6 +32,37 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
     field(&status, "Tgid:")?.parse().ok()
+}
+
+/// Waits until these threads have taken the answers that they were sent. A thread that was woken, and has not run yet, would put
+/// its answer into the kernel's cache behind a notice.
+pub(crate) async fn have_run(threads: Vec<u32>) {
+    /// Nanoseconds on a processor. A thread that cannot be seen gets some time instead.
+    const ENOUGH: u64 = 100_000;
+    const UNSEEN: Duration = Duration::from_millis(20);
+    let read = |thread, name| read_to_string(format!("/proc/{thread}/{name}")).ok();
+    let is_runnable = |thread| {
+        read(thread, "status").is_some_and(|it| field(&it, "State:").is_some_and(|it| it.starts_with('R')))
+    };
+    let time_of = |thread| {
+        read(thread, "schedstat")?
+            .split(' ')
+            .next()?
+            .parse::<u64>()
+            .ok()
+            .filter(|ns| *ns > 0)
+    };
+    let (began, runnable) = (
+        Instant::now(),
+        threads.into_iter().filter(|it| *it == 0 || is_runnable(*it)),
+    );
+    for (thread, before) in Vec::from_iter(runnable.map(|it| (it, time_of(it)))) {
+        while before.map_or(began.elapsed() < UNSEEN, |ns| {
+            is_runnable(thread) && time_of(thread) < Some(ns + ENOUGH)
+        }) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
 }
 
 /// Waits until the thread `pid` should not wait any longer.

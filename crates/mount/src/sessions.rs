@@ -129,18 +129,20 @@ impl Fs {
     }
 
     /// Never ends.
-    pub(crate) async fn keep_session(self: Arc<Self>) {
+    pub(crate) async fn keep_session(self: Arc<Self>, description: String) {
         loop {
             let link = self.sessions.link.borrow().clone();
             if let Link::Open(session) = link {
                 tokio::select! {
                     () = session.ended() => (),
                     () = self.keep_pins(&session) => (),
+                    () = self.leases.follow(&session, &description) => (),
                 }
                 log::warn!(
                     "session {} has ended: its locks and buffered writes are lost",
                     session.id()
                 );
+                self.lose_queued(&self.leases.end());
                 for file in self.all_files() {
                     locked(&self.sessions.lost_locks).extend(file.lose_locks());
                     file.seal(&self);

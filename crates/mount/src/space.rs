@@ -72,7 +72,7 @@ impl Fs {
             .filter(|number| *number != ROOT)
         {
             if let Ok(address) = self.present(number) {
-                nodes.extend(self.stat(&address).await);
+                nodes.extend(self.fetch(&address).await);
             }
         }
         let client = self.client(Moment::PRESENT);

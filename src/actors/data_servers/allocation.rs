@@ -222,6 +222,26 @@ impl AllocationPlanner {
         })
     }
 
+    /// Whether mounts may queue writes. Near the end of the space, each `close` must tell whether its bytes fit.
+    pub fn has_ample_space(&self, term: u64, now: Instant) -> bool {
+        const AMPLE: u64 = 2 << 30;
+        let (contacts, servers) = (self.contacts.borrow(), records(&self.state).unwrap_or_default());
+        let targets = contacts.targets(term, &servers, &self.settings, now).servers;
+        let is_ample = |contact: &&Contact| contact.heartbeats > 0 && !contact.space.is_full(AMPLE);
+        let ample = targets
+            .iter()
+            .filter_map(|(server, _)| contacts.heard.get(server))
+            .filter(is_ample);
+        let needed = QUORUM
+            .min(self.settings.replicas.wanted as usize)
+            .max(self.settings.replicas.at_least as usize);
+        ample.count() >= needed
+            && self
+                .state
+                .size()
+                .is_ok_and(|size| size.bytes < size.limit / 4 * 3)
+    }
+
     /// The refusal when only `have` DataServers take blocks, and `full` others lack space. It is decided before the log, so it
     /// can name snapshots.
     fn too_few(&mut self, have: usize, full: usize) -> Refusal {

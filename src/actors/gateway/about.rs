@@ -82,5 +82,7 @@ about! {
     admin::GetBlockSizesRequest: _it => String::new();
     admin::LocateBlocksRequest: _it => String::new();
     admin::PlaceLostBlocksRequest: _it => String::new();
+    admin::ListMountsRequest: _it => String::new();
+    admin::EndMountRequest: it => format!("session {}", it.id);
     admin::ListBackupsRequest: _it => String::new();
 }

@@ -39,6 +39,14 @@ const WATCH: &str = "/minfs.v1.FileSystem/Watch";
 /// Watches at once.
 const MAX_WATCHES: usize = 4096;
 
+/// A renewal waits for the next recall, so each mount always has one in flight. And requests that wait for a lease must not keep
+/// its holder from answering. So the calls of sessions are two more classes.
+const RENEW_SESSION: &str = "/minfs.v1.FileSystem/RenewSession";
+const CHANGE_IN_SESSION: &str = "/minfs.v1.FileSystem/ChangeInSession";
+
+/// Renewals at once.
+const MAX_RENEWALS: usize = 16_384;
+
 /// Load balancers ask this to decide whether this node gets requests.
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
@@ -67,6 +75,8 @@ pub(super) struct ClientAdmission {
     diagnostics: FairBudget,
     heartbeats: FairBudget,
     watches: FairBudget,
+    renewals: FairBudget,
+    steps: FairBudget,
     heartbeat_memory: ByteBudget,
     client_memory: ByteBudget,
     tenant_memory: Arc<Keyed<Tenant, ByteBudget>>,
@@ -82,6 +92,8 @@ impl ClientAdmission {
             diagnostics: FairBudget::new(MAX_DIAGNOSTICS),
             heartbeats: FairBudget::new(max_in_flight),
             watches: FairBudget::new(MAX_WATCHES),
+            renewals: FairBudget::new(MAX_RENEWALS),
+            steps: FairBudget::new(max_in_flight),
             heartbeat_memory: ByteBudget::new(HEARTBEAT_MEMORY),
             client_memory: ByteBudget::new(CLIENT_MEMORY),
             tenant_memory: Arc::default(),
@@ -107,6 +119,8 @@ impl ClientAdmission {
             }
             HEARTBEAT => (&self.heartbeats, MAX_REQUEST_BYTES, &self.heartbeat_memory),
             WATCH => (&self.watches, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
+            RENEW_SESSION => (&self.renewals, MAX_DIAGNOSTIC_BYTES, &self.client_memory),
+            CHANGE_IN_SESSION => (&self.steps, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
             _ => (&self.requests, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
         };
         let permit = class.try_take(tenant, 1).ok_or(Failure::TooManyRequests)?;
@@ -178,7 +192,13 @@ mod tests {
             admission.limits_of(create, Tenant::default()),
             Err(Failure::TooManyRequests)
         ));
-        for of_another_class in [HEARTBEAT, DIAGNOSTICS[0], DIAGNOSTICS[1]] {
+        for of_another_class in [
+            HEARTBEAT,
+            RENEW_SESSION,
+            CHANGE_IN_SESSION,
+            DIAGNOSTICS[0],
+            DIAGNOSTICS[1],
+        ] {
             assert!(
                 admission.limits_of(of_another_class, Tenant::default()).is_ok(),
                 "{of_another_class}"

@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 use super::about::About;
 use super::call::Call;
 use super::leadership::Leadership;
+use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
 use super::outage::LeaderOutage;
 use super::record::{self, DONE, Trace};
@@ -35,6 +36,7 @@ pub(super) struct Backend {
     pub neighbours: GatewayNeighbours,
     pub leadership: Leadership,
     pub scanner: Scanner,
+    recaller: Recaller,
     memory: FairBudget,
     /// When this node started to serve.
     pub started: Instant,
@@ -56,6 +58,10 @@ impl Backend {
         stopping: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let slow = settings.slow_request;
+        let recaller = Recaller {
+            state: state.clone(),
+            raft_node: neighbours.raft_node.clone(),
+        };
         Arc::new(Backend {
             slow: slow.map(|threshold| Arc::new(SlowRequests::new(threshold))),
             leadership: Leadership::new(
@@ -63,7 +69,8 @@ impl Backend {
                 settings.tls.clone(),
                 neighbours.leadership.clone(),
             ),
-            scanner: Scanner::new(state),
+            scanner: Scanner::new(state, Some(recaller.clone())),
+            recaller,
             memory: FairBudget::new(MEMORY),
             settings,
             neighbours,
@@ -159,10 +166,16 @@ impl Backend {
         let op = op.into();
         let recorder = &self.settings.security.record;
         if !recorder.is_on() {
-            return self.neighbours.raft_node.propose(call, op).await;
+            return self.recaller.propose(call, &op).await;
         }
-        let deeds = record::deeds_of(&op, &self.scanner.state);
-        let result = self.neighbours.raft_node.propose(call, op).await;
+        let mut deeds = record::deeds_of(&op, &self.scanner.state);
+        let result = self.recaller.propose(call, &op).await;
+        // Queued steps name directories that the same request makes. These have a path only now.
+        if matches!(&op, Op::Session(group) if !group.returned.is_empty())
+            && self.neighbours.raft_node.await_read(call).await.is_ok()
+        {
+            deeds = record::deeds_of(&op, &self.scanner.state);
+        }
         let answer = match &result {
             Ok(outcome) => Ok(&Ok(outcome.clone())),
             Err(Failure::Refused(refusal)) => Ok(&Err(refusal.clone())),

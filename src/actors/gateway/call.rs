@@ -19,6 +19,7 @@ use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
 use crate::connections::{Connection, Tenant};
 use crate::domain::command::{Caller, Refusal, RequestId, Subject};
+use crate::domain::state::SessionId;
 
 /// The longest name of a user. A longer one is ignored.
 const MAX_USER_BYTES: usize = 64;
@@ -63,6 +64,11 @@ impl Deadline {
         now + self.for_service().saturating_duration_since(now) / 2
     }
 
+    /// Until when it waits for a lease. The rest of the time is for its own work.
+    pub fn for_leases(&self) -> Instant {
+        self.end - self.timeout / 5
+    }
+
     /// When the admission layer answers in place of a service that did not.
     pub fn for_admission(&self) -> Instant {
         self.end - self.margin / 4
@@ -99,6 +105,8 @@ pub(super) struct Call {
     pub about: String,
     /// Its changes are in the record already.
     pub is_recorded: AtomicBool,
+    /// The session that reads, or 0. `None`: its reads do not wait for write leases.
+    pub session: Option<SessionId>,
     /// How many commands of this request have been applied.
     round: AtomicU32,
     metadata: MetadataMap,
@@ -126,10 +134,13 @@ impl Call {
             subject: Subject::User(Default::default()),
             ..Asker::new(Rule::User)
         };
+        // Without the guard nothing is allowed.
+        let asker: Asker = extensions.remove().unwrap_or_else(nobody);
+        let session = || metadata.get(metadata::SESSION)?.to_str().ok()?.parse().ok();
         let call = Call {
+            session: matches!(asker.rule, Rule::See | Rule::Read).then(|| SessionId(session().unwrap_or(0))),
             deadline: deadline.unwrap_or_else(|| Deadline::within(timeout)),
-            // Without the guard nothing is allowed.
-            asker: extensions.remove().unwrap_or_else(nobody),
+            asker,
             tenant: extensions.get().copied().unwrap_or_default(),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
@@ -163,6 +174,7 @@ impl Call {
         Call {
             deadline,
             asker: Asker::new(Rule::Anybody),
+            session: None,
             tenant: Tenant::default(),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
@@ -271,6 +283,17 @@ impl Call {
     /// Whether the client needs a linearizable read, whatever the setting `reads` says.
     pub fn is_linearizable(&self) -> bool {
         self.metadata.contains_key(metadata::LINEARIZABLE)
+    }
+
+    /// The same call with another [`Call::session`].
+    pub fn reading_as(mut self, session: Option<SessionId>) -> Call {
+        self.session = session;
+        self
+    }
+
+    /// It waits on purpose, and is not logged for that.
+    pub fn expect_slow(&mut self) {
+        self.slow = None;
     }
 
     /// Whether another MetaServer forwarded it.

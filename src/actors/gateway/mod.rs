@@ -46,6 +46,7 @@ mod files;
 mod guard;
 mod heartbeats;
 mod leadership;
+mod leases;
 mod locator;
 pub mod messages;
 mod namespace;

@@ -22,6 +22,9 @@ pub(super) struct Trace {
 /// The outcome of what succeeded.
 pub(super) const DONE: &str = "done";
 
+/// Not recorded: a mount asks for leases by itself, and goes on without them.
+const LEASE: &str = "lease";
+
 /// The outcome of what was refused.
 pub(super) fn outcome_of(refusal: &Refusal) -> String {
     match refusal.kind {
@@ -48,9 +51,14 @@ pub(super) fn write_changes(
         matches!(&answer, Ok(Ok(Outcome::Group(answers)))
             if matches!(answers.get(number), Some(Err(refusal)) if refusal.kind == RefusalKind::NotFound))
     };
-    for (number, deed) in deeds.iter().enumerate() {
+    for (number, deed) in deeds
+        .iter()
+        .enumerate()
+        .filter(|(_, deed)| deed.operation != LEASE)
+    {
         let outcome = match &answer {
             Ok(Ok(Outcome::Group(answers))) => match answers.get(number) {
+                Some(Ok(Outcome::Leased { .. })) => continue, // it is sent again
                 Some(applied) => outcome(applied),
                 None => break, // the others come with the next command
             },
@@ -179,6 +187,7 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::Mount(MountOp::CloseSession) => ("close_session", String::new(), None),
         ClientOp::Mount(MountOp::Link { file, to }) => ("link", path(&file.target), Some(to)),
         ClientOp::Mount(MountOp::SetInode { file, .. }) => ("set_attributes", path(&file.target), None),
+        ClientOp::Mount(MountOp::Lease(_)) => (LEASE, String::new(), None),
         ClientOp::Mount(MountOp::Pin(file)) => ("pin", path(&file.target), None),
         ClientOp::Mount(MountOp::Unpin(inode)) => ("unpin", format!("inode {inode}"), None),
         ClientOp::Mount(MountOp::Lock { file, .. }) => ("lock", path(&file.target), None),

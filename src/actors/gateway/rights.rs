@@ -69,10 +69,14 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::ChangeUser | Rpc::AddKey => Rule::Change,
         Rpc::GetKey => Rule::Gateway,
         Rpc::GetNodeStatus | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
-        Rpc::CheckFiles | Rpc::GetUpkeep | Rpc::CheckStop | Rpc::LocateBlocks | Rpc::ListBackups => {
-            Rule::Inspect
-        }
+        Rpc::CheckFiles
+        | Rpc::GetUpkeep
+        | Rpc::CheckStop
+        | Rpc::LocateBlocks
+        | Rpc::ListBackups
+        | Rpc::ListMounts => Rule::Inspect,
         Rpc::VerifyState
+        | Rpc::EndMount
         | Rpc::ReadState
         | Rpc::PlaceLostBlocks
         | Rpc::AllowMassDelete

@@ -11,18 +11,21 @@ use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
+use minfs_leases::Need;
+use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout_at;
 
 use super::call::Call;
+use super::leases::{Recaller, TRY_AGAIN};
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
 use crate::background;
 use crate::connections::{Exhausted, Keyed, Tenant};
 use crate::domain::access::Demand;
-use crate::domain::command::Refusal;
-use crate::domain::state::{Entry, Stamp};
+use crate::domain::command::{Refusal, RefusalKind};
+use crate::domain::state::{Entry, SessionId, Stamp};
 use crate::domain::tree::{LastLink, find};
 use crate::storage::tables::StateView;
 use crate::storage::tables::meter::ReadBudget;
@@ -60,6 +63,8 @@ pub(super) enum ScanError {
     NoMemory,
     /// DataServers do not have the content yet. They get it in a moment.
     Undelivered,
+    /// Mounts have write leases on these directories, and may have queued changes there.
+    Leased(Vec<InodeId>),
     /// The state cannot be read.
     Storage(StorageError),
 }
@@ -95,6 +100,7 @@ impl From<Exhausted> for ScanError {
 pub(super) struct Scanner {
     /// For reads of single records.
     pub state: StateReader,
+    recaller: Option<Recaller>,
     medium: Semaphore,
     large: Arc<Semaphore>,
     lanes: Keyed<(Tenant, ThreadId), Lane>,
@@ -110,8 +116,9 @@ struct Lane {
 }
 
 impl Scanner {
-    pub fn new(state: StateReader) -> Self {
+    pub fn new(state: StateReader, recaller: Option<Recaller>) -> Self {
         Scanner {
+            recaller,
             state,
             medium: Semaphore::new(MEDIUM_SLOTS),
             large: Arc::new(Semaphore::new(LARGE_SLOTS)),
@@ -129,6 +136,7 @@ impl Scanner {
         loop {
             match self.scan_small(call, &scan).await {
                 Err(ScanError::OverBudget) => break,
+                Err(ScanError::Leased(directories)) => self.recall(call, directories).await?,
                 Err(ScanError::Undelivered) if Instant::now() < call.deadline.for_actors() => {
                     let _waiting = call.waits.begin(Wait::Scan);
                     tokio::time::sleep(UNTIL_DELIVERED).await;
@@ -158,7 +166,7 @@ impl Scanner {
             *spent = Duration::ZERO;
         }
         let began = Instant::now();
-        let result = read(&self.state, SMALL, scan);
+        let result = read(&self.state, (SMALL, call.session), scan);
         *spent += began.elapsed();
         result
     }
@@ -170,15 +178,20 @@ impl Scanner {
         call: &Call,
         scan: impl Fn(&StateView<'_>) -> Result<T, ScanError>,
     ) -> Result<Option<T>, Failure> {
-        let _waiting = call.waits.begin(Wait::Scan);
         let lane = self.lane(call);
-        let slots = async { (lane.medium.lock().await, self.medium.acquire().await) };
-        let slots = timeout_at(call.deadline.for_service().into(), slots).await;
-        let _slots = slots.map_err(|_| timed_out(call))?;
-        tokio::task::yield_now().await;
-        match read(&self.state, MEDIUM, scan) {
-            Err(ScanError::OverBudget) => Ok(None),
-            result => answer(call, result).map(Some),
+        loop {
+            let waiting = call.waits.begin(Wait::Scan);
+            let slots = async { (lane.medium.lock().await, self.medium.acquire().await) };
+            let slots = timeout_at(call.deadline.for_service().into(), slots).await;
+            let slots = slots.map_err(|_| timed_out(call))?;
+            tokio::task::yield_now().await;
+            let leased = match read(&self.state, (MEDIUM, call.session), &scan) {
+                Err(ScanError::OverBudget) => return Ok(None),
+                Err(ScanError::Leased(directories)) => directories,
+                result => return answer(call, result).map(Some),
+            };
+            drop((slots, waiting));
+            self.recall(call, leased).await?;
         }
     }
 
@@ -190,7 +203,7 @@ impl Scanner {
         scan: impl FnOnce(&StateView<'_>) -> Result<T, ScanError> + Send + 'static,
     ) -> Result<T, Failure> {
         let _waiting = call.waits.begin(Wait::Scan);
-        let (state, slots) = (self.state.clone(), self.large.clone());
+        let (state, slots, session) = (self.state.clone(), self.large.clone(), call.session);
         let own = self
             .large_of_tenant
             .get(call.tenant, || Semaphore::new(LARGE_SLOTS_OF_TENANT));
@@ -203,15 +216,24 @@ impl Scanner {
             let slots = (own.acquire_owned().await, slots.acquire_owned().await);
             let scan = move || {
                 let _slots = slots;
-                read(&state, budget, scan)
+                read(&state, (budget, session), scan)
             };
             background::run("large-read", scan).await
         };
         match timeout_at(call.deadline.for_service().into(), work).await {
+            // The scan is used up, so the client repeats it.
+            Ok(Ok(Err(ScanError::Leased(directories)))) => {
+                self.recall(call, directories).await.and(Err(TRY_AGAIN))
+            }
             Ok(Ok(result)) => answer(call, result),
             Ok(Err(_)) => Err(NoAnswer::Stopped(SCANNER).into()),
             Err(_) => Err(timed_out(call)),
         }
+    }
+
+    async fn recall(&self, call: &Call, directories: Vec<InodeId>) -> Result<(), Failure> {
+        let recaller = self.recaller.as_ref().ok_or(TRY_AGAIN)?;
+        Box::pin(recaller.recall(call, directories, Need::Read)).await
     }
 
     fn lane(&self, call: &Call) -> Arc<Lane> {
@@ -222,12 +244,23 @@ impl Scanner {
 
 fn read<T>(
     state: &StateReader,
-    budget: ReadBudget,
+    (budget, session): (ReadBudget, Option<SessionId>),
     scan: impl FnOnce(&StateView<'_>) -> Result<T, ScanError>,
 ) -> Result<T, ScanError> {
     state.read(|view| {
         view.set_budget(budget);
-        Ok(scan(view))
+        if let Some(session) = session {
+            view.note_leases(session)?;
+        }
+        let (result, met) = (scan(view), view.leases_met());
+        // Who has no right there must not disturb a mount, or learn of it.
+        let is_denied =
+            matches!(&result, Err(ScanError::Refused(it)) if it.kind == RefusalKind::PermissionDenied);
+        Ok(if met.is_empty() || is_denied {
+            result
+        } else {
+            Err(ScanError::Leased(met))
+        })
     })?
 }
 
@@ -236,6 +269,7 @@ fn answer<T>(call: &Call, result: Result<T, ScanError>) -> Result<T, Failure> {
         ScanError::Refused(refusal) => refusal.into(),
         ScanError::Storage(error) => error.into(),
         ScanError::OverBudget => timed_out(call),
+        ScanError::Leased(_) => TRY_AGAIN,
         ScanError::NoMemory => Failure::NoMemory,
         ScanError::Undelivered => Failure::NotReady("no DataServer has the content yet"),
     })
@@ -276,7 +310,7 @@ mod tests {
     #[actix::test]
     async fn large_scans_wait_for_a_slot_and_one_tenant_gets_half_of_them() {
         let state = TestState::empty();
-        let scanner = Arc::new(Scanner::new(state.reader()));
+        let scanner = Arc::new(Scanner::new(state.reader(), None));
         let end = Arc::new(Barrier::new(LARGE_SLOTS + 1));
         let waits = async |user: &str| {
             let call = Call::of_tenant(Tenant::of(user), Duration::from_millis(50));

@@ -39,17 +39,20 @@ pub(super) enum Wait {
     Registry,
     /// Other large reads of the state are under way.
     Scan,
+    /// A mount gives back its lease.
+    Lease,
 }
 
 impl Wait {
     /// In the order of the variants.
-    const NAMES: [&str; 6] = [
+    const NAMES: [&str; 7] = [
         "its message",
         "the log",
         "a read permit",
         "the leader",
         "the DataServer registry",
         "a large read of the state",
+        "the lease of a mount",
     ];
 }
 

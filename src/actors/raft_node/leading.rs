@@ -14,7 +14,7 @@ use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::actors::unix_ms;
 use crate::config::ReadMode;
-use crate::domain::command::{AllocationPlan, ClientOp, Command, Outcome, Refusal};
+use crate::domain::command::{AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Outcome, Refusal};
 use crate::domain::state::{Tenure, WITH_LIMITS, WITH_OBJECT_LOCK};
 use crate::encoding::{drop_newer_fields, encode_batch, format_of};
 use crate::raft::types::{Batch, BatchOutcome};
@@ -93,6 +93,9 @@ impl RaftNodeActor {
                         }
                         ClientOp::Write(write) => {
                             write.plan = Some(planner.plan_write(write.inline_bytes() as u64, term, now));
+                        }
+                        ClientOp::Mount(MountOp::Lease(LeaseOp::Reserve { lacks_space })) => {
+                            *lacks_space = !planner.has_ample_space(term, now);
                         }
                         _ => {}
                     }

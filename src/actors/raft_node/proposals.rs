@@ -11,7 +11,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::messages::{Leader, Propose, ProposeError};
-use crate::domain::command::{Applied, Command, RequestId};
+use crate::domain::command::{Applied, Command, Outcome, RequestId};
 use crate::encoding::digest_by;
 
 /// How many commands, and how many of their operations, share a log entry at most.
@@ -94,6 +94,13 @@ impl Proposal {
 
     /// Answers it.
     pub fn answer(self, answer: Result<Applied, ProposeError>) {
+        let answer = match answer {
+            // No request id has recorded that, so the earlier attempt may still be applied.
+            Ok(Ok(Outcome::Leased { .. })) if self.earlier_effect_unknown => Err(ProposeError::Unknown(
+                "a lease was in the way of its repeat".to_owned(),
+            )),
+            answer => answer,
+        };
         // The caller may have stopped waiting.
         let _ = self.answer.send(answer);
     }

@@ -21,6 +21,11 @@ pub struct HealthCheckDue;
 #[rtype(result = "()")]
 pub struct ReclaimDue;
 
+/// It is time to look for leases that are not given back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "()")]
+pub struct LeaseCheckDue;
+
 /// It is time to compare all replicas with the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
@@ -54,6 +59,8 @@ pub struct UpkeepStatus {
     pub gc: Option<GcSummary>,
     /// Whether expired records are being freed.
     pub reclaiming: bool,
+    /// For how long this leader has not heard of each session.
+    pub silences: BTreeMap<SessionId, Duration>,
 }
 
 /// The result of a pass of FSCK.

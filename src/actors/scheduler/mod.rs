@@ -24,6 +24,7 @@ mod abandoned;
 mod fsck;
 mod gc;
 mod heavy_past;
+mod leases;
 pub mod messages;
 mod passes;
 mod proposals;
@@ -117,6 +118,7 @@ pub struct SchedulerActor {
     reclaiming: ReclaimState,
     review: ReviewState,
     sessions: SessionsState,
+    leases: leases::LeasesState,
     fsck: FsckState,
     gc: GcState,
     abandoned: AbandonedState,
@@ -142,6 +144,7 @@ impl SchedulerActor {
             reclaiming: ReclaimState::default(),
             review: ReviewState::default(),
             sessions: SessionsState::default(),
+            leases: Default::default(),
             fsck: FsckState::default(),
             gc: GcState::default(),
             abandoned: AbandonedState::default(),
@@ -204,6 +207,7 @@ impl Actor for SchedulerActor {
         notify_every(ctx, self.settings.poll_interval, ReclaimDue);
         notify_every(ctx, self.settings.poll_interval, EarlyPassCheckDue);
         notify_every(ctx, self.settings.fsck_interval, FsckDue);
+        notify_every(ctx, leases::INTERVAL, messages::LeaseCheckDue);
         notify_every(ctx, self.settings.gc_interval, GcDue);
     }
 }
@@ -222,6 +226,7 @@ impl Handler<LeadershipChanged> for SchedulerActor {
             self.gc.reset();
             self.reclaiming.reset();
             self.sessions.reset();
+            self.leases = Default::default();
         }
         if !led {
             self.begin_reclaiming(ctx);
@@ -272,6 +277,7 @@ impl Handler<GetUpkeepStatus> for SchedulerActor {
             servers: self.fsck.servers.clone(),
             relocations: self.fsck.relocations.len(),
             gc: self.gc.summary.clone(),
+            silences: self.leases.silences(),
             reclaiming: self.leadership.is_leader() && self.reclaiming.is_running(),
         })
     }

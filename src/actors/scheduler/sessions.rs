@@ -104,6 +104,8 @@ impl SchedulerActor {
             Ok(read) => read,
             Err(error) => return log::error!("the sessions cannot be read: {error}"),
         };
+        self.leases
+            .note_sessions(sessions.iter().map(|session| session.id));
         let (ended, through) = self.sessions.plan(&sessions, last_stamp);
         if ended.is_empty() && forward.is_none_or(|(stamp, _)| stamp > through) {
             return;
@@ -136,6 +138,7 @@ impl Handler<SessionRenewed> for SchedulerActor {
     fn handle(&mut self, renewed: SessionRenewed, _: &mut Context<Self>) {
         if self.leadership.is_leader() {
             let heard = self.sessions.heard.entry(renewed.session).or_default();
+            self.leases.note_renewal(renewed.session);
             heard.silence = Duration::ZERO;
             heard.acknowledged = heard.acknowledged.max(renewed.acknowledged);
         }

@@ -1,5 +1,6 @@
 //! The answers to commands.
 
+use minfs_leases::Need;
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::InvalidPath;
 use minfs_proto::v1;
@@ -99,6 +100,13 @@ pub enum Outcome {
     Unfinished,
     /// Nothing was done, and the request id is not recorded: the log entry had no work left. The leader proposes it again.
     Postponed,
+    /// Nothing was done, and the request id is not recorded: leases are in the way. They are recalled.
+    Leased {
+        /// The first directory with such a lease.
+        directory: InodeId,
+        /// What the change needs there.
+        need: Need,
+    },
 }
 
 /// The answer to a command. The command is committed in both cases.

@@ -220,6 +220,8 @@ pub enum ClientOp {
     Stage {
         /// The file.
         file: Handle,
+        /// The file is empty, and may not exist yet. The target only shows the right to write.
+        ahead: bool,
         /// The bytes; more than 0.
         size: u64,
         /// The leader fills it in.

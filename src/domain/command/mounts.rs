@@ -1,6 +1,9 @@
 //! What mounts ask for. `minfs.proto` explains each part for clients.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use minfs_leases::Mode;
 use minfs_proto::ids::{BlockId, InodeId};
 
 use super::{AllocationPlan, AttributeChange, ClientOp, Target};
@@ -26,6 +29,8 @@ pub struct SessionGroup {
     pub ops: Vec<ClientOp>,
     /// The time of each, by the client's clock.
     pub times: Vec<Time>,
+    /// The indices of those that have returned under a write lease. Nothing happens behind one of them that fails.
+    pub returned: BTreeSet<usize>,
 }
 
 /// A change of a session, or of a file that is named by its inode.
@@ -66,6 +71,36 @@ pub enum MountOp {
         /// What to do with it.
         action: LockAction,
     },
+    /// Changes the leases of the session.
+    Lease(LeaseOp),
+}
+
+/// What [`MountOp::Lease`] does.
+#[derive(Clone, Debug, PartialEq)]
+pub enum LeaseOp {
+    /// Takes a lease.
+    Take {
+        /// On this directory.
+        directory: InodeId,
+        /// Of this kind.
+        mode: Mode,
+        /// How many revocations the mount knows of.
+        generation: u64,
+    },
+    /// Ends leases.
+    GiveBack {
+        /// On these directories.
+        directories: Vec<InodeId>,
+        /// Read leases stay.
+        keeps_reading: bool,
+    },
+    /// Reserves inode numbers, for steps that return early.
+    Reserve {
+        /// The leader fills it in.
+        lacks_space: bool,
+    },
+    /// Says what is mounted where.
+    Describe(String),
 }
 
 /// What [`MountOp::Lock`] does.
@@ -169,6 +204,7 @@ impl MountOp {
     pub(super) fn size_hint(&self) -> usize {
         match self {
             MountOp::OpenSession | MountOp::CloseSession | MountOp::Unpin(_) => 0,
+            MountOp::Lease(_) => minfs_proto::limits::MAX_DESCRIPTION,
             MountOp::Link { file, to } => file.target.size_hint() + to.size_hint(),
             MountOp::SetInode { file, attributes, .. } => file.target.size_hint() + attributes.size_hint(),
             MountOp::Pin(file) | MountOp::Lock { file, .. } => file.target.size_hint(),

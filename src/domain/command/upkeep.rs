@@ -1,5 +1,7 @@
 //! What the cluster does for itself, or at an operator's request.
 
+use minfs_leases::Need;
+use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, ServerId};
 
 use crate::domain::state::{BlockRun, ServerMode, ServerStatus, SessionId, Stamp};
@@ -144,6 +146,15 @@ pub enum UpkeepOp {
         /// All sessions have acknowledged the changes up to here.
         through: Stamp,
     },
+    /// Recalls the leases that are in the way of a read or a snapshot.
+    RecallLeases {
+        /// Where.
+        directories: Vec<minfs_proto::ids::InodeId>,
+        /// What is needed there.
+        need: Need,
+    },
+    /// Takes leases away that were not given back in time.
+    RevokeLeases(Revocation),
     /// All members can read this format of commands and records now.
     RaiseFormat {
         /// Its number.
@@ -176,7 +187,9 @@ impl UpkeepOp {
             UpkeepOp::DiscardOrphans { orphans } => {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()
             }
-            UpkeepOp::MoveReplica { .. }
+            UpkeepOp::RecallLeases { directories, .. } => 10 * directories.len(),
+            UpkeepOp::RevokeLeases(_)
+            | UpkeepOp::MoveReplica { .. }
             | UpkeepOp::AddReplica { .. }
             | UpkeepOp::SetDataServerStatus { .. }
             | UpkeepOp::SetDataServerMode { .. }

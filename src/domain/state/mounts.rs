@@ -7,6 +7,9 @@ use super::Stamp;
 /// The first format with sessions, hard links, special files and patched blocks.
 pub const WITH_MOUNTS: u32 = 13;
 
+/// The first format with leases.
+pub const WITH_LEASES: u32 = 14;
+
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path
 /// leads into it, and it has no past.
 pub const HIDDEN: InodeId = InodeId(ID_LIMIT);

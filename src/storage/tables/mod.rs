@@ -39,6 +39,7 @@ use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::encoding::OLDEST_FORMAT;
 
 mod hashed_txn;
+mod leases;
 pub mod meter;
 mod mounts;
 mod read;

@@ -1,9 +1,10 @@
 //! Reading records, in read and in write transactions.
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeInclusive};
 
 use heed::RoTxn;
+use minfs_leases::records::Key;
 use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
 
 use super::codec::be_u64;
@@ -46,6 +47,10 @@ impl StateTxn<'_> {
         Ok(())
     }
 
+    fn note_read(&self, _: InodeId, _: Option<&Entry>) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     fn spend(&self, _: u64) -> Result<(), StorageError> {
         Ok(())
     }
@@ -61,7 +66,8 @@ macro_rules! read_tables {
             fn entry(&self, parent: InodeId, name: &str) -> Result<Option<Entry>, StorageError> {
                 let found = self.layout.entries.get(self.txn(), &entry_key(parent, name))?;
                 self.count_record(found)?;
-                found.map(codec::decode_entry).transpose()
+                let found = found.map(codec::decode_entry).transpose()?;
+                self.note_read(parent, found.as_ref()).map(|()| found)
             }
 
             fn children(
@@ -70,6 +76,7 @@ macro_rules! read_tables {
                 from: &str,
                 limit: usize,
             ) -> Result<Vec<(String, Entry)>, StorageError> {
+                self.note_read(parent, None)?;
                 let (start, end) = (entry_key(parent, from), (parent.0 + 1).to_be_bytes());
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut children = Vec::new();
@@ -374,6 +381,14 @@ macro_rules! read_tables {
             fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, StorageError> {
                 let found = self.layout.mount_records(self.txn(), Kind::Forward, None, 1)?;
                 Ok(found.first().map(|(stamp, inode, _)| (Stamp(*stamp), InodeId(*inode))))
+            }
+
+            fn lease_records(&self, keys: RangeInclusive<Key>, limit: usize) -> Result<Vec<(Key, Vec<u8>)>, StorageError> {
+                self.layout.lease_records(self.txn(), keys, limit)
+            }
+
+            fn damaged(what: String) -> StorageError {
+                StorageError::Corrupt(what)
             }
 
             fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, StorageError> {

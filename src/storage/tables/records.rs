@@ -31,6 +31,7 @@ impl StateView<'static> {
             layout,
             txn,
             meter: Default::default(),
+            met: Default::default(),
         })
     }
 }

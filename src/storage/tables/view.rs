@@ -22,6 +22,7 @@ pub struct StateView<'e> {
     pub(super) layout: Layout,
     pub(super) txn: RoTxn<'e, WithoutTls>,
     pub(super) meter: Meter,
+    pub(super) met: super::leases::Met,
 }
 
 impl<'e> StateView<'e> {
@@ -30,6 +31,7 @@ impl<'e> StateView<'e> {
             layout,
             txn: env.read_txn()?,
             meter: Meter::default(),
+            met: Default::default(),
         })
     }
 
@@ -91,6 +93,7 @@ impl<'e> StateView<'e> {
         &self,
         directory: InodeId,
     ) -> Result<impl Iterator<Item = Result<(&str, Listed), StorageError>>, StorageError> {
+        self.note_read(directory, None)?;
         let (start, end) = (directory.0.to_be_bytes(), (directory.0 + 1).to_be_bytes());
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         Ok(self.layout.entries.range(&self.txn, &range)?.map(|item| {
@@ -176,6 +179,7 @@ impl<'e> StateView<'e> {
         directory: InodeId,
         from: Option<&&str>,
     ) -> Result<RoRange<'_, Bytes, Bytes>, StorageError> {
+        self.note_read(directory, None)?;
         let start = entry_key(directory, from.map_or("", |name| name));
         let end = (directory.0 + 1).to_be_bytes(); // cannot overflow: inode numbers are below 2^63
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use heed::{Env, RoTxn, WithoutTls};
+use minfs_leases::records::{Key, RECALL};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
 
 use super::codec::be_u64;
 use super::hashed_txn::{HashedTxn, Savepoint};
-use super::mounts::Kind;
+use super::mounts::{Kind, key_bytes};
 use super::{
     APPLIED, COUNTERS, EXPIRY_POSITION, Layout, MEMBERSHIP, codec, decode_counters, entry_key, expiry_key,
     last_unreleased, past_key, snapshot_key, unreleased_key, user_key,
@@ -45,6 +46,8 @@ pub struct StateTxn<'e> {
     changed: Vec<(InodeId, String)>,
     /// The names that earlier entries of the transaction have changed.
     changes: Vec<ChangedNames>,
+    /// The sessions that have got a recall.
+    pub(in crate::storage) recalled: Vec<SessionId>,
 }
 
 /// How things were when a part began.
@@ -76,6 +79,7 @@ impl<'e> StateTxn<'e> {
             old_directories: Vec::new(),
             changed: Vec::new(),
             changes: Vec::new(),
+            recalled: Vec::new(),
         })
     }
 
@@ -448,6 +452,15 @@ impl Tables for StateTxn<'_> {
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), StorageError> {
         self.txn
             .delete(self.layout.mounts()?, &Kind::Forward.key(stamp.0, inode.0))
+    }
+
+    fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), StorageError> {
+        let Some(value) = value else {
+            return self.txn.delete(self.layout.mounts()?, &key_bytes(key));
+        };
+        self.recalled
+            .extend((key.0 == RECALL).then_some(SessionId(key.1)));
+        self.txn.put(self.layout.mounts()?, &key_bytes(key), value)
     }
 
     fn put_user(&mut self, user: &User) -> Result<(), StorageError> {

@@ -13,6 +13,7 @@ use crate::domain::inodes::resolve;
 use crate::domain::names::link_count;
 use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time, WITH_MOUNTS};
 
+mod leases;
 mod random;
 
 /// A state of the newest format, and a clock.
@@ -63,6 +64,7 @@ impl Rig {
         let ops: Vec<_> = ops.iter().flat_map(Op::client_ops).cloned().collect();
         let times = vec![Time { ms: self.now, ns: 7 }; ops.len()];
         Op::Session(SessionGroup {
+            returned: Default::default(),
             session,
             number,
             ops,

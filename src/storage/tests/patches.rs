@@ -80,7 +80,15 @@ impl Mount {
     /// An allocation whose bytes nobody reads.
     fn reserve(&mut self, raw: &str, length: u64) -> Result<Source, Refusal> {
         let (file, size, plan) = (self.handle(raw), length, self.plan());
-        let (_, first) = allocated(Ok(self.apply(ClientOp::Stage { file, size, plan }.into())?));
+        let (_, first) = allocated(Ok(self.apply(
+            ClientOp::Stage {
+                ahead: false,
+                file,
+                size,
+                plan,
+            }
+            .into(),
+        )?));
         let (first, offset) = (BlockId(first), 0);
         Ok(Source::Staged {
             first,
@@ -134,6 +142,7 @@ impl Mount {
     fn write(&mut self, write: Write) -> Applied {
         self.requests += 1;
         let group = SessionGroup {
+            returned: Default::default(),
             session: self.session,
             number: self.requests,
             ops: vec![ClientOp::Write(Box::new(write))],

@@ -56,6 +56,8 @@ const FILES: &str = "\
     stat /missing
     stat relative
     mount /missing tree
+    mounts
+    mounts --end 1
     log /d/f
     restore /d/moved
     restore --at then /d --to /then

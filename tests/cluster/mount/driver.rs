@@ -6,6 +6,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use minfs_proto::admin::GetMetricsRequest;
+use minfs_proto::admin::admin_service_client::AdminServiceClient;
+use minfs_proto::dfs::ListDirectoryRequest;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -70,13 +73,48 @@ impl Site {
         }
     }
 
-    /// Does what was asked. Returns the index of the last log entry, if that was the question.
+    /// Does what was asked. Returns the number that was asked for, or 0.
     async fn answer(&mut self, request: &str) -> u64 {
         let (cluster, data_servers) = (&mut self.cluster, &mut self.data_servers);
         match request.split(' ').collect::<Vec<_>>()[..] {
             ["log-index"] => {
                 let leader = cluster.leader().await;
                 return cluster.answers(leader).await.last_log_index.unwrap();
+            }
+            // All that clients have asked of files, without renewals.
+            ["requests"] => {
+                let methods = [
+                    "Stat",
+                    "List",
+                    "Locate",
+                    "LocateEach",
+                    "Change",
+                    "ChangeInSession",
+                ]
+                .map(|it| format!("method=\"{it}\""));
+                let metrics = AdminServiceClient::new(cluster.channel(0))
+                    .get_metrics(GetMetricsRequest {})
+                    .await
+                    .unwrap()
+                    .into_inner()
+                    .text;
+                let counts = metrics.lines().filter(|line| {
+                    line.starts_with("minfs_request_duration_seconds_count")
+                        && methods.iter().any(|it| line.contains(it))
+                });
+                return counts
+                    .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+                    .sum();
+            }
+            // The status of one request of an old client.
+            ["list", path] => {
+                let listed = cluster
+                    .raw(0)
+                    .list_directory(ListDirectoryRequest {
+                        path: path.to_owned(),
+                    })
+                    .await;
+                return listed.map_or_else(|status| status.code() as u64, |_| 0);
             }
             ["kill-leader"] => {
                 let leader = cluster.leader().await;

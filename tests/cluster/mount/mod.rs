@@ -1,5 +1,6 @@
 //! `minfs mount` with real mounts. The checks are in `tests/mount/`; each test here gives some of them a cluster.
 
+mod crowd;
 mod driver;
 
 use std::time::Duration;
@@ -41,12 +42,21 @@ async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_mounts_keep_the_promises_of_posix() {
+    beside_a_gateway("promises.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_keep_caches_true() {
+    beside_a_gateway("leases.py").await;
+}
+
+async fn beside_a_gateway(checks: &str) {
     let _turn = shared_turn();
     let Some(mut site) = site(one_node(), 1).await else {
         return;
     };
     let gateway = Gateway::start(&site.cluster.servers(), &[]);
-    let mut command = site.python("promises.py");
+    let mut command = site.python(checks);
     gateway.for_program(command.as_std_mut());
     site.run(&mut command, LIMIT).await;
 }
@@ -126,4 +136,18 @@ async fn suites() {
     // Each program that a suite runs has a limit of its own.
     let limit = Duration::from_secs(24 * 3600);
     site.run(&mut site.python("suites.py"), limit).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "scripts/faults.sh --only mounts runs it"]
+async fn histories() {
+    let mut site = site(Setup::default(), 4).await.expect("it needs FUSE");
+    let gateway = Gateway::start(&site.cluster.servers(), &[]);
+    let mut command = site.python("histories.py");
+    gateway.for_program(command.as_std_mut()).env(
+        "PYTHONPATH",
+        crate::support::s3::modules().expect("it needs boto3"),
+    );
+    let seconds = std::env::var("MINFS_FAULT_SECONDS").unwrap().parse().unwrap();
+    site.run(&mut command, Duration::from_secs(seconds) + LIMIT).await;
 }

@@ -17,6 +17,7 @@ use minfs_proto::dfs::FileType;
 use rand::RngExt;
 use rustix::fs::{CWD, Mode, RenameFlags, mknodat, renameat_with};
 use rustix::io::Errno;
+use tokio::sync::RwLock;
 
 use super::{Client, SLICE, TOP, name};
 use crate::history::{Answer, Attributes, Op, Outcome, Record, Refused, Replace};
@@ -43,6 +44,8 @@ pub struct Mounts {
     points: MountPoints,
     processes: Vec<Child>,
     slices: u64,
+    /// Until a change returns, the kernel of its own mount may show the old state. So no read there overlaps it.
+    turns: [RwLock<()>; 2],
 }
 
 impl Mounts {
@@ -51,6 +54,7 @@ impl Mounts {
         let mut mounts = Mounts {
             points: MountPoints::new()?,
             processes: Vec::new(),
+            turns: Default::default(),
             slices: length.as_secs() / SLICE.as_secs() + 1,
         };
         let client = cluster.any_client().await;
@@ -111,12 +115,18 @@ impl Client {
                 true => ("names", self.op_on_names()),
                 false => ("sizes", self.op_on_size()),
             };
+            let turn = &mounts.turns[self.process as usize % 2];
+            let turn = match op {
+                Op::Stat { .. } | Op::List { .. } => (Some(turn.read().await), None),
+                _ => (None, Some(turn.write().await)),
+            };
             let unit = mounts.unit(kind, self.history.now());
             let directory = mounts.point(self.process).join(name(&unit));
             let pending = self.history.invoke(self.process, 0, &unit, &unit, op.clone());
             let called = tokio::task::spawn_blocking(move || judge(&op, call(&directory, &op)));
             let (outcome, note) = called.await.unwrap();
             self.history.complete(pending, outcome.clone(), note);
+            drop(turn);
             self.think(&outcome).await;
         }
     }

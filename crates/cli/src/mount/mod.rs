@@ -54,6 +54,12 @@ pub(crate) struct Mount {
     /// The most memory for read-ahead, like 512M [default: 128M]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     cache_size: Option<u64>,
+    /// Let each change and each close wait until the servers have it
+    #[arg(long)]
+    no_write_leases: bool,
+    /// Cache no names and attributes either, so that no other client ever waits for this mount
+    #[arg(long)]
+    no_read_leases: bool,
     /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -167,6 +173,8 @@ impl Mount {
             read_only: self.read_only,
             allow_other: self.allow_other,
             cache_bytes: self.cache_size.unwrap_or(defaults.cache_bytes),
+            read_leases: !self.no_read_leases,
+            write_leases: !self.no_write_leases,
             mount_options: self.for_kernel.clone(),
         };
         let files = Files::new(self.at.client(&client).await?, TransferOptions::default());

@@ -34,6 +34,8 @@ pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<()
             // mount(8) always passes it. It must not undo --read-only.
             ("rw", None) => {}
             ("allow_other", None) => mount.allow_other = true,
+            ("no_read_leases", None) => mount.no_read_leases = true,
+            ("no_write_leases", None) => mount.no_write_leases = true,
             ("server", _) => servers.push(text()?),
             ("etcd", _) => etcd.push(text()?),
             ("profile", _) => connection.profile = Some(text()?.to_owned()),

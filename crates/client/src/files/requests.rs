@@ -23,6 +23,8 @@ const LIMITS: Limits = Limits {
     calls: 2,
     questions: 200,
     bytes: 256 << 10,
+    // It may wait for the lease of a dead mount, which files in other directories need not.
+    patience: Some(Duration::from_millis(250)),
 };
 
 /// The servers may have a reason that passes: then they take contents again.

@@ -60,6 +60,7 @@ impl Rounds {
                 calls: 4,
                 questions: MAX_BLOCKS,
                 bytes: MAX_BYTES,
+                patience: None,
             }),
         }
     }

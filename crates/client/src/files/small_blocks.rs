@@ -20,6 +20,7 @@ const LIMITS: Limits = Limits {
     calls: 1,
     questions: MAX_BLOCKS,
     bytes: MAX_BYTES,
+    patience: None,
 };
 
 type Written = Result<WriteBlockResponse, Status>;

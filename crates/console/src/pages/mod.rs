@@ -11,6 +11,7 @@ pub(crate) mod file;
 pub(crate) mod folder;
 pub(crate) mod login;
 pub(crate) mod metrics;
+pub(crate) mod mounts;
 pub(crate) mod notice;
 pub(crate) mod public;
 pub(crate) mod restore;

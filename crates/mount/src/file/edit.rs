@@ -38,7 +38,8 @@ impl File {
     pub(super) async fn check_right_to_write(&self, fs: &Fs, pid: u32) -> Result<()> {
         let session = fs.sessions.of(pid).await?;
         let options = fs.transfers.client().options();
-        if options.token.is_none() && options.tls.identity().is_none() {
+        let is_open = options.token.is_none() && options.tls.identity().is_none();
+        if is_open || fs.leases.writing(&session, self.number).is_some() {
             return Ok(());
         }
         // No block has the number 0, so this is refused in any case.

@@ -1,5 +1,5 @@
 //! `flock` and `fcntl` locks. The servers decide all conflicts, also those within this mount. A program that waits asks again and
-//! again.
+//! again. Under a write lease, a lock that can meet no other one is queued.
 //!
 //! Invariants:
 //! - All writes of a file are committed before one of its locks is given up, also those of mappings.
@@ -23,6 +23,7 @@ use super::{File, OpenFile};
 use crate::attributes::now;
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
+use crate::leases::Writing;
 use crate::requests::Call;
 
 /// The last byte of a lock of the whole file.
@@ -37,6 +38,9 @@ const LONG_WAIT: Duration = Duration::from_secs(10);
 const TURN: Duration = Duration::from_millis(500);
 const GAP: Duration = Duration::from_millis(25);
 
+/// Locks are queued only while a file has fewer, and the mount fewer open files. So they stay below the limits of the servers.
+const FEW: usize = 256;
+
 /// The owner, and whether it is one of `flock`.
 type Key = (u64, bool);
 
@@ -46,6 +50,8 @@ pub(super) struct Locks {
     order: tokio::sync::Mutex<Turn>,
     holders: Mutex<HashMap<Key, Holder>>,
     unlocked: Notify,
+    /// For `fcntl` and for `flock`: the write lease under which the servers have no other locks than `holders`.
+    alone: Mutex<[Option<Writing>; 2]>,
 }
 
 /// Since when the file is locked without a gap, and when its last lock was given up.
@@ -111,13 +117,21 @@ fn unlock_of((owner, flock): Key) -> Lock {
 
 impl File {
     /// Sends `lock`. Returns the lock that is in its way.
-    async fn ask(&self, session: &Session, mut lock: Lock) -> minfs_client::Result<Option<LockConflict>> {
+    async fn ask(
+        &self,
+        fs: &Fs,
+        session: &Session,
+        mut lock: Lock,
+    ) -> minfs_client::Result<Option<LockConflict>> {
         {
             let mut state = self.state();
             lock.file = Some(state.address.handle());
             if !lock.test && lock.mode() != LockMode::Unlock {
                 state.has_locked = Some(session.clone());
             }
+        }
+        if self.queue_lock(fs, session, &lock).await.is_some() {
+            return Ok(None);
         }
         loop {
             match session.change(Operation::Lock(lock.clone()), now()).await? {
@@ -126,6 +140,49 @@ impl File {
                 _ => return Ok(None),
             }
         }
+    }
+
+    /// `None`: the servers must decide. If that is interrupted, `holders` may differ from them, so they are asked anew afterwards.
+    async fn queue_lock(&self, fs: &Fs, session: &Session, lock: &Lock) -> Option<()> {
+        let (kind, range) = (usize::from(lock.flock), range_of(lock));
+        let known = locked(&self.locks.alone)[kind].take();
+        let writing = fs
+            .leases
+            .writing(session, self.number)
+            .filter(|_| locked(&fs.files).len() < FEW)?;
+        {
+            let holders = locked(&self.locks.holders);
+            let mut others = holders
+                .iter()
+                .filter(|((owner, flock), _)| *flock == lock.flock && *owner != lock.owner);
+            let may_meet = others.any(|(_, other)| match lock.mode() {
+                _ if known != Some(writing) => true,
+                LockMode::Unlock => false,
+                LockMode::Shared => other.exclusive.overlaps(&range),
+                LockMode::Exclusive => other.held.overlaps(&range),
+            });
+            let count: usize = holders
+                .values()
+                .map(|it| it.held.len() + 2 * it.exclusive.len())
+                .sum();
+            (!may_meet && count < FEW).then_some(())?;
+        }
+        if known != Some(writing) {
+            let any = Lock {
+                mode: LockMode::Exclusive.into(),
+                start: 0,
+                end: END,
+                test: true,
+                ..lock.clone()
+            };
+            matches!(
+                session.change(Operation::Lock(any), now()).await,
+                Ok(Outcome::Done(_))
+            )
+            .then_some(())?;
+        }
+        let is_queued = fs.leases.queue_lock(session, (self.number, writing), lock);
+        is_queued.then(|| locked(&self.locks.alone)[kind] = Some(writing))
     }
 
     /// Gives up the range of `lock`. The caller has the turn.
@@ -139,7 +196,7 @@ impl File {
             self.write_mapped_pages(fs).await;
         }
         self.flush(fs).await;
-        self.ask(&holder.session, lock).await.map_err(lock_errno)?;
+        self.ask(fs, &holder.session, lock).await.map_err(lock_errno)?;
         let mut holders = locked(&self.locks.holders);
         holders
             .entry(key)
@@ -209,7 +266,11 @@ impl OpenFile {
             return Ok(None);
         };
         let _turn = self.file.locks.order.lock().await;
-        let conflict = self.file.ask(&session, lock).await.map_err(lock_errno)?;
+        let conflict = self
+            .file
+            .ask(&call.fs, &session, lock)
+            .await
+            .map_err(lock_errno)?;
         Ok(conflict.map(|conflict| LockConflict {
             pid: if conflict.session == session.id() {
                 conflict.pid
@@ -288,7 +349,7 @@ impl OpenFile {
         };
         holder.set(range_of(lock), lock.mode());
         locked(&file.locks.holders).insert(key, holder);
-        let answer = file.ask(&session, lock.clone()).await;
+        let answer = file.ask(fs, &session, lock.clone()).await;
         if !matches!(answer, Ok(None)) {
             locked(&file.locks.holders)
                 .entry(key)

@@ -2,7 +2,7 @@
 //!
 //! - `write`: buffers writes, and commits them in order
 //! - `edit`: truncates, punches holes, shares blocks
-//! - `read`: reads with read-ahead, and finds holes
+//! - `read`: reads with read-ahead, and finds holes. `small`: fetches small files together. `known`: bytes in memory
 //! - `locks`: `flock` and `fcntl`
 //! - `ranges`: sets of ranges, and written bytes
 //!
@@ -10,11 +10,14 @@
 //! returned, and any other version is the work of another client.
 
 mod edit;
+mod known;
 mod locks;
 mod ranges;
 mod read;
+mod small;
 mod write;
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -25,9 +28,11 @@ use minfs_client::{Node, Operation, Session};
 use rustix::fs::OFlags;
 use tokio::sync::RwLock;
 
+use self::known::Known;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
 use self::read::{ReadAhead, View};
+pub(crate) use self::small::SmallFiles;
 pub(crate) use self::write::MAX_BUFFERED;
 use self::write::Pending;
 use crate::attributes::{attr_of, now};
@@ -36,7 +41,7 @@ use crate::fs::{Fs, locked};
 use crate::inodes::{Address, What};
 use crate::processes::process_of;
 
-/// Reads of an open file ask for its version when the last answer is older.
+/// Without a lease, reads of an open file ask for its version when the last answer is older.
 pub(crate) const MAX_AGE: Duration = Duration::from_millis(300);
 
 /// Whether the flags of `open` have one of `wanted`.
@@ -63,6 +68,7 @@ struct State {
     /// When `node` was true. `None`: it must be asked for.
     as_of: Option<Instant>,
     view: Option<View>,
+    known: Known,
     pages: Pages,
     pending: Pending,
     /// It was opened to read and write, so a mapping may have changed pages.
@@ -169,6 +175,7 @@ impl State {
 
     fn forget_content(&mut self) {
         self.view = None;
+        self.known.clear();
         if self.pages == Pages::Current {
             self.pages = Pages::Stale;
         }
@@ -197,11 +204,31 @@ impl File {
         state.pending.shown_in(attr_of(self.number, &state.node))
     }
 
-    /// The same when a lookup has found `node`.
+    /// Its version and [`Self::attr`]. `None`: the kernel must ask before it reads, because its pages are stale.
+    pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
+        let state = self.state();
+        let is_current = state.pages != Pages::Stale && self.dropping.try_lock().is_ok();
+        is_current.then(|| {
+            (
+                state.node.version,
+                state.pending.shown_in(attr_of(self.number, &state.node)),
+            )
+        })
+    }
+
+    /// How old an answer may be before the kernel reads from its pages. A deleted file gets no lease, and is often a temporary one.
+    pub(crate) fn max_age(&self, fs: &Fs) -> Duration {
+        match fs.leases.most.is_some() && self.state().node.links != Some(0) {
+            true => Duration::ZERO,
+            false => MAX_AGE,
+        }
+    }
+
+    /// [`Self::attr`] when a lookup has found `node`.
     pub(crate) async fn attr_beside(&self, fs: &Fs, node: &Node) -> Result<FileAttr> {
         let is_known = {
             let state = self.state();
-            state.as_of.is_some() && state.node.version == node.version
+            state.as_of.is_some() && state.node.version == node.version && state.node.ctime == node.ctime
         };
         if !is_known {
             self.refresh(fs, Duration::ZERO).await?;
@@ -213,12 +240,17 @@ impl File {
         self.state().address = address;
     }
 
-    /// Asks the servers, unless their last answer is younger than `max_age`.
+    /// Asks the cache or the servers, unless the last answer is younger than `max_age`.
     pub(crate) async fn refresh(&self, fs: &Fs, max_age: Duration) -> Result<()> {
         let address = {
-            let state = self.state();
+            let mut state = self.state();
             let is_true = |as_of: Instant| as_of.elapsed() < max_age || !state.address.is_present();
             if state.as_of.is_some_and(is_true) {
+                return Ok(());
+            }
+            // A commit changes the cache and the state together, so this needs no gate.
+            if let Some(node) = fs.leases.node(&state.address) {
+                state.accept(&node, Instant::now());
                 return Ok(());
             }
             state.address.clone()
@@ -309,6 +341,7 @@ impl Fs {
             },
             as_of: None,
             view: None,
+            known: Known::default(),
             pages: pages.map_or(Pages::None, |_| Pages::Current),
             pending: Pending::default(),
             may_be_mapped: false,
@@ -361,7 +394,8 @@ impl Fs {
             file.check_right_to_write(self, pid).await?;
         }
         let has_pages = file.state().pages != Pages::None;
-        match has_pages || has(flags, OFlags::WRONLY) {
+        let is_cached = self.leases.node(&file.state().address).is_some();
+        match has_pages || is_cached || has(flags, OFlags::WRONLY) {
             true => file.refresh(self, Duration::ZERO).await?,
             false => file.locate(self).await?,
         }
@@ -374,7 +408,10 @@ impl Fs {
         let file = self.file(number)?;
         let mut state = file.state();
         if state.as_of.is_none() {
-            state.node = node;
+            match self.leases.node(&state.address) {
+                Some(cached) => state.accept(&cached, Instant::now()),
+                None => state.node = node,
+            }
         }
         drop(state);
         Ok(self.open_files.add(OpenFile::new(file, flags, true)))
@@ -386,7 +423,7 @@ impl Fs {
         if !open.may_have_written(pid) {
             return open.check();
         }
-        open.file.flush(self).await;
+        open.file.hand_over(self).await;
         // There may be more descriptors, so the failure stays for the next `close`.
         open.failure(open.told_fsync.load(Ordering::Relaxed)).1
     }
@@ -395,11 +432,30 @@ impl Fs {
     pub(crate) async fn release(self: Arc<Self>, open: Arc<OpenFile>) {
         open.file.unlock_all(&self, |_, holder| holder.is_of(&open)).await;
         if open.has_written() {
-            open.file.flush(&self).await;
+            open.file.hand_over(&self).await;
         }
         let number = open.file.number;
         drop(open);
         self.retire(number);
+    }
+
+    /// The queued changes of these inodes are lost with their session.
+    pub(crate) fn lose_queued(&self, inodes: &HashSet<u64>) {
+        if !inodes.is_empty() {
+            log::error!(
+                "queued changes of {} files and directories are lost",
+                inodes.len()
+            );
+            self.metrics.lost_writes.inc();
+        }
+        for open in self
+            .open_files
+            .all()
+            .iter()
+            .filter(|open| inodes.contains(&open.file.number))
+        {
+            open.is_lost.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Commits what has waited for long, and frees what is not used.

@@ -150,6 +150,7 @@ impl File {
             handle.inode = 0;
         }
         let _gate = self.gate.read().await;
+        let tick = fs.leases.settled(address.inode).await;
         let asked = Instant::now();
         let opened = patiently(|| transfers.open_handle(handle.clone()))
             .await
@@ -158,10 +159,23 @@ impl File {
             return Err(Errno::ESTALE);
         }
         let mut state = self.state();
+        fs.leases.keep(&address, opened.node(), tick);
         state.accept(opened.node(), asked);
         if state.node.version == opened.node().version {
             let (opened, written) = (Arc::new(opened), Ranges::default());
             state.view = Some(View { opened, written });
+        }
+        Ok(())
+    }
+
+    async fn fetch_if_small(&self, fs: &Fs) -> Result<()> {
+        let address = self.state().address.clone();
+        if let Some((version, data)) = fs.small_file(&address).await {
+            self.refresh(fs, Duration::ZERO).await?;
+            let mut state = self.state();
+            if state.node.version == version {
+                state.known.add(fs, 0, &data);
+            }
         }
         Ok(())
     }
@@ -173,6 +187,7 @@ impl File {
         let Some(buffered) = state.pending.bytes_in(&range, state.node.size) else {
             return Plan::Flush;
         };
+        let buffered = [state.known.bytes_in(&range), buffered].concat();
         let mut covered = Ranges::default();
         buffered
             .iter()
@@ -238,9 +253,11 @@ impl OpenFile {
         let file = &self.file;
         fs.note_use(file.state().address.tree);
         file.refresh(fs, max_age).await?;
+        let mut may_be_small = !self.has_written();
         loop {
             match file.plan(&wanted) {
                 Plan::Flush => file.flush(fs).await,
+                Plan::Locate if std::mem::take(&mut may_be_small) => file.fetch_if_small(fs).await?,
                 Plan::Locate => file.locate(fs).await?,
                 Plan::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
                 Plan::Read(range, Some(opened), buffered) => match self.fetch(fs, &opened, &range).await {

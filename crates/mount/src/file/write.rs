@@ -15,15 +15,18 @@ use bytes::Bytes;
 use fuser::{Errno, FileAttr};
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
 use minfs_client::Session;
-use minfs_client::files::Patch;
+use minfs_client::files::{Patch, Staged};
+use minfs_client::proto::blocks::MAX_INLINE_BYTES;
 use minfs_client::proto::v1::{Time, Write, Written};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ranges::{Dirty, within};
+use super::small::SMALL;
 use super::{File, OpenFile, State};
 use crate::attributes::{SETGID, SETUID, local_time, now, set_written};
 use crate::errno::{Result, errno, gone};
-use crate::fs::Fs;
+use crate::fs::{Fs, locked};
+use crate::leases::Changing;
 use crate::metadata::{CAPABILITY, Changes};
 
 /// The most bytes of all files that are written and not committed.
@@ -136,7 +139,12 @@ impl Pending {
 }
 
 impl State {
-    fn committed(&mut self, patch: &Patch, written: Written, sent: Instant) {
+    fn address_patch(&mut self, patch: &mut Patch) {
+        patch.write.file = Some(self.address.handle());
+        patch.write.amends = std::mem::replace(&mut self.pending.amends, true);
+    }
+
+    fn committed(&mut self, fs: &Fs, patch: &Patch, written: Written, sent: Instant) {
         let is_only_change = self.as_of.is_some() && written.replaced == self.node.version;
         if !is_only_change {
             self.forget_content();
@@ -145,6 +153,21 @@ impl State {
             .view
             .take()
             .and_then(|view| view.after(patch, self.node.size));
+        match patch.appends
+            || patch.content.is_empty()
+            || patch
+                .content
+                .iter()
+                .map(|(_, data)| data.len() as u64)
+                .sum::<u64>()
+                > SMALL
+        {
+            true => self.known.clear(),
+            false => patch
+                .content
+                .iter()
+                .for_each(|(at, data)| self.known.add(fs, *at, data)),
+        }
         self.as_of = is_only_change.then_some(sent);
         (self.node.version, self.node.size) = (written.version, written.size);
         set_written(&mut self.node, patch.time);
@@ -233,23 +256,48 @@ impl File {
         }
     }
 
+    /// The same, but under a write lease it is enough that it is in the session's queue.
+    pub(crate) async fn hand_over(self: &Arc<Self>, fs: &Arc<Fs>) {
+        if self.write_behind(fs).is_none() {
+            self.flush(fs).await;
+        }
+    }
+
+    /// Queues all content of a file that was empty, if it is within one block. Any other `Write` may be refused.
+    fn write_behind(&self, fs: &Fs) -> Option<()> {
+        let (_gate, mut state) = (self.gate.try_write().ok()?, self.state());
+        let is_whole = |batch: &&Batch| {
+            batch.dirty.0.keys().eq([&0]) && state.pending.sealed.is_empty() && state.node.size == 0
+        };
+        let session = state
+            .pending
+            .collecting
+            .as_ref()
+            .filter(is_whole)?
+            .admitted
+            .session
+            .clone();
+        let mut data = Bytes::new();
+        let node = fs.leases.queue_content(&session, self.number, || {
+            let mut batch = state.pending.collecting.take()?;
+            batch.dirty.0.values_mut().for_each(Vec::shrink_to_fit);
+            let (mut patch, _) = batch.into_patch();
+            state.address_patch(&mut patch);
+            data = patch.content[0].1.clone();
+            Some((fs.transfers.clone(), patch))
+        })?;
+        fs.metrics.queued.inc();
+        state.known.add(fs, 0, &data);
+        locked(&fs.small_files).keep(&node, data);
+        (state.node, state.as_of, state.view) = (node, Some(Instant::now()), None);
+        Some(())
+    }
+
     fn seal_in(self: &Arc<Self>, fs: &Arc<Fs>, state: &mut State) {
         let Some(batch) = state.pending.collecting.take() else {
             return;
         };
-        let patch = Patch {
-            write: Write::default(),
-            content: batch
-                .dirty
-                .0
-                .into_iter()
-                .map(|(at, data)| (at, data.into()))
-                .collect(),
-            appends: batch.appends_at.is_some(),
-            block_size: batch.admitted.session.settings().block_size,
-            time: batch.time,
-        };
-        let Admitted { session, room } = batch.admitted;
+        let (patch, Admitted { session, room }) = batch.into_patch();
         drop(self.enqueue(fs, state, (session, patch), Some(room)));
     }
 
@@ -272,8 +320,7 @@ impl File {
         (session, mut patch): (Session, Patch),
         room: Option<OwnedSemaphorePermit>,
     ) -> Done {
-        patch.write.file = Some(state.address.handle());
-        patch.write.amends = std::mem::replace(&mut state.pending.amends, true);
+        state.address_patch(&mut patch);
         let patch = Arc::new(patch);
         let before = state.pending.sealed.back().map(|(_, done)| done.clone());
         let failures = room.as_ref().map(|_| state.pending.failures);
@@ -282,7 +329,7 @@ impl File {
             let _room = room;
             let staged = tokio::select! {
                 biased;
-                staged = fs.transfers.stage(&of_task) => staged.map_err(errno),
+                staged = file.stage(&fs, &of_task) => staged,
                 () = session.ended() => Err(Errno::EIO),
             };
             if let Some(before) = before {
@@ -290,7 +337,7 @@ impl File {
             }
             let _gate = file.gate.write().await;
             let is_behind_failure = failures.is_some_and(|then| then != file.state().pending.failures);
-            let sent = Instant::now();
+            let sent = (Instant::now(), fs.leases.changing(vec![file.number]));
             let written = match staged {
                 _ if is_behind_failure => Err(Errno::ECANCELED),
                 Ok(staged) => fs
@@ -310,12 +357,32 @@ impl File {
         done
     }
 
-    fn finish(&self, fs: &Fs, patch: &Patch, written: Result<Written>, sent: Instant) -> Result<()> {
+    async fn stage(&self, fs: &Fs, patch: &Patch) -> Result<Staged> {
+        // The file itself may still be in the queue.
+        let is_small = patch.content.iter().map(|(_, data)| data.len()).sum::<usize>() <= MAX_INLINE_BYTES;
+        if !is_small {
+            fs.leases.settled(self.number).await;
+        }
+        fs.transfers.stage(patch).await.map_err(errno)
+    }
+
+    fn finish(
+        &self,
+        fs: &Fs,
+        patch: &Patch,
+        written: Result<Written>,
+        (sent, changing): (Instant, Changing),
+    ) -> Result<()> {
         let mut state = self.state();
         state.pending.sealed.pop_front();
+        let cached = changing.written(&written, patch.time);
         match written {
-            Ok(written) => state.committed(patch, written, sent),
+            Ok(written) => {
+                let replaced = cached.unwrap_or(written.replaced);
+                state.committed(fs, patch, Written { replaced, ..written }, sent);
+            }
             Err(errno) => {
+                fs.notices.drop_attributes(self.number);
                 state.forget_content();
                 if errno != Errno::ECANCELED && !patch.content.is_empty() {
                     let why = std::io::Error::from_raw_os_error(errno.code());
@@ -366,6 +433,22 @@ impl Batch {
         }
     }
 
+    fn into_patch(self) -> (Patch, Admitted) {
+        let patch = Patch {
+            content: self
+                .dirty
+                .0
+                .into_iter()
+                .map(|(at, data)| (at, data.into()))
+                .collect(),
+            appends: self.appends_at.is_some(),
+            block_size: self.admitted.session.settings().block_size,
+            time: self.time,
+            ..Patch::default()
+        };
+        (patch, self.admitted)
+    }
+
     /// After a write into `block` that has ended at `end`.
     fn is_full(&self, end: u64, block: Range<u64>) -> bool {
         let wanted = if end < LARGE_FILE { BATCH } else { 3 * BATCH };
@@ -405,10 +488,11 @@ impl OpenFile {
 
     pub(crate) async fn sync(&self, fs: &Arc<Fs>) -> Result<()> {
         self.file.flush(fs).await;
+        let queued = fs.leases.sync(self.file.number).await;
         let (failures, result) = self.failure(self.told_fsync.load(Ordering::Relaxed));
         self.told_fsync.store(failures, Ordering::Relaxed);
         self.told_write.store(failures, Ordering::Relaxed);
-        result
+        result.and(queued)
     }
 }
 
@@ -424,10 +508,10 @@ impl Fs {
         room.await.map_err(|_| Errno::EIO)
     }
 
-    /// [`File::flush`] if the inode is an open file.
-    pub(crate) async fn flush_number(self: &Arc<Self>, number: Option<u64>) {
+    /// [`File::hand_over`] if the inode is an open file.
+    pub(crate) async fn hand_over(self: &Arc<Self>, number: Option<u64>) {
         if let Some(file) = number.and_then(|number| self.open_file(number)) {
-            file.flush(self).await;
+            file.hand_over(self).await;
         }
     }
 

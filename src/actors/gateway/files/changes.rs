@@ -266,6 +266,7 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
             size,
             replaced: replaced.0,
         }),
+        Outcome::Leased { .. } => P::Refusal(minfs_proto::refusals::leased()),
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;

@@ -82,7 +82,10 @@ impl FileSystem for FileService {
         &self,
         request: Request<RenewSessionRequest>,
     ) -> Result<Response<RenewSessionResponse>, Status> {
-        let (call, message) = self.0.accept(request);
+        let (mut call, message) = self.0.accept(request);
+        if message.waits {
+            call.expect_slow();
+        }
         self.0
             .respond(&call, sessions::renew(&self.0, &call, message).await)
     }

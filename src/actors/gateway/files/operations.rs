@@ -70,7 +70,7 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::Write(_) => "write",
             O::Link(_) => "link",
             // These need a session.
-            O::CloseSession(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) => return None,
+            O::CloseSession(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) | O::Lease(_) => return None,
         },
         _ => SEVERAL,
     })

@@ -34,6 +34,7 @@ where
     S: Clone + Send + Sync + 'static,
 {
     let (read, trace, tenant) = (Arc::new(read), Arc::new(asked_by.trace()), asked_by.tenant);
+    let session = asked_by.session;
     let start = (Some(first), FEW, backend.memory(asked_by));
     let pages = stream::try_unfold(start, move |(from, size, mut memory)| {
         let (backend, read, trace) = (backend.clone(), read.clone(), trace.clone());
@@ -42,7 +43,7 @@ where
                 return Ok(None);
             };
             // A long list takes longer than one request may. So each page has a time of its own.
-            let call = Call::of_tenant(tenant, backend.settings.request_timeout);
+            let call = Call::of_tenant(tenant, backend.settings.request_timeout).reading_as(session);
             let scanner = &backend.scanner;
             let page = async {
                 let many = match size {

@@ -58,6 +58,9 @@ pub(super) async fn stat(
         let (name, entry) = by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
+        if entry.is_directory() && sight == Some(Sight::Whole) {
+            view.note_read(entry.inode, None)?;
+        }
         Ok(node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?)
     };
     backend.scanner.scan(call, stat).await
@@ -214,6 +217,8 @@ pub(super) async fn list(
     let find = move |view: &StateView<'_>| {
         let directory = directory_at(view, &asked.0, &asked.1, at)?.inode;
         check_existed(since_ms, view, directory, at)?;
+        // Here, and not in a page: the client can repeat a call that has not begun to answer.
+        view.note_read(directory, None)?;
         Ok(directory)
     };
     let directory = backend.scanner.scan(call, find).await?;

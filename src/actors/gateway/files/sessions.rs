@@ -1,5 +1,8 @@
 //! ChangeInSession and RenewSession: the requests of mounts.
 
+use std::time::{Duration, Instant};
+
+use minfs_leases::table;
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation_result::Result as P;
@@ -10,11 +13,15 @@ use crate::actors::gateway::call::Call;
 use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::SessionRenewed;
 use crate::actors::unix_ms;
+use crate::domain::claims::Leases;
 use crate::domain::command::{Op, Outcome};
 use crate::domain::sessions;
-use crate::domain::state::{SessionId, Stamp};
+use crate::domain::state::{SessionId, Stamp, WITH_LEASES};
 use crate::domain::tables::ReadTables;
 use crate::encoding::session_group_from_proto;
+
+/// How long a renewal waits for a recall.
+const POLL: Duration = Duration::from_millis(500);
 
 /// Carries out as many steps as one command can.
 pub(super) async fn change(
@@ -40,6 +47,7 @@ pub(super) async fn change(
                     session,
                     acknowledged: 0,
                     wants_lock_of: asked,
+                    waits: false,
                 };
                 // The steps have happened, so their results must get out. The next conflict asks again.
                 let renewed =
@@ -97,6 +105,7 @@ pub(super) async fn renew(
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,
+        leases: renew_leases(backend, call, session, request.waits).await?,
         max_file_size: backend.settings.max_file_size,
         plan: Some(v1::AllocationPlan {
             block_size: backend.settings.block_size,
@@ -104,4 +113,32 @@ pub(super) async fn renew(
             servers: Vec::new(),
         }),
     })
+}
+
+/// The state must have all that was committed before the request.
+async fn renew_leases(
+    backend: &Backend,
+    call: &Call,
+    session: SessionId,
+    waits: bool,
+) -> Result<Option<v1::LeaseRenewal>, Failure> {
+    let state = &backend.scanner.state;
+    let until = call.deadline.halfway().min(Instant::now() + POLL);
+    let mut is_granted = false;
+    loop {
+        let recalled = state.next_recall(session);
+        let (format, renewal) =
+            state.read(|view| Ok((view.counters()?.format, table::renewal(&Leases(view), session.0)?)))?;
+        is_granted |= renewal.is_granted;
+        let goes_on =
+            waits && renewal.is_granted && tokio::time::timeout_at(until.into(), recalled).await.is_ok();
+        if !goes_on {
+            return Ok((format >= WITH_LEASES).then_some(v1::LeaseRenewal {
+                is_granted,
+                generation: renewal.generation,
+                give_back: renewal.give_back,
+                downgrade: renewal.downgrade,
+            }));
+        }
+    }
 }

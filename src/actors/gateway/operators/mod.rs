@@ -25,6 +25,7 @@ use crate::actors::auditor::messages::Verification;
 use crate::actors::raft_node::membership::requests::MemberRequest;
 use crate::actors::raft_node::messages::{MemberStatus, Role};
 use crate::domain::command::Refusal;
+use crate::domain::state::SessionId;
 use crate::domain::tables::ReadTables;
 
 mod backups;
@@ -33,6 +34,7 @@ mod check_files;
 mod check_stop;
 mod data_servers;
 mod lost_blocks;
+mod mounts;
 mod read_state;
 mod upkeep;
 mod users;
@@ -161,6 +163,23 @@ impl AdminService for OperatorService {
     ) -> Result<Response<GetUpkeepResponse>, Status> {
         let (call, _) = self.0.accept(request);
         self.0.respond(&call, upkeep::get_upkeep(&self.0, &call).await)
+    }
+
+    async fn list_mounts(
+        &self,
+        request: Request<admin::ListMountsRequest>,
+    ) -> Result<Response<admin::ListMountsResponse>, Status> {
+        let (call, _) = self.0.accept(request);
+        self.0.respond(&call, mounts::list(&self.0, &call).await)
+    }
+
+    async fn end_mount(
+        &self,
+        request: Request<admin::EndMountRequest>,
+    ) -> Result<Response<admin::EndMountResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, mounts::end(&self.0, &call, SessionId(message.id)).await)
     }
 
     async fn allow_mass_delete(

@@ -169,6 +169,7 @@ impl Secured {
                 session: 1,
                 number: 1,
                 steps: vec![v1::Step {
+                    has_returned: false,
                     operation: Some(v1::Operation {
                         operation: Some(v1::operation::Operation::Delete(v1::Delete {
                             target,
@@ -266,6 +267,8 @@ impl Secured {
             Rpc::PlaceLostBlocks => {
                 ask!(admin.place_lost_blocks(minfs_proto::admin::PlaceLostBlocksRequest::default()))
             }
+            Rpc::ListMounts => ask!(admin.list_mounts(minfs_proto::admin::ListMountsRequest {})),
+            Rpc::EndMount => ask!(admin.end_mount(minfs_proto::admin::EndMountRequest { id: 1 })),
             Rpc::ListBackups => ask!(admin.list_backups(minfs_proto::admin::ListBackupsRequest {})),
             Rpc::CheckFiles => ask!(admin.check_files(CheckFilesRequest {
                 path,

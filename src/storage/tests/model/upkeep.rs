@@ -41,7 +41,9 @@ impl Model {
 
     pub(super) fn upkeep(&mut self, now: i64, op: &UpkeepOp, given: Option<&Answer>) -> Answer {
         match op {
-            UpkeepOp::TidySessions { .. } => unreachable!("mounts have a model of their own"),
+            UpkeepOp::TidySessions { .. } | UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_) => {
+                unreachable!("mounts have a model of their own")
+            }
             UpkeepOp::AbandonWrites { runs } => {
                 let found = runs
                     .iter()

@@ -217,6 +217,7 @@ fn a_write_needs_the_right_to_write_its_file_and_to_read_what_it_shares() {
     };
     let ops = vec![
         ClientOp::Stage {
+            ahead: false,
             file: foreign,
             size,
             plan,

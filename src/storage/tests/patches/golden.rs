@@ -119,7 +119,13 @@ fn the_commands_of_patched_blocks_do_not_change() {
     // 1 file, 2 size, 3 plan
     let of_stage = joined(&[&handle, b"\x10\x05", &nested(0x1a, &[of_plan])]);
     // 27 stage, 28 write
-    let stage = ClientOp::Stage { file, size: 5, plan }.into();
+    let stage = ClientOp::Stage {
+        ahead: false,
+        file,
+        size: 5,
+        plan,
+    }
+    .into();
     for (op, tag, bytes) in [(stage, b"\xda", of_stage), (plain(write), b"\xe2", of_write)] {
         let client = nested(0x2a, &[tag, &nested(0x01, &[&bytes])]);
         let golden = joined(&[b"\x08\x0d", &nested(0x12, &[b"\x08\x01\x22\x04anna", &client])]);

@@ -245,6 +245,7 @@ impl World {
         self.session.1 += 1;
         let (session, number) = self.session;
         Some(Op::Session(SessionGroup {
+            returned: Default::default(),
             session,
             number,
             ops: vec![op],

@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::refusals;
 use minfs_proto::v1::write_range::Source;
 use minfs_proto::v1::{
@@ -51,6 +53,8 @@ pub struct Patch {
     pub block_size: u64,
     /// The time of the change.
     pub time: Time,
+    /// The file is empty, and the servers may not have it yet. Its content is staged in this directory, which they have.
+    pub ahead_in: Option<u64>,
 }
 
 /// The content of a [`Patch`] as ranges of a `Write`. Its allocations are given up when it is dropped.
@@ -58,6 +62,17 @@ pub struct Patch {
 pub struct Staged {
     ranges: Vec<WriteRange>,
     open: Vec<OpenWrite>,
+}
+
+impl Staged {
+    pub(crate) fn add_to(&self, write: &mut Write) {
+        write.ranges.extend_from_slice(&self.ranges);
+    }
+
+    /// The file has the blocks.
+    pub(crate) fn keep(&self) {
+        self.open.iter().for_each(OpenWrite::keep);
+    }
 }
 
 impl Files {
@@ -125,7 +140,7 @@ impl Files {
         })
     }
 
-    async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
+    pub(crate) async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
         let (mut tries, mut when_full) = (0_u32, 0);
         loop {
             let error = match self.stage_once(patch).await {
@@ -148,9 +163,7 @@ impl Files {
         let groups = allocations(Span::all(&patch.content), patch.block_size.max(1));
         let sizes = groups.iter().map(|spans| spans.iter().map(Span::len).sum());
         let mut staged = Staged::default();
-        let allocations = self
-            .allocate_for(&patch.write, sizes.collect(), &mut staged)
-            .await?;
+        let allocations = self.allocate_for(patch, sizes.collect(), &mut staged).await?;
         let mut stores = Vec::new();
         for (spans, allocated) in groups.iter().zip(&allocations) {
             let mut at = 0;
@@ -163,7 +176,11 @@ impl Files {
             }
             for (block, range) in placed(allocated) {
                 stores.push(async move {
-                    let _permit = self.permit(block.size).await?;
+                    // Small blocks share calls, if they are not held up.
+                    let _permit = match block.size > MAX_BLOCK_BYTES as u64 {
+                        true => Some(self.permit(block.size).await?),
+                        false => None,
+                    };
                     self.store(block, allocated.replication, bytes_of(spans, range))
                         .await
                 });
@@ -179,20 +196,28 @@ impl Files {
     /// One allocation for each of `sizes`. `staged` owns them.
     async fn allocate_for(
         &self,
-        write: &Write,
+        patch: &Patch,
         sizes: Vec<u64>,
         staged: &mut Staged,
     ) -> Result<Vec<Allocated>> {
+        let mut file = patch.write.file.clone().unwrap_or_default();
+        if let Some((target, directory)) = file.target.as_mut().zip(patch.ahead_in) {
+            target.directory = directory;
+        }
         let stage = |size| {
-            let file = write.file.clone();
-            Operation::Stage(Stage {
-                file,
-                size,
-                plan: None,
-            })
+            let (file, ahead) = (Some(file.clone()), patch.ahead_in.is_some());
+            self.requests.change(
+                &self.client,
+                vec![Operation::Stage(Stage {
+                    file,
+                    size,
+                    plan: None,
+                    ahead,
+                })],
+            )
         };
-        let results = self.client.change_each(sizes.into_iter().map(stage).collect());
-        let results: Vec<_> = results.await?.into_iter().map(|it| allocated(it?)).collect();
+        let results = join_all(sizes.into_iter().map(stage)).await;
+        let results: Vec<_> = results.into_iter().map(|it| allocated(it?)).collect();
         let open = results.iter().flatten();
         staged
             .open
@@ -243,7 +268,7 @@ impl Files {
             at = block.offset + block.size;
         }
         let (mut staged, size) = (Staged::default(), range.end - range.start);
-        for allocated in self.allocate_for(&write, vec![size], &mut staged).await? {
+        for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
             for (block, within) in placed(&allocated) {
                 let data = opened.read_at(range.start + within.start, block.size as usize);
                 self.store(block, allocated.replication, data.await?).await?;
@@ -258,10 +283,10 @@ impl Files {
 }
 
 async fn send(session: &Session, mut write: Write, staged: &Staged, time: Time) -> Result<v1::Written> {
-    write.ranges.extend_from_slice(&staged.ranges);
+    staged.add_to(&mut write);
     match session.change(Operation::Write(write), time).await? {
         Outcome::Written(written) => {
-            staged.open.iter().for_each(OpenWrite::keep);
+            staged.keep();
             Ok(written)
         }
         _ => Err(missing_content("Write").into()),

@@ -1,18 +1,21 @@
 //! Translates the kernel's requests into calls of [`Fs`](crate::fs::Fs), and their results into answers.
 
+mod answers;
+
 use std::ffi::OsStr;
 use std::io::{self, IoSlice};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags,
-    PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
-    Request, RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
+    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    StatxMask, TimeOrNow, WriteFlags, XattrFlags,
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
@@ -21,6 +24,7 @@ use minfs_client::{AttributeChange, Node};
 use rustix::fs::{FileType, OFlags};
 use tokio::sync::oneshot;
 
+use self::answers::{GENERATION, caching, done, sized};
 use crate::file::{END, MAX_AGE, has};
 use crate::inodes::Place;
 use crate::listing::Listing;
@@ -28,45 +32,10 @@ use crate::metadata::Changes;
 use crate::names::new_node;
 use crate::requests::{Call, FLUSH, Requests};
 
-/// How long the kernel may keep names and attributes. Nothing tells it of the changes of other clients.
-const TTL: Duration = Duration::ZERO;
-
-/// No inode number is used twice.
-const GENERATION: Generation = Generation(0);
-
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK` are the indices.
 const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
 
 const SEEK_HOLE: i32 = 4;
-
-fn entry(reply: ReplyEntry, attr: FileAttr) {
-    reply.entry(&TTL, &attr, GENERATION);
-}
-
-fn attributes(reply: ReplyAttr, attr: FileAttr) {
-    reply.attr(&TTL, &attr);
-}
-
-fn done(reply: ReplyEmpty, (): ()) {
-    reply.ok();
-}
-
-/// A `size` of 0 asks for the size.
-fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
-    move |reply, data| match data.len() as u32 {
-        length if size == 0 => reply.size(length),
-        length if length <= size => reply.data(&data),
-        _ => reply.error(Errno::ERANGE),
-    }
-}
-
-/// The kernel would put appended bytes into its pages at the size that it has seen last.
-fn caching(flags: i32) -> FopenFlags {
-    match has(flags, OFlags::APPEND) {
-        true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
-        false => FopenFlags::FOPEN_KEEP_CACHE,
-    }
-}
 
 fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> Lock {
     let mode = LOCK_MODES.get(kind as usize).copied().unwrap_or(LockMode::Unlock);
@@ -82,6 +51,7 @@ fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> L
 
 impl Requests {
     fn make(&self, named: (&'static str, &Request), place: Place, node: Node, reply: ReplyEntry) {
+        let entry = self.entry(named.1, &place);
         let work = |call: Call| async move { call.fs.make(call.pid, place, node).await };
         self.serve(named, reply, work, entry);
     }
@@ -112,6 +82,8 @@ impl Filesystem for Requests {
         let useful = InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
+        let expires = config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
+        self.fs.notices.expires.store(expires, Ordering::Relaxed);
         let _ = config.set_max_write(1 << 20);
         let _ = config.set_max_background(64);
         Ok(())
@@ -124,7 +96,13 @@ impl Filesystem for Requests {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let place = Place::new(parent.0, name);
-        let work = |call: Call| async move { call.fs.lookup(place).await };
+        let entry = self.entry(req, &place);
+        let work = |call: Call| async move {
+            match call.fs.lookup(place).await {
+                Err(Errno::ENOENT) => Ok(None),
+                found => found.map(Some),
+            }
+        };
         self.serve(("lookup", req), reply, work, entry);
     }
 
@@ -133,8 +111,11 @@ impl Filesystem for Requests {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = |call: Call| async move { call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await };
-        self.serve(("getattr", req), reply, work, attributes);
+        let work = |call: Call| async move {
+            call.fs.leases.gate(call.fs.inode_of(ino.0)).await;
+            call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await
+        };
+        self.serve(("getattr", req), reply, work, self.attributes(req, ino));
     }
 
     fn setattr(
@@ -174,7 +155,7 @@ impl Filesystem for Requests {
             }
             call.fs.setattr(call.pid, ino.0, changes).await
         };
-        self.serve(("setattr", req), reply, work, attributes);
+        self.serve(("setattr", req), reply, work, self.attributes(req, ino));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -245,9 +226,19 @@ impl Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let (place, node) = (Place::new(parent.0, name), new_node(mode, owner));
+        let (fs, pid, name) = (self.fs.clone(), req.pid(), Some(place.clone()));
         let work = |call: Call| async move { call.fs.create(call.pid, place, node, flags).await };
         self.serve(("create", req), reply, work, move |reply, (attr, handle)| {
-            reply.created(&TTL, &attr, GENERATION, FileHandle(handle), caching(flags));
+            fs.answer(pid, name, Some((attr.ino.0, &attr)), |of_name, of_attr| {
+                reply.created_with_ttls(
+                    &of_attr,
+                    &of_name,
+                    &attr,
+                    GENERATION,
+                    FileHandle(handle),
+                    caching(flags),
+                );
+            });
         });
     }
 
@@ -277,6 +268,7 @@ impl Filesystem for Requests {
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let place = Place::new(parent.0, name);
+        let entry = self.entry(req, &place);
         let work = |call: Call| async move { call.fs.link(call.pid, ino.0, place).await };
         self.serve(("link", req), reply, work, entry);
     }
@@ -299,7 +291,7 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let max_age = if has(flags.0, OFlags::DIRECT) {
+        let max_age = if has(flags.0, OFlags::DIRECT | OFlags::APPEND) {
             Duration::ZERO
         } else {
             MAX_AGE
@@ -420,9 +412,12 @@ impl Filesystem for Requests {
         reply.ok();
     }
 
-    /// Names are durable anyway. `syncfs` does not reach a mount, so `sync DIRECTORY` takes its place.
-    fn fsyncdir(&self, req: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let work = |call: Call| async move { call.fs.flush_all().await.pop().map_or(Ok(()), Err) };
+    /// `syncfs` does not reach a mount, so `sync DIRECTORY` takes its place.
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        let work = |call: Call| async move {
+            let flushed = call.fs.flush_all().await.pop().map_or(Ok(()), Err);
+            flushed.and(call.fs.leases.sync(call.fs.inode_of(ino.0)).await)
+        };
         self.serve(("fsyncdir", req), reply, work, done);
     }
 

@@ -1,0 +1,57 @@
+//! `mounts`: lists the sessions of mounts, and ends one.
+
+use clap::Args;
+use minfs_client::Client;
+use serde_json::json;
+
+use super::output::{Output, printable, table};
+use super::{Exit, Failure};
+
+/// The arguments of `mounts`.
+#[derive(Debug, Args)]
+pub(super) struct Mounts {
+    /// End this session. It loses its locks, its leases and what it has not synced. A mount that is alive opens a new one
+    #[arg(long, value_name = "ID")]
+    end: Option<u64>,
+}
+
+impl Mounts {
+    pub(super) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        if let Some(id) = self.end {
+            client.end_mount(id).await?;
+            match out.json() {
+                true => out.document(&json!({"ended": id})),
+                false => out.summary(format!("session {id} has ended")),
+            }
+            return Ok(Exit::Ok);
+        }
+        let mounts = client.mounts().await?;
+        if out.json() {
+            out.document(&Vec::from_iter(mounts.iter().map(|it| {
+                json!({
+                    "id": it.id, "caller": it.caller, "description": it.description, "silent_ms": it.silent_ms,
+                    "read_leases": it.read_leases, "write_leases": it.write_leases, "holds": it.holds,
+                })
+            })));
+        } else if mounts.is_empty() {
+            out.note("nothing is mounted");
+        } else {
+            let mut rows =
+                vec![["ID", "BY", "SILENT", "READ LEASES", "WRITE LEASES", "MOUNT"].map(str::to_owned)];
+            rows.extend(mounts.iter().map(|it| {
+                let [id, reads, writes] =
+                    [it.id, it.read_leases, it.write_leases].map(|number| number.to_string());
+                [
+                    id,
+                    printable(&it.caller),
+                    format!("{} s", it.silent_ms / 1000),
+                    reads,
+                    writes,
+                    printable(&it.description),
+                ]
+            }));
+            table(&rows).iter().for_each(|line| out.line(line));
+        }
+        Ok(Exit::Ok)
+    }
+}

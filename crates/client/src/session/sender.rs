@@ -1,0 +1,336 @@
+//! Sends the queue of a session. One request is under way, and the next one takes all that waits.
+//!
+//! After an error the same number is sent without steps. That *fence* tells what has happened, and keeps the failed request from
+//! happening later.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::future::join_all;
+use minfs_leases::Verdict;
+use minfs_proto::refusals;
+use minfs_proto::v1::{self, CloseSession, SessionRequest, Step, Time};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::{INTERVAL, Progress, State, locked, says_ended};
+use crate::changes::result_of;
+use crate::files::{Files, Patch, Staged};
+use crate::retry::OperationKind;
+use crate::{Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
+
+/// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields.
+const MAX_BYTES: usize = 120 << 10;
+
+/// Content has few fields, so it counts with this share. A request may have 1 MiB.
+const CONTENT_SHARE: usize = 6;
+
+/// Steps that nobody waits for are collected for so long.
+const LINGER: Duration = Duration::from_millis(40);
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub operation: Operation,
+    pub time: Time,
+    pub answer: Option<oneshot::Sender<Result<Outcome>>>,
+    /// Of a `Write` that has returned: its content, and the ranges for that.
+    pub content: Option<Arc<(Files, Patch)>>,
+    staged: Option<Staged>,
+    /// Why its content cannot be stored.
+    failure: Option<String>,
+    pub was_sent: bool,
+    /// It was in a request that was refused as a whole, and may be the cause.
+    goes_alone: bool,
+}
+
+impl Waiting {
+    pub fn new(operation: Operation, time: Time) -> Self {
+        Waiting {
+            operation,
+            time,
+            answer: None,
+            content: None,
+            staged: None,
+            failure: None,
+            was_sent: false,
+            goes_alone: false,
+        }
+    }
+
+    fn needs_staging(&self) -> bool {
+        self.content.is_some() && self.staged.is_none()
+    }
+
+    /// The step, and what it takes of [`MAX_BYTES`].
+    fn step(&self, has_returned: bool) -> (Step, usize) {
+        let mut operation = self.operation.clone();
+        let plain = operation.encoded_len();
+        if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
+            staged.add_to(write);
+        }
+        let bytes = 64 + plain + (operation.encoded_len() - plain) / CONTENT_SHARE;
+        let operation = Some(v1::Operation {
+            operation: Some(operation),
+        });
+        (
+            Step {
+                operation,
+                time: Some(self.time),
+                has_returned,
+            },
+            bytes,
+        )
+    }
+
+    pub fn tell(self, result: Result<Outcome>) {
+        if let Some(answer) = self.answer {
+            let _ = answer.send(result);
+        }
+    }
+}
+
+impl State {
+    /// Returns when the session has ended, or when nobody can add a step any more.
+    pub(super) async fn send_all(&self, mut added: mpsc::Receiver<()>) {
+        let mut number = 0;
+        while !self.progress.borrow().has_ended {
+            let is_empty = locked(&self.queue).steps().len() == 0;
+            if is_empty {
+                match added.recv().await {
+                    Some(()) => continue,
+                    None => return,
+                }
+            }
+            let hurried = self.hurry.notified();
+            if !self.is_urgent() {
+                let _ = timeout(LINGER, hurried).await;
+            }
+            let mut progress = self.progress.subscribe();
+            tokio::select! {
+                biased;
+                _ = progress.wait_for(|it| it.has_ended) => break,
+                () = self.stage() => number += 1,
+            }
+            self.send_next(number).await;
+        }
+        let (left, is_refused) = {
+            let mut queue = locked(&self.queue);
+            let is_refused = queue.has_ended();
+            (queue.end(), is_refused)
+        };
+        left.for_each(|waiting| waiting.tell(Err(refusals::session_ended(self.id).into())));
+        if is_refused {
+            // Otherwise its locks would stay until it counts as silent.
+            let (close, _) =
+                Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).step(false);
+            let _ = self.send(number + 1, vec![close], &AtomicU32::new(0)).await;
+        }
+    }
+
+    fn is_urgent(&self) -> bool {
+        let mut queue = locked(&self.queue);
+        self.wanted.load(Ordering::Relaxed) > queue.committed()
+            || queue.steps().len() > MAX_OPERATIONS / 4
+            || queue
+                .steps()
+                .any(|(waiting, has_returned)| !has_returned || waiting.staged.is_some())
+    }
+
+    /// Stores the contents of all steps at once, when the next request would otherwise end early for one.
+    async fn stage(&self) {
+        let stages = {
+            let mut queue = locked(&self.queue);
+            let next = queue
+                .steps()
+                .find(|(waiting, has_returned)| waiting.content.is_some() || !has_returned);
+            if !next.is_some_and(|(waiting, _)| waiting.needs_staging()) {
+                return;
+            }
+            let steps = queue.steps().filter(|(waiting, _)| waiting.needs_staging());
+            Vec::from_iter(
+                steps.filter_map(|(waiting, _)| Some((waiting.content.clone()?, waiting.was_sent))),
+            )
+        };
+        let stages = stages.into_iter().map(|(content, was_refused)| async move {
+            let (files, patch) = &*content;
+            match was_refused {
+                true => files.stage_patiently(patch).await,
+                false => files.stage(patch).await,
+            }
+        });
+        let staged = join_all(stages).await;
+        let mut queue = locked(&self.queue);
+        for ((waiting, _), staged) in queue
+            .steps()
+            .filter(|(waiting, _)| waiting.needs_staging())
+            .zip(staged)
+        {
+            match staged {
+                Ok(staged) => waiting.staged = Some(staged),
+                // The steps before it can still be committed.
+                Err(error) => (waiting.content, waiting.failure) = (None, Some(error.to_string())),
+            }
+        }
+    }
+
+    /// The steps of the next request. An error: the first one cannot be sent.
+    fn next_steps(&self) -> Result<Vec<Step>> {
+        let mut queue = locked(&self.queue);
+        queue.withdraw(|waiting| waiting.answer.as_ref().is_some_and(oneshot::Sender::is_closed));
+        let (mut steps, mut bytes) = (Vec::new(), 0);
+        for (waiting, has_returned) in queue.steps().take(MAX_OPERATIONS) {
+            if let Some(why) = waiting.failure.clone().filter(|_| steps.is_empty()) {
+                return Err(Error::FailedPrecondition(why));
+            }
+            let (step, more) = waiting.step(has_returned);
+            bytes += if waiting.goes_alone { MAX_BYTES } else { more };
+            if waiting.needs_staging() || waiting.failure.is_some() || bytes > MAX_BYTES && !steps.is_empty()
+            {
+                break;
+            }
+            waiting.was_sent = true;
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+
+    /// Sends the first steps. Answers and removes those whose outcome is known.
+    async fn send_next(&self, number: u64) {
+        let steps = match self.next_steps() {
+            Ok(steps) if steps.is_empty() => return,
+            Ok(steps) => steps,
+            Err(error) => return self.answer([Err(error)]),
+        };
+        let (count, attempts) = (steps.len(), AtomicU32::new(0));
+        let answer = tokio::select! {
+            biased;
+            answer = self.send(number, steps, &attempts) => answer,
+            () = self.withdrawn(count) => Err(Error::OutcomeUnknown("withdrawn".to_owned())),
+        };
+        let (results, error) = match answer {
+            Ok(results) => (results, None),
+            Err(error) => match self.fence(number).await {
+                Ok(results) => (results, Some(error)),
+                Err(end) => {
+                    self.end();
+                    let error = match error.is_user_mistake() && attempts.into_inner() == 1 {
+                        true => error,
+                        false => Error::OutcomeUnknown(format!("it may have happened: {end}")),
+                    };
+                    return self.answer(vec![Err(error); count]);
+                }
+            },
+        };
+        match error {
+            _ if !results.is_empty() => self.answer(results.into_iter().take(count)),
+            None | Some(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => sleep(INTERVAL / 10).await,
+            Some(refusal) if count == 1 => self.answer([Err(refusal)]),
+            Some(_) => locked(&self.queue)
+                .steps()
+                .take(count)
+                .for_each(|(it, _)| it.goes_alone = true),
+        }
+    }
+
+    /// Takes the results of the first steps.
+    fn answer(&self, results: impl IntoIterator<Item = Result<Outcome>>) {
+        let mut queue = locked(&self.queue);
+        for result in results {
+            let had_ended = queue.has_ended();
+            let Some((waiting, has_returned)) = queue.steps().next() else {
+                break;
+            };
+            let verdict = match result.as_ref().map_err(Error::reason) {
+                Err(Some(Reason::InlineRefused | Reason::WriteNotOpen)) if waiting.content.is_some() => {
+                    waiting.staged = None;
+                    break;
+                }
+                Err(Some(Reason::Leased)) => Verdict::Leased,
+                Err(_) | Ok(Outcome::LockConflict(_)) => Verdict::Refused,
+                Ok(_) => Verdict::Done,
+            };
+            let Some(waiting) = queue.answer(verdict) else {
+                break;
+            };
+            if queue.has_ended() && !had_ended {
+                let why = result
+                    .as_ref()
+                    .map_or_else(Error::to_string, |_| "a lock is in the way".to_owned());
+                log::error!(
+                    "session {} ends, because a change that has returned is refused: {why}",
+                    self.id
+                );
+            }
+            if queue.has_ended() || result.as_ref().is_err_and(says_ended) {
+                self.progress.send_replace(Progress {
+                    committed: queue.committed(),
+                    has_ended: true,
+                });
+            }
+            waiting
+                .staged
+                .iter()
+                .filter(|_| verdict == Verdict::Done)
+                .for_each(Staged::keep);
+            if !has_returned && waiting.answer.is_none() {
+                self.told.notify_waiters();
+            }
+            waiting.tell(result);
+        }
+        let committed = queue.committed();
+        self.progress
+            .send_if_modified(|it| std::mem::replace(&mut it.committed, committed) != committed);
+    }
+
+    /// Waits until the caller of one of the first steps has gone.
+    async fn withdrawn(&self, count: usize) {
+        poll_fn(|context| {
+            let mut queue = locked(&self.queue);
+            let mut answers = queue.steps().take(count).filter_map(|(it, _)| it.answer.as_mut());
+            if answers.any(|it| it.poll_closed(context).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+
+    /// What has happened of the request `number`. An error: nobody can tell any more.
+    async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
+        loop {
+            match self.send(number, Vec::new(), &AtomicU32::new(0)).await {
+                Err(error) if !error.is_user_mistake() => {
+                    log::warn!("session {} waits for the MetaServers: {error}", self.id);
+                }
+                answer => return answer,
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn send(
+        &self,
+        number: u64,
+        steps: Vec<Step>,
+        attempts: &AtomicU32,
+    ) -> Result<Vec<Result<Outcome>>> {
+        let request = SessionRequest {
+            session: self.id,
+            number,
+            steps,
+        };
+        let answer = self
+            .client
+            .call(OperationKind::Write, request, |server, mut request| {
+                attempts.fetch_add(1, Ordering::Relaxed);
+                // The number does its work. A request id would take one of the places for stored answers.
+                request.metadata_mut().remove(minfs_proto::metadata::REQUEST_ID);
+                Box::pin(async move { server.files().change_in_session(request).await })
+            });
+        Ok(answer.await?.results.into_iter().map(result_of).collect())
+    }
+}

@@ -1,0 +1,77 @@
+//! What random runs do not reach: the bounds, and holders that are slow on purpose.
+
+use std::time::Duration;
+
+use super::servers::{Records, way};
+use crate::records::{TOTAL, put};
+use crate::table::*;
+use crate::{END_SLOW_AFTER, Mode, Need, REVOKE_AFTER, Watchdog};
+
+fn by(session: u64, now_ms: i64) -> By {
+    By { session, now_ms }
+}
+
+fn gets(records: &mut Records, by: By, way: &[u64], mode: Mode) -> bool {
+    take(records, by, 0, way, mode).unwrap().is_some()
+}
+
+#[test]
+fn leases_are_bounded_for_a_session_and_for_all() {
+    let records = &mut Records::default();
+    let count = |records: &mut Records, session| {
+        (2..)
+            .take_while(|it| gets(records, by(session, 0), &[*it, ROOT], Mode::Read))
+            .count() as u64
+    };
+    assert_eq!(count(records, 1), MAX_OF_SESSION - 1);
+    put(records, (TOTAL, 0, 0), &MAX_OF_CLUSTER).unwrap();
+    assert_eq!(count(records, 2), ALWAYS - 1);
+}
+
+#[test]
+fn a_slow_reader_keeps_leases_away_for_ten_times_as_long() {
+    let records = &mut Records::default();
+    assert!(gets(records, by(1, 0), &way(4), Mode::Read));
+    recall(records, by(0, 0), (4, Need::Change)).unwrap();
+    give_back(records, by(1, 2000), 4, false).unwrap();
+    assert!(!gets(records, by(2, 21_999), &way(4), Mode::Read));
+    assert!(gets(records, by(2, 21_999), &way(5), Mode::Read));
+    assert!(gets(records, by(2, 22_000), &way(4), Mode::Read));
+}
+
+#[test]
+fn giving_back_one_lease_wins_no_time_for_another_and_renewals_win_a_writer_some() {
+    let (records, mut watchdog) = (&mut Records::default(), Watchdog::default());
+    for (session, directory, mode) in [(1, 2, Mode::Read), (1, 3, Mode::Read), (2, 4, Mode::Write)] {
+        assert!(gets(records, by(session, 0), &way(directory), mode));
+        recall(records, by(0, 0), (directory, Need::Change)).unwrap();
+    }
+    let mut revoked_at = |records: &mut Records, now| {
+        let due = watchdog
+            .check(now, &standing(records).unwrap(), |_| Duration::ZERO)
+            .into_iter();
+        Vec::from_iter(
+            due.filter(|it| revoke(records, *it, 0).unwrap())
+                .map(|it| (it.session, it.ends)),
+        )
+    };
+    assert_eq!(revoked_at(records, Duration::ZERO), []);
+    give_back(records, by(1, 0), 2, false).unwrap();
+    assert_eq!(revoked_at(records, REVOKE_AFTER), [(1, false)]);
+    assert_eq!(revoked_at(records, END_SLOW_AFTER), [(2, true)]);
+    assert!(!any(records, Need::Move).unwrap());
+}
+
+#[test]
+fn leases_follow_a_directory_that_their_session_moves() {
+    let records = &mut Records::default();
+    assert!(gets(records, by(1, 0), &way(8), Mode::Read));
+    assert!(follow(records, by(1, 0), 4, Some(&way(3))).unwrap());
+    assert_eq!(
+        [2, 3].map(|top| in_the_way(records, 0, (top, Need::Move)).unwrap()),
+        [None, Some(1)]
+    );
+    assert!(follow(records, by(1, 0), 8, None).unwrap());
+    end(records, 1).unwrap();
+    assert_eq!(Vec::from_iter(records.0.clone()), [((TOTAL, 0, 0), Vec::new())]);
+}

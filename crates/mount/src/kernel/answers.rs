@@ -1,0 +1,65 @@
+//! Turns results into the kernel's answers, with the times for which it may keep them.
+
+use fuser::{
+    Errno, FileAttr, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
+};
+use minfs_client::Node;
+use rustix::fs::OFlags;
+
+use crate::attributes::attr_of;
+use crate::file::has;
+use crate::inodes::Place;
+use crate::requests::Requests;
+
+/// No inode number is used twice.
+pub(super) const GENERATION: Generation = Generation(0);
+
+pub(super) fn done(reply: ReplyEmpty, (): ()) {
+    reply.ok();
+}
+
+/// A `size` of 0 asks for the size.
+pub(super) fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
+    move |reply, data| match data.len() as u32 {
+        length if size == 0 => reply.size(length),
+        length if length <= size => reply.data(&data),
+        _ => reply.error(Errno::ERANGE),
+    }
+}
+
+/// The kernel would put appended bytes into its pages at the size that it has seen last.
+pub(super) fn caching(flags: i32) -> FopenFlags {
+    match has(flags, OFlags::APPEND) {
+        true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
+        false => FopenFlags::FOPEN_KEEP_CACHE,
+    }
+}
+
+impl Requests {
+    /// Answers with what `place` stands for. The kernel takes the inode 0 for a missing name that it may keep.
+    pub(super) fn entry<A: Into<Option<FileAttr>>>(
+        &self,
+        req: &Request,
+        place: &Place,
+    ) -> impl FnOnce(ReplyEntry, A) + use<A> {
+        let (fs, pid, place) = (self.fs.clone(), req.pid(), place.clone());
+        move |reply, found| {
+            let found = found.into();
+            fs.answer(
+                pid,
+                Some(place),
+                found.as_ref().map(|attr| (attr.ino.0, attr)),
+                |of_name, of_attr| match found {
+                    None if of_name.is_zero() => reply.error(Errno::ENOENT),
+                    None => reply.entry(&of_name, &attr_of(0, &Node::default()), GENERATION),
+                    Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &attr, GENERATION),
+                },
+            );
+        }
+    }
+
+    pub(super) fn attributes(&self, req: &Request, ino: INodeNo) -> impl FnOnce(ReplyAttr, FileAttr) + use<> {
+        let (fs, pid) = (self.fs.clone(), req.pid());
+        move |reply, attr| fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| reply.attr(&ttl, &attr))
+    }
+}

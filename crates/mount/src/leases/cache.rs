@@ -1,0 +1,326 @@
+//! The names and attributes in the directories that have a lease.
+//!
+//! Invariants:
+//! - It has each change of this mount that has returned. An answer of the servers is dropped if such a change overlaps it.
+//! - The node of a file belongs to a directory that has one of its names. The node of a directory belongs to that directory.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use minfs_client::{Kind, Node};
+
+use crate::listing::Entry;
+
+/// Answers are not kept beyond so many bytes. From three quarters on, the oldest directories are given up.
+const MAX_BYTES: usize = 64 << 20;
+
+/// The same holds beyond so many directories. The servers' limit also counts those above them.
+const MAX_DIRECTORIES: usize = 6000;
+
+/// Inodes share so many times of their last change.
+const SLOTS: usize = 4096;
+
+/// A point in the order of this mount's changes and leases.
+pub(super) type Tick = u64;
+
+#[derive(Default)]
+pub(super) struct Directory {
+    /// `None`: the name does not exist.
+    pub names: BTreeMap<Arc<str>, Option<Entry>>,
+    /// It has all names up to this one, or all.
+    pub listed: String,
+    pub is_complete: bool,
+    pub misses: u32,
+    pub writing: Writing,
+    since: Tick,
+    used: Tick,
+}
+
+/// The last write lease on a directory.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Writing {
+    pub(super) since: Tick,
+    /// The directory where it was taken, and how many levels below that it is inherited.
+    pub(super) taken_in: u64,
+    pub(super) level: u32,
+}
+
+pub(super) struct Cache {
+    directories: HashMap<u64, Directory>,
+    /// Each with the directory that it belongs to.
+    nodes: HashMap<u64, (u64, Box<Node>)>,
+    /// How many awaited changes of each inode are under way.
+    changing: HashMap<u64, u32>,
+    changed: Vec<Tick>,
+    clock: Tick,
+    bytes: usize,
+}
+
+fn bytes_of_name(name: &str) -> usize {
+    128 + 2 * name.len()
+}
+
+fn bytes_of_node(node: &Node) -> usize {
+    let extended: usize = node
+        .extended
+        .iter()
+        .map(|(name, value)| 600 + name.len() + value.len())
+        .sum();
+    size_of::<Node>() + 128 + node.name.len() + node.link_to.len() + node.access.len() + extended
+}
+
+impl Default for Cache {
+    fn default() -> Self {
+        Cache {
+            directories: HashMap::new(),
+            nodes: HashMap::new(),
+            changing: HashMap::new(),
+            changed: vec![0; SLOTS],
+            clock: 0,
+            bytes: 0,
+        }
+    }
+}
+
+impl Directory {
+    fn is_listed(&self, name: &str) -> bool {
+        self.is_complete || name <= &*self.listed
+    }
+
+    /// The entries behind the name `after`, as far as it has all.
+    pub fn behind(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+        let names = self
+            .names
+            .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        names
+            .take_while(|(name, _)| self.is_listed(name))
+            .filter_map(|(name, entry)| Some((name, entry.as_ref()?)))
+    }
+}
+
+impl Cache {
+    pub fn tick(&mut self) -> Tick {
+        self.clock += 1;
+        self.clock
+    }
+
+    /// A directory has a lease.
+    pub fn open(&mut self, directory: u64) -> &mut Directory {
+        let since = self.tick();
+        self.directories.entry(directory).or_insert_with(|| Directory {
+            since,
+            used: since,
+            ..Directory::default()
+        })
+    }
+
+    /// It has none any more.
+    pub fn close(&mut self, directory: u64) {
+        for (name, entry) in self.directories.remove(&directory).unwrap_or_default().names {
+            self.dropped(directory, &name, entry);
+        }
+        self.take_node(directory);
+    }
+
+    fn dropped(&mut self, directory: u64, name: &str, entry: Option<Entry>) {
+        self.bytes -= bytes_of_name(name);
+        if let Some(entry) = entry.filter(|it| self.node(it.number).is_some_and(|(of, _)| of == directory)) {
+            self.take_node(entry.number);
+        }
+    }
+
+    /// It counts as used.
+    pub fn directory(&mut self, directory: u64) -> Option<&mut Directory> {
+        let now = self.tick();
+        let found = self.directories.get_mut(&directory)?;
+        found.used = now;
+        Some(found)
+    }
+
+    pub fn peek(&self, directory: u64) -> Option<&Directory> {
+        self.directories.get(&directory)
+    }
+
+    /// Whether a directory has its lease since `tick`, without a gap.
+    pub fn is_held_since(&self, directory: u64, tick: Tick) -> bool {
+        self.peek(directory).is_some_and(|it| it.since < tick)
+    }
+
+    /// What a name stands for, if that is known.
+    pub fn name(&self, directory: u64, name: &str) -> Option<Option<&Entry>> {
+        let known = self.peek(directory)?;
+        known
+            .names
+            .get(name)
+            .map(Option::as_ref)
+            .or(known.is_listed(name).then_some(None))
+    }
+
+    /// Sets [`Self::name`]. The node of the former file goes.
+    pub fn set_name(&mut self, directory: u64, name: &str, new: Option<Option<Entry>>) {
+        let Some(known) = self.directories.get_mut(&directory) else {
+            return;
+        };
+        if new.is_none() {
+            (known.listed, known.is_complete) = (String::new(), false);
+        }
+        let old = match new.filter(|entry| entry.is_some() || !known.is_listed(name)) {
+            Some(entry) => {
+                self.bytes += bytes_of_name(name);
+                known.names.insert(name.into(), entry)
+            }
+            None => known.names.remove(name),
+        };
+        old.into_iter().for_each(|old| self.dropped(directory, name, old));
+    }
+
+    /// A node, and the directory that it belongs to.
+    pub fn node(&self, inode: u64) -> Option<(u64, &Node)> {
+        self.nodes
+            .get(&inode)
+            .map(|(directory, node)| (*directory, &**node))
+    }
+
+    /// For changes of its numbers.
+    pub fn node_mut(&mut self, inode: u64) -> Option<&mut Node> {
+        self.nodes.get_mut(&inode).map(|(_, node)| &mut **node)
+    }
+
+    pub fn take_node(&mut self, inode: u64) -> Option<Node> {
+        let (_, node) = self.nodes.remove(&inode)?;
+        self.bytes -= bytes_of_node(&node);
+        Some(*node)
+    }
+
+    pub fn set_node(&mut self, directory: u64, node: Node) {
+        self.take_node(node.inode);
+        self.bytes += bytes_of_node(&node);
+        self.nodes.insert(node.inode, (directory, node.into()));
+    }
+
+    pub fn is_changing(&self, inode: u64) -> bool {
+        self.changing.contains_key(&inode)
+    }
+
+    pub fn begin_change(&mut self, inode: u64) {
+        *self.changing.entry(inode).or_default() += 1;
+    }
+
+    /// A queued change has only this end.
+    pub fn end_change(&mut self, inode: u64) {
+        self.changed[inode as usize % SLOTS] = self.tick();
+        if let Some(more @ 2..) = self.changing.remove(&inode) {
+            self.changing.insert(inode, more - 1);
+        }
+    }
+
+    /// Whether an answer about `inode` in `directory` is still true, and fits.
+    fn may_keep(&self, directory: u64, inode: u64, asked: Tick) -> bool {
+        let is_unchanged = !self.is_changing(inode) && self.changed[inode as usize % SLOTS] < asked;
+        is_unchanged && self.is_held_since(directory, asked) && self.bytes < MAX_BYTES
+    }
+
+    /// Keeps an answer about a directory itself, or about a file whose name is known there.
+    pub fn keep_node(&mut self, directory: u64, node: &Node, asked: Tick) {
+        let belongs = match node.kind() {
+            Kind::Directory => node.inode == directory,
+            Kind::File | Kind::Symlink => self
+                .name(directory, &node.name)
+                .flatten()
+                .is_some_and(|it| it.number == node.inode),
+        };
+        if belongs && self.may_keep(directory, node.inode, asked) {
+            self.set_node(directory, node.clone());
+        }
+    }
+
+    /// Keeps an answer about a name. Returns whether it could.
+    pub fn keep_name(&mut self, directory: u64, name: &str, found: Option<&Node>, asked: Tick) -> bool {
+        let may_keep = self.may_keep(directory, directory, asked);
+        if may_keep && self.name(directory, name).is_none() {
+            self.set_name(
+                directory,
+                name,
+                Some(found.map(|node| Entry::of(node.inode, node))),
+            );
+        }
+        // A node that is there is as true, and the kernel's pages belong to its version.
+        if let Some(node) = found.filter(|node| self.node(node.inode).is_none()) {
+            self.keep_node(directory, node, asked);
+        }
+        may_keep
+    }
+
+    /// Keeps the names that follow the name `after`.
+    pub fn keep_page(&mut self, directory: u64, (after, is_last): (&str, bool), nodes: &[Node], asked: Tick) {
+        let has_all = self.may_keep(directory, directory, asked)
+            && nodes
+                .iter()
+                .all(|node| self.keep_name(directory, &node.name, Some(node), asked));
+        if let Some(known) = self
+            .directory(directory)
+            .filter(|known| has_all && known.is_listed(after))
+        {
+            known.listed = nodes
+                .last()
+                .map_or(after, |node| &node.name)
+                .max(&known.listed)
+                .to_owned();
+            known.is_complete |= is_last;
+        }
+    }
+
+    /// The directories to give up.
+    pub fn surplus(&self) -> Vec<u64> {
+        if self.bytes < MAX_BYTES / 4 * 3 && self.directories.len() < MAX_DIRECTORIES {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(
+            self.directories
+                .iter()
+                .map(|(directory, it)| (it.used, *directory)),
+        );
+        all.sort_unstable();
+        all[..all.len().div_ceil(4)]
+            .iter()
+            .map(|(_, directory)| *directory)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_dropped_if_a_change_or_a_gap_in_the_lease_overlaps_it() {
+        let page = [Node {
+            name: "f".to_owned(),
+            inode: 7,
+            ..Node::default()
+        }];
+        let kept_after = |meanwhile: fn(&mut Cache)| {
+            let mut cache = Cache::default();
+            cache.open(1);
+            let asked = cache.tick();
+            meanwhile(&mut cache);
+            cache.keep_page(1, ("", true), &page, asked);
+            let kept = (cache.name(1, "missing").is_some(), cache.node(7).is_some());
+            cache.close(1);
+            assert_eq!((cache.bytes, cache.nodes.len()), (0, 0));
+            kept
+        };
+        assert_eq!(kept_after(|_| ()), (true, true));
+        assert_eq!(kept_after(|cache| cache.begin_change(7)), (true, false));
+        assert_eq!(kept_after(|cache| cache.end_change(7)), (true, false));
+        assert_eq!(kept_after(|cache| cache.end_change(1)), (false, false));
+        assert_eq!(
+            kept_after(|cache| {
+                cache.close(1);
+                cache.open(1);
+            }),
+            (false, false)
+        );
+    }
+}

@@ -1,0 +1,363 @@
+//! Carries out a change: it is queued if write leases cover it, and otherwise it is awaited. The cache follows in both cases.
+//!
+//! Invariant: only what the servers cannot refuse is queued, unless a right or the space goes meanwhile.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::Errno;
+use minfs_client::files::{Files, Patch};
+use minfs_client::proto::v1::lease::Action;
+use minfs_client::proto::v1::{Lock, Reserve, Time, Written};
+use minfs_client::{Kind, Node, Operation, Outcome, Session};
+use minfs_leases::{Mode, RESERVED_INODES};
+
+use super::cache::{Tick, Writing};
+use super::effect::{Effect, plain_file};
+use super::{Leases, PATIENCE, State, operation};
+use crate::attributes::{keep_atime, set_written};
+use crate::errno::Result;
+use crate::fs::Fs;
+
+/// A write lease pays after so many recent changes in its directory, or in the whole mount. A single change needs none.
+const BUSY_DIRECTORY: usize = 3;
+const BUSY_MOUNT: usize = 16;
+const RECENT: Duration = Duration::from_secs(1);
+
+/// The leader is asked again whether space is ample after so many bytes, or so long.
+const RESERVED_BYTES: u64 = 128 << 20;
+const RESERVED_TIME: Duration = Duration::from_secs(5);
+
+/// What a session writes behind.
+#[derive(Default)]
+pub(super) struct Behind {
+    /// The number of the last queued change: of each inode, and of all.
+    pub queued: HashMap<u64, u64>,
+    last: u64,
+    inodes: std::ops::Range<u64>,
+    bytes: u64,
+    reserved: Option<Instant>,
+    /// The directories of the last changes.
+    recent: VecDeque<(Instant, u64)>,
+}
+
+impl Behind {
+    pub fn forget_through(&mut self, committed: u64) {
+        self.queued.retain(|_, number| *number > committed);
+    }
+
+    fn is_reserved(&self) -> bool {
+        !self.inodes.is_empty()
+            && self.bytes > 0
+            && self.reserved.is_some_and(|at| at.elapsed() < RESERVED_TIME)
+    }
+
+    /// Counts a change. Returns whether a write lease pays. One above new directories would mostly be in the way of others.
+    fn count(&mut self, directory: u64, is_mkdir: bool) -> bool {
+        let now = Instant::now();
+        self.recent.retain(|(at, _)| now - *at < RECENT);
+        let here = self.recent.iter().filter(|(_, it)| *it == directory).count();
+        self.recent.push_front((now, directory));
+        self.recent.truncate(BUSY_MOUNT);
+        here >= BUSY_DIRECTORY || self.recent.len() == BUSY_MOUNT && !is_mkdir
+    }
+}
+
+impl State {
+    fn may_queue(&mut self, session: &Session, directories: &[u64], inodes: &[u64]) -> bool {
+        self.is_of(session)
+            && directories
+                .iter()
+                .all(|it| self.holder.may_queue(*it, Session::clock()))
+            && !inodes.iter().any(|it| self.cache.is_changing(*it))
+            && session.has_room()
+    }
+
+    fn writing(&mut self, session: &Session, inode: u64) -> Option<Writing> {
+        let directory = plain_file(&self.cache, inode)?;
+        self.may_queue(session, &[directory], &[inode])
+            .then_some(self.cache.peek(directory)?.writing)
+    }
+
+    fn note_queued(&mut self, number: u64, directories: &[u64], inodes: &[u64]) {
+        self.behind.last = number;
+        self.behind
+            .queued
+            .extend(directories.iter().chain(inodes).map(|inode| (*inode, number)));
+        inodes.iter().for_each(|inode| self.cache.end_change(*inode));
+    }
+
+    /// Queues a change if it can. Returns the inode that it creates, or 0.
+    fn queue(
+        &mut self,
+        session: &Session,
+        (change, time): (&Operation, Time),
+        effect: &mut Effect,
+    ) -> Option<u64> {
+        let (directories, mut inodes) = (effect.needs(&self.cache)?, effect.inodes());
+        let has_inode = self.behind.is_reserved() || !matches!(effect, Effect::Create(..));
+        (has_inode && self.may_queue(session, &directories, &inodes)).then_some(())?;
+        let mut created = 0;
+        match (&mut *effect, &directories[..]) {
+            (Effect::Create(name, node), _) => {
+                let above = self.cache.peek(name.directory)?.writing;
+                created = self.behind.inodes.next()?;
+                node.inode = created;
+                inodes.push(created);
+                if node.kind() == Kind::Directory {
+                    self.holder.inherit(created, Session::clock());
+                    let new = self.cache.open(created);
+                    (new.is_complete, new.writing) = (
+                        true,
+                        Writing {
+                            level: above.level + 1,
+                            ..above
+                        },
+                    );
+                }
+            }
+            (Effect::Remove(_), &[_, removed]) => {
+                self.holder.forget(removed);
+                self.cache.close(removed);
+                self.kernel.forget(removed);
+            }
+            _ => {}
+        }
+        let now = self.cache.tick();
+        effect.apply(&mut self.cache, (time, now), true);
+        self.note_queued(
+            session.write_behind(change.clone(), time, None),
+            &directories,
+            &inodes,
+        );
+        Some(created)
+    }
+}
+
+/// An awaited change. If it is dropped while its outcome is unknown, the leases that it touches are given up.
+pub(crate) struct Changing {
+    leases: Arc<Leases>,
+    inodes: Vec<u64>,
+    /// That of a file, if it is not among them.
+    directory: Option<u64>,
+    began: Tick,
+    is_known: bool,
+}
+
+impl Changing {
+    /// It was a `Write`. Returns the version that the cache had: no other client has changed the file since.
+    pub(crate) fn written(mut self, written: &Result<Written>, time: Time) -> Option<u64> {
+        self.is_known = true;
+        let (mut state, inode) = (self.leases.state(), self.inodes[0]);
+        let (Ok(written), Some(_)) = (written, state.node(inode)) else {
+            state.cache.take_node(inode);
+            return None;
+        };
+        let node = state.cache.node_mut(inode)?;
+        keep_atime(node);
+        set_written(node, time);
+        node.size = written.size;
+        Some(std::mem::replace(&mut node.version, written.version))
+    }
+}
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        let state = &mut *self.leases.state();
+        self.inodes
+            .iter()
+            .for_each(|inode| state.cache.end_change(*inode));
+        if !self.is_known && self.leases.most.is_some() && tokio::runtime::Handle::try_current().is_ok() {
+            let directories = self
+                .inodes
+                .iter()
+                .map(|inode| state.cache.node(*inode).map_or(*inode, |(of, _)| of));
+            let duties = state.holder.give_up(directories.chain(self.directory));
+            self.leases.carry_out(state, duties);
+        }
+    }
+}
+
+impl Leases {
+    /// Begins an awaited change of these inodes.
+    pub(crate) fn changing(self: &Arc<Self>, inodes: Vec<u64>) -> Changing {
+        let cache = &mut self.state().cache;
+        inodes.iter().for_each(|inode| cache.begin_change(*inode));
+        Changing {
+            leases: self.clone(),
+            inodes,
+            directory: None,
+            began: cache.tick(),
+            is_known: false,
+        }
+    }
+
+    /// Queues a change, with new leases if they pay.
+    async fn queue(
+        self: &Arc<Self>,
+        session: &Session,
+        change: (&Operation, Time),
+        effect: &mut Effect,
+    ) -> Option<u64> {
+        let is_mkdir = matches!(effect, Effect::Create(_, node) if node.kind() == Kind::Directory);
+        let directories = {
+            let mut state = self.state();
+            let directories = effect
+                .needs(&state.cache)
+                .filter(|_| self.most == Some(Mode::Write))?;
+            let pays = state.behind.count(directories[0], is_mkdir);
+            match state.queue(session, change, effect) {
+                None if pays => directories,
+                queued => return queued,
+            }
+        };
+        let takes = futures::future::join_all(directories.iter().map(|it| self.take(*it, Mode::Write)));
+        tokio::join!(takes, self.reserve(session));
+        self.state().queue(session, change, effect)
+    }
+
+    async fn reserve(&self, session: &Session) {
+        let _alone = self.reserving.lock().await;
+        let is_useless = |state: &State| state.behind.is_reserved() || state.is_declined(0, Mode::Write);
+        if is_useless(&self.state()) {
+            return;
+        }
+        let answer = session
+            .change(operation(Action::Reserve(Reserve::default())), Time::default())
+            .await;
+        let mut state = self.state();
+        match answer {
+            Ok(Outcome::Created(next)) if state.is_of(session) => {
+                let behind = &mut state.behind;
+                if behind.inodes.is_empty() {
+                    behind.inodes = next.inode..next.inode + RESERVED_INODES;
+                }
+                (behind.bytes, behind.reserved) = (RESERVED_BYTES, Some(Instant::now()));
+            }
+            Ok(_) | Err(_) => drop(state.declined.insert((0, true), Instant::now() + PATIENCE)),
+        }
+    }
+
+    /// Queues the first content of an empty file, if it can. Only then is `patch` called. Returns the file as it is afterwards.
+    pub(crate) fn queue_content(
+        &self,
+        session: &Session,
+        inode: u64,
+        patch: impl FnOnce() -> Option<(Files, Patch)>,
+    ) -> Option<Node> {
+        let mut state = self.state();
+        let directory = plain_file(&state.cache, inode)?;
+        let is_first = state.node(inode)?.size == 0 && state.behind.is_reserved();
+        (is_first && state.may_queue(session, &[directory], &[inode])).then_some(())?;
+        let (ahead_in, version) = (state.cache.peek(directory)?.writing.taken_in, state.cache.tick());
+        let node = state.cache.node_mut(inode)?;
+        let (files, mut patch) = patch()?;
+        keep_atime(node);
+        set_written(node, patch.time);
+        (node.size, node.version) = (
+            patch.content.iter().map(|(_, data)| data.len() as u64).sum(),
+            version,
+        );
+        let node = node.clone();
+        patch.ahead_in = Some(ahead_in);
+        state.behind.bytes = state.behind.bytes.saturating_sub(node.size);
+        let number = session.write_behind(
+            Operation::Write(patch.write.clone()),
+            patch.time,
+            Some((files, patch)),
+        );
+        state.note_queued(number, &[directory], &[inode]);
+        Some(node)
+    }
+
+    /// The write lease that covers a file. While it stays the same, no other session gets a lock there.
+    pub(crate) fn writing(&self, session: &Session, inode: u64) -> Option<Writing> {
+        self.state().writing(session, inode)
+    }
+
+    /// Queues a lock if that lease is still `writing`. Returns whether it is.
+    pub(crate) fn queue_lock(
+        &self,
+        session: &Session,
+        (inode, writing): (u64, Writing),
+        lock: &Lock,
+    ) -> bool {
+        let mut state = self.state();
+        let is_covered = state.writing(session, inode) == Some(writing);
+        if is_covered && !lock.test {
+            session.write_behind(Operation::Lock(lock.clone()), Time::default(), None);
+        }
+        is_covered
+    }
+
+    /// Waits until all that has returned is committed. `false`: the session has ended first.
+    pub(super) async fn drained(&self) -> bool {
+        let (session, last) = {
+            let state = self.state();
+            (state.session.clone(), state.behind.last)
+        };
+        match session {
+            Some(session) => session.barrier(last).await,
+            None => true,
+        }
+    }
+
+    /// The same for an `fsync` of an inode. A loss fails the next one of any inode, and the next one of each that it has hit.
+    pub(crate) async fn sync(&self, inode: u64) -> Result<()> {
+        let is_drained = self.drained().await;
+        let lost = &mut self.state().lost;
+        let has_lost = lost.remove(&0) | lost.remove(&inode);
+        (is_drained && !has_lost).then_some(()).ok_or(Errno::EIO)
+    }
+
+    /// The servers move no write lease along with its directory.
+    pub(crate) fn before_moving_directory(self: &Arc<Self>) {
+        let mut state = self.state();
+        let duties = state.holder.stop_queueing();
+        self.carry_out(&mut state, duties);
+    }
+}
+
+impl Fs {
+    /// Carries out a change for the thread `pid`. Returns the inode that it has created, or 0.
+    pub(crate) async fn change(
+        &self,
+        pid: u32,
+        change: Operation,
+        time: Time,
+        mut effect: Effect,
+    ) -> Result<u64> {
+        let (session, leases) = (self.sessions.of(pid).await?, &self.leases);
+        if let Some(created) = leases.queue(&session, (&change, time), &mut effect).await {
+            self.metrics.queued.inc();
+            return Ok(created);
+        }
+        let mut changing = leases.changing(effect.inodes());
+        if let Effect::Set(_, parent, _) = effect {
+            changing.directory = parent;
+        }
+        let outcome = self.sessions.change(pid, change, time).await;
+        changing.is_known = !matches!(outcome, Err(Errno::EIO));
+        let (outcome, mut created) = (outcome?, 0);
+        let state = &mut *leases.state();
+        match (&mut effect, outcome) {
+            (Effect::Create(_, node), Outcome::Created(new)) => {
+                (node.inode, created) = (new.inode, new.inode);
+                // A new directory is usually filled.
+                for _ in (0..BUSY_DIRECTORY).filter(|_| node.kind() == Kind::Directory) {
+                    state.behind.count(created, true);
+                }
+            }
+            (Effect::Remove(gone) | Effect::Rename(_, gone, _), _) => {
+                let duties = state
+                    .holder
+                    .give_up(gone.inode.filter(|it| state.cache.peek(*it).is_some()));
+                leases.carry_out(state, duties);
+            }
+            _ => {}
+        }
+        effect.apply(&mut state.cache, (time, changing.began), false);
+        Ok(created)
+    }
+}

@@ -1,0 +1,208 @@
+//! What a change does to the cache, and whether the servers will certainly accept it.
+//!
+//! Only the servers know a version. So a new file gets a made-up one, and keeps it while its content stays. It is far below all real
+//! ones.
+
+use fuser::FileType;
+use minfs_client::proto::path::MAX_NAME_BYTES;
+use minfs_client::proto::v1::{SetInode, Time};
+use minfs_client::{Kind, Node, Replace};
+
+use super::cache::{Cache, Tick};
+use crate::attributes::{keep_atime, set_written};
+use crate::inodes::Place;
+use crate::listing::Entry;
+
+/// A write lease is inherited through so many levels. So no queued directory is too deep.
+const MAX_LEVELS: u32 = 32;
+
+/// A name that changes.
+#[derive(Clone)]
+pub(crate) struct Name {
+    /// The inode of its directory.
+    pub(crate) directory: u64,
+    pub(crate) place: Place,
+    /// What it stood for last.
+    pub(crate) inode: Option<u64>,
+}
+
+pub(crate) enum Effect {
+    Create(Name, Box<Node>),
+    /// The name, and what gets it.
+    Link(Name, u64),
+    Remove(Name),
+    Rename(Name, Name, Replace),
+    /// The inode, and its directory if that is known.
+    Set(u64, Option<u64>, Box<SetInode>),
+}
+
+/// The directory of a file that has one name and no object lock.
+pub(super) fn plain_file(cache: &Cache, inode: u64) -> Option<u64> {
+    let (directory, node) = cache.node(inode)?;
+    (node.kind() != Kind::Directory && node.links.is_none() && node.object_lock.is_none())
+        .then_some(directory)
+}
+
+impl Name {
+    fn entry<'c>(&self, cache: &'c Cache) -> Option<Option<&'c Entry>> {
+        cache.name(self.directory, &self.place.name)
+    }
+
+    fn is_plain(&self, cache: &Cache) -> bool {
+        let is_known = self
+            .entry(cache)
+            .is_some_and(|entry| entry.map(|it| it.number) == self.inode);
+        is_known && self.place.whole.is_none() && self.place.name.len() <= MAX_NAME_BYTES
+    }
+
+    /// Lets it stand for `new`. `None`: nobody knows for what. Returns whether its directory is cached.
+    fn set(&self, cache: &mut Cache, new: Option<Option<Entry>>, (time, began): (Time, Tick)) -> bool {
+        if !cache.is_held_since(self.directory, began) {
+            return false;
+        }
+        let count = |entry: Option<&Entry>| i64::from(entry.is_some_and(|it| it.kind == FileType::Directory));
+        let more = new
+            .as_ref()
+            .zip(self.entry(cache))
+            .map(|(new, old)| count(new.as_ref()) - count(old));
+        match cache.node_mut(self.directory).zip(more) {
+            Some((node, more)) => {
+                set_written(node, time);
+                node.links = node.links.map(|links| links.saturating_add_signed(more));
+            }
+            None => drop(cache.take_node(self.directory)),
+        }
+        let named = |entry| Entry {
+            name: self.place.local_name(),
+            ..entry
+        };
+        cache.set_name(self.directory, &self.place.name, new.map(|new| new.map(named)));
+        true
+    }
+}
+
+impl Effect {
+    pub(super) fn names(&self) -> Vec<&Name> {
+        match self {
+            Effect::Create(name, _) | Effect::Link(name, _) | Effect::Remove(name) => vec![name],
+            Effect::Rename(from, to, _) => vec![from, to],
+            Effect::Set(..) => Vec::new(),
+        }
+    }
+
+    /// The inodes that change.
+    pub(super) fn inodes(&self) -> Vec<u64> {
+        let own = match self {
+            Effect::Link(_, inode) | Effect::Set(inode, ..) => Some(*inode),
+            Effect::Create(..) | Effect::Remove(_) | Effect::Rename(..) => None,
+        };
+        self.names()
+            .iter()
+            .flat_map(|name| [Some(name.directory), name.inode])
+            .chain([own])
+            .flatten()
+            .collect()
+    }
+
+    /// The directories that need write leases. `None`: the servers might refuse it even then.
+    pub(super) fn needs(&self, cache: &Cache) -> Option<Vec<u64>> {
+        self.names()
+            .iter()
+            .all(|name| name.is_plain(cache))
+            .then_some(())?;
+        let is_file = |inode| plain_file(cache, inode).is_some();
+        match self {
+            Effect::Create(name, _) => {
+                let is_shallow = cache.peek(name.directory)?.writing.level < MAX_LEVELS;
+                (name.inode.is_none() && is_shallow).then(|| vec![name.directory])
+            }
+            Effect::Remove(name) if is_file(name.inode?) => Some(vec![name.directory]),
+            Effect::Remove(name) => {
+                let inside = cache.peek(name.inode?)?;
+                (inside.is_complete && inside.behind("").next().is_none())
+                    .then_some(vec![name.directory, name.inode?])
+            }
+            Effect::Rename(from, to, replace) => {
+                let is_free = match to.inode {
+                    Some(old) => *replace == Replace::Yes && is_file(old) && from.inode != to.inode,
+                    None => *replace != Replace::Exchange,
+                };
+                (is_free && is_file(from.inode?)).then(|| vec![from.directory, to.directory])
+            }
+            Effect::Set(inode, parent, set) => {
+                set.attributes
+                    .as_ref()
+                    .filter(|it| it.set_extended.is_empty() && it.remove_extended.is_empty())?;
+                if let Some(directory) = plain_file(cache, *inode) {
+                    return Some(vec![directory]);
+                }
+                let (own, node) = cache.node(*inode)?;
+                (own == *inode && cache.name((*parent)?, &node.name)??.number == own)
+                    .then_some(vec![(*parent)?, own])
+            }
+            Effect::Link(..) => None,
+        }
+    }
+
+    /// It has happened, or `is_queued`. `when`: its time, and when it began.
+    pub(super) fn apply(&self, cache: &mut Cache, when: (Time, Tick), is_queued: bool) {
+        match self {
+            Effect::Create(name, node) => {
+                let is_cached = name.set(cache, Some(Some(Entry::of(node.inode, node))), when);
+                let node = Node {
+                    version: cache.tick(),
+                    ..(**node).clone()
+                };
+                match node.kind() {
+                    Kind::Directory if is_queued => cache.set_node(node.inode, node),
+                    Kind::File | Kind::Symlink if is_cached => cache.set_node(name.directory, node),
+                    Kind::Directory | Kind::File | Kind::Symlink => {}
+                }
+            }
+            Effect::Link(name, inode) => {
+                let entry = cache.take_node(*inode).map(|node| Some(Entry::of(*inode, &node)));
+                name.set(cache, entry, when);
+            }
+            Effect::Remove(name) => {
+                name.inode.map(|inode| cache.take_node(inode));
+                name.set(cache, Some(None), when);
+            }
+            Effect::Rename(from, to, replace) => {
+                let [moved, other] = [from, to].map(|name| name.entry(cache).map(Option::<&Entry>::cloned));
+                let [node, _] = [from, to].map(|name| cache.take_node(name.inode?));
+                // If both are names of one file, nothing has happened. That is known only with both leases.
+                let left = other.map(|other| other.filter(|_| *replace == Replace::Exchange));
+                from.set(cache, left, when);
+                to.set(cache, moved, when);
+                if let Some(node) = node.filter(|_| is_queued) {
+                    cache.set_node(
+                        to.directory,
+                        Node {
+                            ctime: Some(when.0),
+                            ..node
+                        },
+                    );
+                }
+            }
+            Effect::Set(inode, _, set) => match cache
+                .node_mut(*inode)
+                .zip(set.attributes.as_ref())
+                .filter(|_| is_queued)
+            {
+                Some((node, new)) => {
+                    (node.mode, node.uid, node.gid) = (
+                        new.mode.unwrap_or(node.mode),
+                        new.uid.unwrap_or(node.uid),
+                        new.gid.unwrap_or(node.gid),
+                    );
+                    if let Some(mtime) = set.mtime {
+                        keep_atime(node);
+                        set_written(node, mtime);
+                    }
+                    (node.atime, node.ctime) = (set.atime.or(node.atime), Some(when.0));
+                }
+                None => drop(cache.take_node(*inode)),
+            },
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Takes leases and gives them back. [`Holder`] has the rules, and `docs/design/leases.md` the reasons.
+//!
+//! - `cache`: names and attributes. `reads`: answers from it, or fills it
+//! - `effect`: what a change does to it. `changes`: queues a change, or waits for it
+//! - `kernel_cache`: what the kernel may keep
+//!
+//! Invariant: the holder, the caches and the order of the session's queue change together, under one mutex.
+
+mod cache;
+mod changes;
+mod effect;
+mod kernel_cache;
+mod reads;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use minfs_client::proto::v1::lease::Action;
+use minfs_client::proto::v1::{GiveBackLeases, Lease, TakeLease, Time};
+use minfs_client::{Operation, Reason, Session};
+use minfs_leases::table::MAX_GIVEN_BACK;
+use minfs_leases::{Duties, Holder, Mode};
+
+use self::cache::Cache;
+pub(crate) use self::cache::Writing;
+use self::changes::Behind;
+pub(crate) use self::changes::Changing;
+pub(crate) use self::effect::{Effect, Name};
+use self::kernel_cache::KernelCache;
+use crate::fs::locked;
+use crate::notices::Notices;
+
+/// A call goes on without a lease after this time. What is declined is asked for again after the same.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+pub(crate) struct Leases {
+    /// The strongest kind that this mount takes.
+    pub(crate) most: Option<Mode>,
+    state: Mutex<State>,
+    /// Held while a reservation is asked for.
+    reserving: tokio::sync::Mutex<()>,
+    notices: Arc<Notices>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The session of `holder` and `behind`.
+    session: Option<Session>,
+    holder: Holder,
+    behind: Behind,
+    cache: Cache,
+    kernel: KernelCache,
+    /// By directory, and whether it was a write lease: until when it is not asked for.
+    declined: HashMap<(u64, bool), Instant>,
+    /// The inodes whose queued changes were lost, until an `fsync` has said so. 0 stands for any.
+    lost: HashSet<u64>,
+}
+
+fn operation(action: Action) -> Operation {
+    Operation::Lease(Lease { action: Some(action) })
+}
+
+fn give_back(session: &Session, directories: &[u64], keeps_reading: bool) {
+    for directories in directories.chunks(MAX_GIVEN_BACK).map(<[u64]>::to_vec) {
+        session.tell(operation(Action::GiveBack(GiveBackLeases {
+            directories,
+            keeps_reading,
+        })));
+    }
+}
+
+impl State {
+    fn is_of(&self, session: &Session) -> bool {
+        self.session.as_ref().is_some_and(|own| own.id() == session.id())
+    }
+
+    fn is_valid(&self, directory: u64) -> bool {
+        self.holder.valid_for(directory, Session::clock()).is_some()
+    }
+
+    fn is_declined(&self, directory: u64, mode: Mode) -> bool {
+        self.declined
+            .get(&(directory, mode == Mode::Write))
+            .is_some_and(|until| Instant::now() < *until)
+    }
+}
+
+impl Leases {
+    pub(crate) fn new(most: Option<Mode>, notices: Arc<Notices>) -> Arc<Self> {
+        Arc::new(Leases {
+            most,
+            state: Mutex::default(),
+            reserving: Default::default(),
+            notices,
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.state)
+    }
+
+    /// The number of all leases, and that of the write leases.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        self.state().holder.counts()
+    }
+
+    /// Follows the renewals of a new session. Never ends.
+    pub(crate) async fn follow(self: &Arc<Self>, session: &Session, description: &str) {
+        let (mut renewals, mut description) = (session.renewals(), Some(description.to_owned()));
+        self.state().session = Some(session.clone());
+        loop {
+            let last = renewals.borrow_and_update().clone();
+            if let Some((sent, renewal)) = last {
+                description
+                    .take()
+                    .into_iter()
+                    .for_each(|it| session.tell(operation(Action::Describe(it))));
+                let mut state = self.state();
+                let duties = state.holder.renewed(sent, &renewal);
+                self.carry_out(&mut state, duties);
+            }
+            // The session has the sender.
+            let _ = renewals.changed().await;
+        }
+    }
+
+    /// The session has ended. Returns the inodes whose queued changes are lost.
+    pub(crate) fn end(self: &Arc<Self>) -> HashSet<u64> {
+        let mut state = self.state();
+        let duties = state.holder.give_up_all();
+        self.carry_out(&mut state, duties);
+        let committed = state.session.take().map_or(0, |session| session.committed());
+        state.behind.forget_through(committed);
+        state.holder = Holder::default();
+        let lost = HashSet::from_iter(std::mem::take(&mut state.behind).queued.into_keys());
+        if !lost.is_empty() {
+            state.lost = lost.iter().copied().chain([0]).collect();
+        }
+        lost
+    }
+
+    /// The mount ends. Returns of how many inodes queued changes are lost, and not reported yet.
+    pub(crate) async fn close(self: &Arc<Self>) -> usize {
+        {
+            let state = &mut *self.state();
+            let all = state.holder.give_up_all().leave;
+            state.holder = Holder::default();
+            state
+                .session
+                .iter()
+                .for_each(|session| give_back(session, &all, false));
+        }
+        self.drained().await;
+        self.end();
+        let lost = &self.state().lost;
+        if lost.contains(&0) { lost.len() - 1 } else { 0 }
+    }
+
+    /// Gives up what is idle or too much.
+    pub(crate) fn tend(self: &Arc<Self>) {
+        let (state, now) = (&mut *self.state(), Instant::now());
+        let mut duties = state.holder.give_up(state.cache.surplus());
+        duties.downgrade = state.holder.downgrade_idle(Session::clock()).downgrade;
+        self.carry_out(state, duties);
+        state.declined.retain(|_, until| now < *until);
+        state
+            .behind
+            .forget_through(state.session.as_ref().map_or(0, Session::committed));
+        // The kernel's clock stands still while the machine sleeps.
+        for directory in state.kernel.tend() {
+            if !state.is_valid(directory) {
+                tokio::spawn(self.sweep(state, directory));
+            }
+        }
+    }
+
+    fn carry_out(self: &Arc<Self>, state: &mut State, Duties { downgrade, leave }: Duties) {
+        let Some(session) = state.session.clone() else {
+            return;
+        };
+        give_back(&session, &downgrade, true);
+        if leave.is_empty() {
+            return;
+        }
+        leave.iter().for_each(|directory| state.cache.close(*directory));
+        let (sweeps, this) = (
+            join_all(leave.iter().map(|directory| self.sweep(state, *directory))),
+            self.clone(),
+        );
+        tokio::spawn(async move {
+            sweeps.await;
+            let mut state = this.state();
+            if state.is_of(&session) {
+                leave.iter().for_each(|directory| state.holder.left(*directory));
+                give_back(&session, &leave, false);
+            }
+        });
+    }
+
+    /// Tries to get a lease.
+    async fn take(self: &Arc<Self>, directory: u64, mode: Mode) {
+        let began = Instant::now();
+        let tries = async {
+            // A task of its own: the holder must get the answer, also if the call is interrupted.
+            while let Some(answered) = self.ask(directory, mode)
+                && matches!(tokio::spawn(answered).await, Ok(Some(Reason::Leased)))
+            {
+                Session::pause(began).await;
+            }
+        };
+        if Some(mode) <= self.most {
+            let _ = tokio::time::timeout(PATIENCE, tries).await;
+        }
+    }
+
+    /// Sends a request, unless it is useless. The future gives the reason of a refusal.
+    fn ask(
+        self: &Arc<Self>,
+        directory: u64,
+        mode: Mode,
+    ) -> Option<impl Future<Output = Option<Reason>> + use<>> {
+        let (mut state, write, this) = (self.state(), mode == Mode::Write, self.clone());
+        let session = state
+            .session
+            .clone()
+            .filter(|_| !state.is_declined(directory, mode))?;
+        let request = state.holder.ask(directory, mode, Session::clock())?;
+        let take = TakeLease {
+            directory,
+            write,
+            generation: request.generation,
+        };
+        let answer = session.change_once(operation(Action::Take(take)), Time::default());
+        Some(async move {
+            let answer = answer.await;
+            let (mut state, reason) = (
+                this.state(),
+                answer.as_ref().err().and_then(|error| error.reason()),
+            );
+            if state.is_of(&session) && state.holder.answered(request, answer.is_ok(), Session::clock()) {
+                let since = state.cache.tick();
+                state.cache.open(directory).writing = Writing {
+                    since,
+                    taken_in: directory,
+                    level: 0,
+                };
+            } else if reason != Some(Reason::Leased) {
+                state
+                    .declined
+                    .insert((directory, write), Instant::now() + PATIENCE);
+            }
+            reason
+        })
+    }
+}

@@ -1,0 +1,247 @@
+//! Reads names and attributes: from the cache while its lease is valid, and otherwise from the servers.
+//!
+//! Invariant: the servers are asked about an inode only after its queued changes are committed.
+
+use std::sync::Arc;
+
+use fuser::{Errno, FileType};
+use minfs_client::{Kind, Node};
+use minfs_leases::Mode;
+
+use super::cache::Tick;
+use super::{Leases, State};
+use crate::errno::{Result, gone, patiently};
+use crate::fs::Fs;
+use crate::inodes::Address;
+use crate::listing::{Entry, PAGE};
+
+/// Each so many lookups that the cache of a directory cannot answer fetch a page of its names. The third one is the first.
+const MISSES_PER_PAGE: u32 = 32;
+
+impl State {
+    pub(super) fn node(&self, inode: u64) -> Option<&Node> {
+        let (directory, node) = self.cache.node(inode)?;
+        self.is_valid(directory).then_some(node)
+    }
+
+    pub(super) fn name(&self, directory: u64, name: &str) -> Option<Option<&Entry>> {
+        self.cache
+            .name(directory, name)
+            .filter(|_| self.is_valid(directory))
+    }
+}
+
+impl Leases {
+    /// The present attributes, if they are cached.
+    pub(crate) fn node(&self, address: &Address) -> Option<Node> {
+        self.state()
+            .node(address.inode)
+            .filter(|_| address.is_present())
+            .cloned()
+    }
+
+    /// The inode that a name stands for, if that is cached.
+    pub(crate) fn inode_at(&self, directory: u64, name: &str) -> Option<u64> {
+        Some(self.state().name(directory, name)??.number)
+    }
+
+    /// Waits until the servers may be asked about an inode.
+    pub(crate) async fn settled(&self, inode: u64) -> Tick {
+        let (asked, queued) = {
+            let mut state = self.state();
+            (
+                state.cache.tick(),
+                state
+                    .behind
+                    .queued
+                    .get(&inode)
+                    .copied()
+                    .zip(state.session.clone()),
+            )
+        };
+        if let Some((number, session)) = queued {
+            session.barrier(number).await;
+        }
+        asked
+    }
+
+    /// Keeps their answer.
+    pub(crate) fn keep(&self, address: &Address, node: &Node, asked: Tick) {
+        if address.is_present() {
+            let cache = &mut self.state().cache;
+            cache.keep_node(address.target.directory, node, asked);
+        }
+    }
+
+    /// Up to `most` cached files that follow `file` in its directory, and then those before it.
+    pub(crate) fn neighbours(&self, file: &Address, most: usize) -> Vec<(Arc<str>, Node)> {
+        let (state, own) = (self.state(), Arc::<str>::from(&*file.target.path));
+        let Some(known) = state.cache.peek(file.target.directory) else {
+            return Vec::new();
+        };
+        let names = known
+            .names
+            .range(own.clone()..)
+            .chain(known.names.range(..own))
+            .take(most);
+        let nodes = names
+            .filter_map(|(name, entry)| Some((name.clone(), state.node(entry.as_ref()?.number)?.clone())));
+        nodes.filter(|(_, node)| node.kind() == Kind::File).collect()
+    }
+
+    /// Counts a lookup that was not cached. Returns the name behind which a page should be fetched.
+    fn miss(&self, directory: u64, name: &str) -> Option<String> {
+        let mut state = self.state();
+        state.cache.name(directory, name).is_none().then_some(())?;
+        let known = state.cache.directory(directory)?;
+        known.misses = (known.misses + 1) % MISSES_PER_PAGE;
+        (known.misses == 3).then(|| known.listed.clone())
+    }
+
+    fn page(&self, directory: u64, after: &str) -> Option<(Vec<Entry>, String)> {
+        let mut state = self.state();
+        state.is_valid(directory).then_some(())?;
+        let known = state.cache.directory(directory)?;
+        let page = Vec::from_iter(known.behind(after).take(PAGE));
+        let last = page.last().map(|(name, _)| name.to_string()).unwrap_or_default();
+        (known.is_complete || page.len() == PAGE)
+            .then(|| (page.into_iter().map(|(_, it)| it.clone()).collect(), last))
+    }
+}
+
+impl Fs {
+    /// The attributes of an inode. The totals of a directory may be old.
+    pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
+        if let Some(node) = self.leases.node(address) {
+            return Ok(node);
+        }
+        let (directory, name) = (address.target.directory, &address.target.path);
+        if address.is_present() {
+            self.leases.take(directory, Mode::Read).await;
+            let needs_name = {
+                let state = self.leases.state();
+                !name.is_empty() && state.is_valid(directory) && state.name(directory, name).is_none()
+            };
+            if needs_name
+                && let Ok(node) = self
+                    .fetch_child(&Address::of_directory(address.tree, directory), name)
+                    .await
+                && node.inode == address.inode
+            {
+                return Ok(node);
+            }
+        }
+        self.fetch(address).await
+    }
+
+    /// Asks the servers for them.
+    pub(crate) async fn fetch(&self, address: &Address) -> Result<Node> {
+        let (client, asked) = (
+            self.client(address.tree.moment),
+            self.leases.settled(address.inode).await,
+        );
+        let node = match address.is_present() && !address.target.path.is_empty() {
+            true => patiently(|| client.stat_handle(address.handle())).await,
+            false => patiently(|| client.stat_link(address.target.clone())).await,
+        };
+        // Servers of an earlier release answer with whatever has the name.
+        let node = Some(node.map_err(gone)?).filter(|node| node.inode == address.inode);
+        node.inspect(|node| self.leases.keep(address, node, asked))
+            .ok_or(Errno::ESTALE)
+    }
+
+    /// What a name stands for.
+    pub(crate) async fn child(&self, parent: &Address, name: &str) -> Result<Node> {
+        if !parent.is_present() || name.len() > minfs_client::proto::path::MAX_NAME_BYTES {
+            return self.fetch_child(parent, name).await;
+        }
+        if let Some(found) = self.cached_child(parent, name).await {
+            return found;
+        }
+        self.leases.take(parent.inode, Mode::Read).await;
+        if let Some(after) = self.leases.miss(parent.inode, name)
+            && self.page(parent, &after).await.is_ok()
+            && let Some(found) = self.cached_child(parent, name).await
+        {
+            return found;
+        }
+        let mut node = self.fetch_child(parent, name).await?;
+        // The answer may lack what is queued in a subdirectory. A lease there has it.
+        if node.kind() == Kind::Directory {
+            node = self.leases.node(&parent.of_child(name, &node)).unwrap_or(node);
+        }
+        Ok(node)
+    }
+
+    async fn cached_child(&self, parent: &Address, name: &str) -> Option<Result<Node>> {
+        let subdirectory = {
+            let mut state = self.leases.state();
+            state.cache.directory(parent.inode)?;
+            match state.name(parent.inode, name)? {
+                None => return Some(Err(Errno::ENOENT)),
+                Some(entry) if entry.kind == FileType::Directory => entry.number,
+                Some(entry) => return state.node(entry.number).cloned().map(Ok),
+            }
+        };
+        self.stat(&Address::of_directory(parent.tree, subdirectory))
+            .await
+            .ok()
+            .map(Ok)
+    }
+
+    async fn fetch_child(&self, parent: &Address, name: &str) -> Result<Node> {
+        let (client, asked) = (
+            self.client(parent.tree.moment),
+            self.leases.settled(parent.inode).await,
+        );
+        let found = patiently(|| client.stat_link(parent.child(name))).await;
+        if parent.is_present() && matches!(found, Ok(_) | Err(Errno::ENOENT)) {
+            self.leases
+                .state()
+                .cache
+                .keep_name(parent.inode, name, found.as_ref().ok(), asked);
+        }
+        found
+    }
+
+    /// The entries behind the name `after`, and the last name of them. Fewer than [`PAGE`] are the last ones.
+    pub(crate) async fn page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
+        if directory.is_present() {
+            if let Some(page) = self.leases.page(directory.inode, after) {
+                return Ok(page);
+            }
+            self.leases.take(directory.inode, Mode::Read).await;
+        }
+        let (client, asked) = (
+            self.client(directory.tree.moment),
+            self.leases.settled(directory.inode).await,
+        );
+        patiently(|| async {
+            let mut pages = client
+                .pages(directory.target.clone(), "")?
+                .after(after, PAGE as u32);
+            let (mut entries, mut last) = (Vec::new(), after.to_owned());
+            loop {
+                let page = pages.next().await?;
+                let nodes = page.as_deref().unwrap_or_default();
+                if directory.is_present() {
+                    let is_last = page.is_none() && entries.len() < PAGE;
+                    self.leases
+                        .state()
+                        .cache
+                        .keep_page(directory.inode, (&last, is_last), nodes, asked);
+                }
+                entries.extend(
+                    nodes
+                        .iter()
+                        .map(|node| Entry::of(directory.tree.number(node.inode), node)),
+                );
+                last = nodes.last().map_or(last, |node| node.name.clone());
+                if page.is_none() {
+                    return Ok::<_, minfs_client::Error>((entries, last));
+                }
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,53 @@
+//! ListMounts and EndMount. To the servers, a mount is a session.
+
+use minfs_leases::table;
+use minfs_proto::admin::{EndMountResponse, ListMountsResponse, Mount};
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::status::Failure;
+use crate::domain::claims::Leases;
+use crate::domain::command::{Refusal, UpkeepOp};
+use crate::domain::state::{SessionId, Stamp};
+use crate::domain::tables::ReadTables;
+
+/// Only the leader knows which are silent.
+pub(super) async fn list(backend: &Backend, call: &Call) -> Result<ListMountsResponse, Failure> {
+    backend.confirm_leadership(call).await?;
+    let silences = backend.neighbours.scheduler.status(call).await?.silences;
+    let scan = backend.scanner.scan_large(call, move |view| {
+        let mut mounts = Vec::new();
+        for session in view.sessions()?.into_iter().filter(|session| !session.has_ended) {
+            let account = table::account(&Leases(view), session.id.0)?;
+            let (read_leases, write_leases) = table::counts(&Leases(view), session.id.0)?;
+            mounts.push(Mount {
+                id: session.id.0,
+                caller: if account.caller.is_empty() {
+                    session.user
+                } else {
+                    account.caller
+                },
+                description: account.description,
+                silent_ms: silences.get(&session.id).map_or(0, |it| it.as_millis() as u64),
+                read_leases,
+                write_leases,
+                holds: session.holds,
+            });
+        }
+        Ok(ListMountsResponse { mounts })
+    });
+    scan.await
+}
+
+/// Its locks end at once, and its leases after their term.
+pub(super) async fn end(backend: &Backend, call: &Call, id: SessionId) -> Result<EndMountResponse, Failure> {
+    backend.confirm_leadership(call).await?;
+    if backend.scanner.state.read(|view| view.session(id))?.is_none() {
+        return Err(Refusal::not_found(format!("there is no mount {}", id.0)).into());
+    }
+    let (ended, through) = (vec![id], Stamp::default());
+    backend
+        .propose(call, UpkeepOp::TidySessions { ended, through })
+        .await?;
+    Ok(EndMountResponse {})
+}

@@ -1,0 +1,71 @@
+//! The operations on leases, to and from their messages.
+
+use minfs_leases::table::MAX_GIVEN_BACK;
+use minfs_leases::{Mode, Need};
+use minfs_proto::ids::InodeId;
+use minfs_proto::limits::MAX_DESCRIPTION;
+use minfs_proto::v1;
+use minfs_proto::v1::lease::Action;
+
+use super::{DecodeError, invalid};
+use crate::domain::command::LeaseOp;
+
+pub(super) fn lease_to_proto(op: &LeaseOp) -> v1::Lease {
+    let action = match op.clone() {
+        LeaseOp::Take {
+            directory,
+            mode,
+            generation,
+        } => Action::Take(v1::TakeLease {
+            directory: directory.0,
+            write: mode == Mode::Write,
+            generation,
+        }),
+        LeaseOp::GiveBack {
+            directories,
+            keeps_reading,
+        } => Action::GiveBack(v1::GiveBackLeases {
+            directories: directories.iter().map(|it| it.0).collect(),
+            keeps_reading,
+        }),
+        LeaseOp::Reserve { lacks_space } => Action::Reserve(v1::Reserve { lacks_space }),
+        LeaseOp::Describe(description) => Action::Describe(description),
+    };
+    v1::Lease { action: Some(action) }
+}
+
+pub(super) fn lease_from_proto(lease: v1::Lease) -> Result<LeaseOp, DecodeError> {
+    Ok(
+        match lease
+            .action
+            .ok_or_else(|| invalid("a change of leases has no action"))?
+        {
+            Action::Take(take) => LeaseOp::Take {
+                directory: InodeId(take.directory),
+                mode: if take.write { Mode::Write } else { Mode::Read },
+                generation: take.generation,
+            },
+            Action::GiveBack(back) if back.directories.len() > MAX_GIVEN_BACK => {
+                return Err(invalid(format!(
+                    "one operation can give back {MAX_GIVEN_BACK} leases"
+                )));
+            }
+            Action::GiveBack(back) => LeaseOp::GiveBack {
+                directories: back.directories.into_iter().map(InodeId).collect(),
+                keeps_reading: back.keeps_reading,
+            },
+            Action::Reserve(v1::Reserve { lacks_space }) => LeaseOp::Reserve { lacks_space },
+            Action::Describe(text) if text.len() > MAX_DESCRIPTION => {
+                return Err(invalid(format!(
+                    "the description of a mount can have {MAX_DESCRIPTION} bytes"
+                )));
+            }
+            Action::Describe(text) => LeaseOp::Describe(text),
+        },
+    )
+}
+
+pub(super) fn need_from_proto(need: u32) -> Result<Need, DecodeError> {
+    let known = Need::ALL.get(need as usize).copied();
+    known.ok_or_else(|| invalid(format!("unknown need of a directory: {need}")))
+}

@@ -1,0 +1,244 @@
+"""Caches that are never stale, changes that return early, and what others wait for."""
+
+import contextlib
+import fcntl
+import json
+import os
+import random
+import signal
+import stat
+import time
+from errno import EAGAIN, EDQUOT, EIO, ENOENT
+
+import programs
+from harness import KIB, Mount, ask, check, local, main, minfs, opened, refused, remote, s3, together, until, write_durably
+
+# Seconds that a busy machine may add to a promised delay.
+BUSY = 3
+
+
+def facts(root, *more):
+    found = {}
+    for path in [root, *root.rglob("*")]:
+        has = path.lstat()
+        content = path.read_bytes() if stat.S_ISREG(has.st_mode) else path.is_symlink() and os.readlink(path)
+        found[str(path.relative_to(root))] = (has.st_mode, content, *(getattr(has, f"st_{name}") for name in more))
+    return found
+
+
+def cost(what, work):
+    before = ask(what)
+    work()
+    return ask(what) - before
+
+
+def warm(work):
+    until("it asks the servers nothing", lambda: cost("requests", work) == 0)
+
+
+def session_of(mount):
+    found = [it for it in json.loads(minfs("--json", "mounts")) if it["description"].endswith(f":{mount.path}")]
+    return found[0] if found else None
+
+
+def fill(directory, count=8):
+    """Enough changes for a write lease."""
+    directory.mkdir()
+    for n in range(count):
+        (directory / str(n)).write_text(str(n))
+
+
+@contextlib.contextmanager
+def frozen(*mounts):
+    for mount in mounts:
+        mount.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for mount in mounts:
+            mount.process.send_signal(signal.SIGCONT)
+
+
+@check
+def warm_work_sends_nothing_and_sees_each_door_at_once(a, b):
+    source = local() / "f"
+    source.write_text("new")
+
+    def same_size_and_time(d):
+        before = (d / "0").stat()
+        with opened(d / "0") as file:
+            os.write(file, b"x")
+        os.utime(d / "0", ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    changes = [
+        lambda d: (d / "missing").touch(),
+        lambda d: (d / "0").chmod(0o600),
+        lambda d: d.chmod(0o700),
+        lambda d: os.link(d / "0", a / "elsewhere"),
+        same_size_and_time,
+        lambda d: minfs("mv", remote(d / "0"), remote(d / "missing")),
+        lambda d: minfs("rm", remote(d / "0")),
+        lambda d: s3(remote(d / "0"), "--upload-file", source),
+    ]
+    for n in range(len(changes)):
+        minfs("mkdir", remote(a / str(n)))
+        minfs("put", source, remote(a / str(n) / "0"))
+    with Mount("--no-read-leases", remote(a)) as plain:
+        for n, change in enumerate(changes):
+
+            def look(top, file, n=n):
+                d = top / str(n)
+                return os.fstat(file).st_nlink, os.pread(file, 9, 0), (d / "missing").exists(), facts(d, "ino", "mtime_ns")
+
+            with opened(b / str(n) / "0") as cached:
+                warm(lambda look=look, cached=cached: look(b, cached))
+                with opened(plain.path / str(n) / "0") as uncached:
+                    before = look(b, cached)
+                    change(a / str(n))
+                    assert before != look(b, cached) == look(plain.path, uncached), n
+        assert session_of(plain)["read_leases"] == 0
+
+
+@check
+def a_delete_from_above_ends_the_leases_below(a, b):
+    minfs("mkdir", "-p", remote(a / "x/y/z"))
+    with opened(b / "x/y", os.O_RDONLY) as inside:
+        warm(lambda: os.stat("z", dir_fd=inside))
+        minfs("rm", "-r", remote(a / "x"))
+        assert not os.access("z", os.F_OK, dir_fd=inside)
+
+
+@check
+def a_name_that_moves_out_of_a_lease_is_not_kept(a, b):
+    minfs("mkdir", remote(a / "own"), remote(a / "shared"))
+    for n in map(str, range(10)):
+        (a / "own" / n).touch()
+        (a / "own" / n).rename(a / "shared" / n)
+        (b / "shared" / n).unlink()
+        refused(ENOENT, os.stat, a / "shared" / n)
+
+
+@check
+def queued_changes_give_what_the_servers_and_a_local_disk_give(a, b):
+    seed = int(os.environ.get("MINFS_MOUNT_SEED", "1"))
+    dice, model = random.Random(seed), local()
+    calls = [
+        *[lambda p, q, n: p.write_bytes(random.Random(n).randbytes([0, 10, 5 * KIB, 40 * KIB][n % 4]))] * 3,
+        lambda p, q, n: p.mkdir(),
+        lambda p, q, n: p.symlink_to("/nowhere/at/all"),
+        lambda p, q, n: p.unlink(),
+        lambda p, q, n: p.rmdir(),
+        lambda p, q, n: os.rename(p, q),
+        lambda p, q, n: n % 3 or os.link(p, q, follow_symlinks=False),
+        lambda p, q, n: p.chmod(0o700 | n % 64),
+        lambda p, q, n: os.utime(p, ns=(n, n)),
+        lambda p, q, n: os.truncate(p, n % 50),
+        lambda p, q, n: p.read_bytes(),
+        lambda p, q, n: sorted(os.listdir(p)),
+    ]
+
+    def result(call, root, names, n):
+        try:
+            return call(*(root / name for name in names), n)
+        except OSError as error:
+            return error.errno
+
+    for top in map(str, range(int(os.environ.get("MINFS_MOUNT_ROUNDS", "3")))):
+        for root in (a, model):
+            (root / top / "x").mkdir(parents=True)
+        for n in range(150):
+            call, names = dice.choice(calls), [dice.choice(["", "", "x/", "y/"]) + dice.choice("xyzvw") for _ in "pq"]
+            assert result(call, a / top, names, n) == result(call, model / top, names, n), (seed, top, n, names)
+        every = ("ino", "nlink", "size", "uid", "gid", "atime_ns", "mtime_ns", "ctime_ns")
+        own, other = facts(a / top, *every), facts(b / top, *every)
+        assert own == other, [(name, it[2:], other.get(name, ())[2:]) for name, it in own.items() if it != other.get(name)]
+        assert facts(a / top) == facts(model / top)
+
+
+@check
+def a_tree_is_sent_in_batches_and_read_in_batches(a, b):
+    model = local()
+    programs.source_tree(model / "tree", 100)
+    written = cost("requests", lambda: programs.source_tree(a / "tree", 100))
+    minfs("snapshot", "create", "at-once")
+    read = cost("requests", lambda: facts(b / "tree"))
+    assert facts(b / "tree") == facts(model / "tree")
+    assert os.listdir(b / ".past/at-once/tree/d0/e4") == os.listdir(b / "tree/d0/e4")
+    with Mount("-o", "no_write_leases", remote(a)) as plain:
+        assert cost("requests", lambda: fill(plain.path / "plain", 10)) >= 20
+    assert written < 100, written
+    return f"100 files: {written} requests to write, {read} to read"
+
+
+@check
+def queued_locks_and_a_new_quota_hold(a, b):
+    fill(a / "locks")
+    with opened(a / "locks/0") as own, opened(a / "locks/0") as second:
+        fcntl.flock(own, fcntl.LOCK_EX)
+        fcntl.lockf(own, fcntl.LOCK_EX)
+        refused(EAGAIN, fcntl.flock, second, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        with opened(b / "locks/0") as other:
+            refused(EAGAIN, fcntl.lockf, other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    fill(a / "quota")
+    minfs("quota", remote(a), "--files", 18)
+    refused(EDQUOT, (a / "quota/more").touch)
+    assert len(os.listdir(b / "quota")) == 8
+
+
+@check
+def a_frozen_mount_delays_others_only_in_its_directories(a, b):
+    minfs("mkdir", remote(a / "read"), remote(a / "other"))
+    took = {}
+
+    def timed(name, work):
+        began = time.monotonic()
+        work()
+        took[name] = time.monotonic() - began
+
+    def others():
+        timed("elsewhere", (b / "other/f").touch)
+        together(
+            lambda: timed("read", (b / "read/f").touch),
+            lambda: timed("written", lambda: os.listdir(b / "written")),
+            lambda: timed("one request", lambda: took.update(code=ask(f"list {remote(b / 'written')}"))),
+        )
+
+    with Mount(remote(a)) as reader, Mount(remote(a)) as writer:
+        warm((reader.path / "read/f").exists)
+        fill(writer.path / "written")
+        write_durably(writer.path / "written/synced", b"synced")
+        (writer.path / "written/queued").touch()
+        with frozen(reader, writer):
+            others()
+        assert (reader.path / "read/f").exists() and (b / "written/synced").read_bytes() == b"synced"
+        assert os.listdir(writer.path / "written") == os.listdir(b / "written")
+        # A sync reports what is lost, and perhaps a change whose answer is. Then the mount goes on.
+        with opened(writer.path / "written", os.O_RDONLY) as directory:
+            if not (b / "written/queued").exists():
+                refused(EIO, os.fsync, directory)
+            with contextlib.suppress(OSError):
+                os.fsync(directory)
+        write_durably(writer.path / "written/later", b"later")
+    assert took.pop("code") == 14, "UNAVAILABLE"
+    limits = {"elsewhere": 0, "read": 3, "written": 10, "one request": 5}
+    assert all(took[name] < limit + BUSY for name, limit in limits.items()) and took["read"] > 2, took
+    return ", ".join(f"{name} {seconds:.2f} s" for name, seconds in took.items())
+
+
+@check
+def an_operator_ends_a_session(a, b):
+    (a / "f").touch()
+    with Mount(remote(a)) as mount, opened(b / "f") as other:
+        held = os.open(mount.path / "f", os.O_RDONLY)
+        fcntl.flock(held, fcntl.LOCK_EX)
+        first = until("it is listed", lambda: session_of(mount))["id"]
+        assert f"{remote(a)} on " in minfs("mounts")
+        minfs("mounts", "--end", first)
+        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        assert until("it has a new session", lambda: session_of(mount))["id"] != first
+        refused(EIO, os.close, held)
+    assert session_of(mount) is None
+    assert "there is no mount 1" in minfs("mounts", "--end", 1, code=3)
+
+
+main()
