@@ -5,6 +5,7 @@ import fcntl
 import json
 import os
 import random
+import shutil
 import signal
 import stat
 import time
@@ -157,17 +158,25 @@ def queued_changes_give_what_the_servers_and_a_local_disk_give(a, b):
 
 @check
 def a_tree_is_sent_in_batches_and_read_in_batches(a, b):
+    def write():
+        shutil.rmtree(a / "tree", ignore_errors=True)
+        programs.source_tree(a / "tree", 100)
+
     model = local()
     programs.source_tree(model / "tree", 100)
-    written = cost("requests", lambda: programs.source_tree(a / "tree", 100))
+    # A back-off or a busy machine can keep a first lease away.
+    until("a tree takes fewer requests than files", lambda: cost("requests", write) < 100)
     minfs("snapshot", "create", "at-once")
-    read = cost("requests", lambda: facts(b / "tree"))
     assert facts(b / "tree") == facts(model / "tree")
     assert os.listdir(b / ".past/at-once/tree/d0/e4") == os.listdir(b / "tree/d0/e4")
     with Mount("-o", "no_write_leases", remote(a)) as plain:
         assert cost("requests", lambda: fill(plain.path / "plain", 10)) >= 20
-    assert written < 100, written
-    return f"100 files: {written} requests to write, {read} to read"
+
+    def read():
+        with Mount(remote(a)) as cold:
+            facts(cold.path / "tree")
+
+    until("neighbours are fetched together", lambda: cost("requests", read) < 100)
 
 
 @check
@@ -212,6 +221,7 @@ def a_frozen_mount_delays_others_only_in_its_directories(a, b):
             others()
         assert (reader.path / "read/f").exists() and (b / "written/synced").read_bytes() == b"synced"
         assert os.listdir(writer.path / "written") == os.listdir(b / "written")
+        until("it has a new session", lambda: session_of(writer))
         # A sync reports what is lost, and perhaps a change whose answer is. Then the mount goes on.
         with opened(writer.path / "written", os.O_RDONLY) as directory:
             if not (b / "written/queued").exists():

@@ -104,6 +104,7 @@ impl Fs {
                 What::Real(directory) => {
                     let (page, last) = self.page(&directory, &window.after).await?;
                     window.after = last;
+                    self.leases.note_listing(self.inode_of(number));
                     page
                 }
                 What::Past(directory) => {

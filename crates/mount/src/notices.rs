@@ -19,7 +19,7 @@ const PRUNE: u32 = 9;
 #[derive(Default)]
 pub(crate) struct Notices {
     kernel: Mutex<Option<Arc<(Notifier, File)>>>,
-    /// The kernel can expire a name without detaching it: Linux 6.5 and later.
+    /// The kernel can expire a name without detaching it.
     pub(crate) expires: AtomicBool,
 }
 

@@ -38,13 +38,14 @@ impl File {
     pub(super) async fn check_right_to_write(&self, fs: &Fs, pid: u32) -> Result<()> {
         let session = fs.sessions.of(pid).await?;
         let options = fs.transfers.client().options();
+        let file = self.state().address.handle();
         let is_open = options.token.is_none() && options.tls.identity().is_none();
-        if is_open || fs.leases.writing(&session, self.number).is_some() {
+        if is_open || fs.leases.writing(&session, &file).is_some() {
             return Ok(());
         }
         // No block has the number 0, so this is refused in any case.
         let write = Write {
-            file: Some(self.state().address.handle()),
+            file: Some(file),
             expected: vec![ExpectedBlock::default()],
             compacts: true,
             ..Write::default()

@@ -148,7 +148,7 @@ impl File {
         let known = locked(&self.locks.alone)[kind].take();
         let writing = fs
             .leases
-            .writing(session, self.number)
+            .writing(session, lock.file.as_ref()?)
             .filter(|_| locked(&fs.files).len() < FEW)?;
         {
             let holders = locked(&self.locks.holders);
@@ -181,7 +181,7 @@ impl File {
             )
             .then_some(())?;
         }
-        let is_queued = fs.leases.queue_lock(session, (self.number, writing), lock);
+        let is_queued = fs.leases.queue_lock(session, writing, lock);
         is_queued.then(|| locked(&self.locks.alone)[kind] = Some(writing))
     }
 

@@ -278,7 +278,7 @@ impl File {
             .session
             .clone();
         let mut data = Bytes::new();
-        let node = fs.leases.queue_content(&session, self.number, || {
+        let node = fs.leases.queue_content(&session, &state.address.handle(), || {
             let mut batch = state.pending.collecting.take()?;
             batch.dirty.0.values_mut().for_each(Vec::shrink_to_fit);
             let (mut patch, _) = batch.into_patch();

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Instant;
 
+use fuser::FileType;
 use minfs_client::{Kind, Node};
 
 use crate::listing::Entry;
@@ -32,6 +34,8 @@ pub(super) struct Directory {
     pub listed: String,
     pub is_complete: bool,
     pub misses: u32,
+    /// When a program has listed it last.
+    pub read: Option<Instant>,
     pub writing: Writing,
     since: Tick,
     used: Tick,
@@ -269,6 +273,26 @@ impl Cache {
                 .to_owned();
             known.is_complete |= is_last;
         }
+    }
+
+    /// The first known directories below `top`, in the order of a walk.
+    pub fn subdirectories(&self, top: u64, most: usize) -> Vec<u64> {
+        let (mut found, mut next) = (Vec::new(), vec![top]);
+        while found.len() <= most
+            && let Some(directory) = next.pop()
+        {
+            let entries = self
+                .peek(directory)
+                .into_iter()
+                .flat_map(|it| it.names.values().rev().flatten());
+            next.extend(
+                entries
+                    .filter(|it| it.kind == FileType::Directory)
+                    .map(|it| it.number),
+            );
+            found.push(directory);
+        }
+        found.split_off(1)
     }
 
     /// The directories to give up.

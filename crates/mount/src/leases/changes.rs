@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::Errno;
+use futures::future::join_all;
 use minfs_client::files::{Files, Patch};
 use minfs_client::proto::v1::lease::Action;
-use minfs_client::proto::v1::{Lock, Reserve, Time, Written};
+use minfs_client::proto::v1::{Handle, Lock, Reserve, Time, Written};
 use minfs_client::{Kind, Node, Operation, Outcome, Session};
 use minfs_leases::{Mode, RESERVED_INODES};
 
 use super::cache::{Tick, Writing};
-use super::effect::{Effect, plain_file};
+use super::effect::{Effect, plain_handle};
 use super::{Leases, PATIENCE, State, operation};
 use crate::attributes::{keep_atime, set_written};
 use crate::errno::Result;
@@ -24,6 +25,9 @@ use crate::fs::Fs;
 const BUSY_DIRECTORY: usize = 3;
 const BUSY_MOUNT: usize = 16;
 const RECENT: Duration = Duration::from_secs(1);
+
+/// The most leases that are taken ahead of a recursive delete.
+const AHEAD: usize = 256;
 
 /// The leader is asked again whether space is ample after so many bytes, or so long.
 const RESERVED_BYTES: u64 = 128 << 20;
@@ -40,11 +44,14 @@ pub(super) struct Behind {
     reserved: Option<Instant>,
     /// The directories of the last changes.
     recent: VecDeque<(Instant, u64)>,
+    /// Those that have lost a subdirectory lately: since when, and how many.
+    emptied: HashMap<u64, (Instant, usize)>,
 }
 
 impl Behind {
     pub fn forget_through(&mut self, committed: u64) {
         self.queued.retain(|_, number| *number > committed);
+        self.emptied.retain(|_, (since, _)| since.elapsed() < RECENT);
     }
 
     fn is_reserved(&self) -> bool {
@@ -74,8 +81,8 @@ impl State {
             && session.has_room()
     }
 
-    fn writing(&mut self, session: &Session, inode: u64) -> Option<Writing> {
-        let directory = plain_file(&self.cache, inode)?;
+    fn writing(&mut self, session: &Session, file: &Handle) -> Option<Writing> {
+        let (directory, inode) = (plain_handle(&self.cache, file)?, file.inode);
         self.may_queue(session, &[directory], &[inode])
             .then_some(self.cache.peek(directory)?.writing)
     }
@@ -207,14 +214,34 @@ impl Leases {
                 .needs(&state.cache)
                 .filter(|_| self.most == Some(Mode::Write))?;
             let pays = state.behind.count(directories[0], is_mkdir);
+            if let (Effect::Remove(_), &[parent, removed]) = (&*effect, &directories[..]) {
+                self.take_ahead(&mut state, parent, removed);
+            }
             match state.queue(session, change, effect) {
                 None if pays => directories,
                 queued => return queued,
             }
         };
-        let takes = futures::future::join_all(directories.iter().map(|it| self.take(*it, Mode::Write)));
+        let takes = join_all(directories.iter().map(|it| self.take(*it, Mode::Write)));
         tokio::join!(takes, self.reserve(session));
         self.state().queue(session, change, effect)
+    }
+
+    /// When a program has just listed `parent` and deletes a second subdirectory, the others probably follow.
+    /// Their leases share a request and a recall.
+    fn take_ahead(self: &Arc<Self>, state: &mut State, parent: u64, removed: u64) {
+        let (_, count) = state.behind.emptied.entry(parent).or_insert((Instant::now(), 0));
+        *count += 1;
+        if *count % AHEAD == 2
+            && state
+                .cache
+                .peek(parent)
+                .is_some_and(|it| it.read.is_some_and(|at| at.elapsed() < 5 * RECENT))
+        {
+            let (mut below, this) = (state.cache.subdirectories(parent, AHEAD), self.clone());
+            below.retain(|it| *it != removed);
+            tokio::spawn(async move { join_all(below.iter().map(|it| this.take(*it, Mode::Write))).await });
+        }
     }
 
     async fn reserve(&self, session: &Session) {
@@ -243,11 +270,11 @@ impl Leases {
     pub(crate) fn queue_content(
         &self,
         session: &Session,
-        inode: u64,
+        file: &Handle,
         patch: impl FnOnce() -> Option<(Files, Patch)>,
     ) -> Option<Node> {
         let mut state = self.state();
-        let directory = plain_file(&state.cache, inode)?;
+        let (directory, inode) = (plain_handle(&state.cache, file)?, file.inode);
         let is_first = state.node(inode)?.size == 0 && state.behind.is_reserved();
         (is_first && state.may_queue(session, &[directory], &[inode])).then_some(())?;
         let (ahead_in, version) = (state.cache.peek(directory)?.writing.taken_in, state.cache.tick());
@@ -272,19 +299,14 @@ impl Leases {
     }
 
     /// The write lease that covers a file. While it stays the same, no other session gets a lock there.
-    pub(crate) fn writing(&self, session: &Session, inode: u64) -> Option<Writing> {
-        self.state().writing(session, inode)
+    pub(crate) fn writing(&self, session: &Session, file: &Handle) -> Option<Writing> {
+        self.state().writing(session, file)
     }
 
     /// Queues a lock if that lease is still `writing`. Returns whether it is.
-    pub(crate) fn queue_lock(
-        &self,
-        session: &Session,
-        (inode, writing): (u64, Writing),
-        lock: &Lock,
-    ) -> bool {
+    pub(crate) fn queue_lock(&self, session: &Session, writing: Writing, lock: &Lock) -> bool {
         let mut state = self.state();
-        let is_covered = state.writing(session, inode) == Some(writing);
+        let is_covered = lock.file.as_ref().and_then(|file| state.writing(session, file)) == Some(writing);
         if is_covered && !lock.test {
             session.write_behind(Operation::Lock(lock.clone()), Time::default(), None);
         }

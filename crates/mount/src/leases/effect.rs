@@ -5,7 +5,7 @@
 
 use fuser::FileType;
 use minfs_client::proto::path::MAX_NAME_BYTES;
-use minfs_client::proto::v1::{SetInode, Time};
+use minfs_client::proto::v1::{Handle, SetInode, Time};
 use minfs_client::{Kind, Node, Replace};
 
 use super::cache::{Cache, Tick};
@@ -37,10 +37,17 @@ pub(crate) enum Effect {
 }
 
 /// The directory of a file that has one name and no object lock.
-pub(super) fn plain_file(cache: &Cache, inode: u64) -> Option<u64> {
+fn plain_file(cache: &Cache, inode: u64) -> Option<u64> {
     let (directory, node) = cache.node(inode)?;
     (node.kind() != Kind::Directory && node.links.is_none() && node.object_lock.is_none())
         .then_some(directory)
+}
+
+/// The same, if that name is the one in `file`. The servers may not find it by a former one.
+pub(super) fn plain_handle(cache: &Cache, file: &Handle) -> Option<u64> {
+    let target = file.target.as_ref()?;
+    (cache.name(target.directory, &target.path)??.number == file.inode).then_some(())?;
+    plain_file(cache, file.inode)
 }
 
 impl Name {
@@ -133,7 +140,7 @@ impl Effect {
                 set.attributes
                     .as_ref()
                     .filter(|it| it.set_extended.is_empty() && it.remove_extended.is_empty())?;
-                if let Some(directory) = plain_file(cache, *inode) {
+                if let Some(directory) = plain_handle(cache, set.file.as_ref()?) {
                     return Some(vec![directory]);
                 }
                 let (own, node) = cache.node(*inode)?;

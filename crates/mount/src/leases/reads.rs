@@ -89,6 +89,13 @@ impl Leases {
         nodes.filter(|(_, node)| node.kind() == Kind::File).collect()
     }
 
+    /// A program lists this directory.
+    pub(crate) fn note_listing(&self, directory: u64) {
+        if let Some(known) = self.state().cache.directory(directory) {
+            known.read = Some(std::time::Instant::now());
+        }
+    }
+
     /// Counts a lookup that was not cached. Returns the name behind which a page should be fetched.
     fn miss(&self, directory: u64, name: &str) -> Option<String> {
         let mut state = self.state();
