@@ -4,6 +4,7 @@ Some metrics exist only at a leader, with a peer, with TLS, with scheduled backu
 The cluster here has all of that. It is asked until each metric that the source registers has a sample, so none is missed.
 """
 
+import os
 import re
 import ssl
 import subprocess
@@ -169,7 +170,8 @@ def generate(programs: Path) -> str:
         # The gateway refuses this request, and counts it.
         _get(HTTPSConnection("localhost", 19000, timeout=5, context=tls), "/")
         # So does the mount.
-        (cluster.dir / "mount/missing").exists()
+        with suppress(OSError):
+            os.getxattr(cluster.dir / "mount", "user.missing")
         for server, ports in _MONITORING_PORTS.items():
             for port in ports:
                 scrapes[server].add(_get(HTTPConnection("localhost", port, timeout=5), "/metrics"))

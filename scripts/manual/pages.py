@@ -27,7 +27,7 @@ def read(path: Path | str) -> str:
 
 def product_sources() -> dict[Path, str]:
     """The Rust source of the programs, without the tests."""
-    paths = files("src/*.rs", "crates/*.rs", ":!*/tests/*", ":!*/tests.rs", ":!*/testing/*")
+    paths = files("src/*.rs", "crates/*.rs", ":!*/tests/*", ":!*/tests.rs", ":!*/testing/*", ":!*/simulation/*")
     return {path: re.split(r"#\[cfg\(test\)\]\s*mod \w+ \{", read(path))[0] for path in paths}
 
 

@@ -42,6 +42,7 @@ class History:
         self.mounts = [Mount(remote(top)), Mount(remote(top))]
         self.s3 = boto3.client("s3", config=Config(retries={"total_max_attempts": 1}, proxies={}))
         self.turns = {name: threading.Lock() for name in REGISTERS}
+        self.open_ledgers = ["ledgers-0", "ledgers-1"]
         self.reads, self.writes, self.ledgers, self.faults = [], [], [], []
 
     def record(self, calls, door, name, work, value=None, synced=False):
@@ -99,7 +100,13 @@ class History:
 
         while not self.done.wait(0.1):
             name, synced = f"ledgers-{door}/{next(self.numbers)}", [0]
+            self.open_ledgers[door] = name
             self.record(self.ledgers, door, name, lambda it=(self.mounts[door].path / name, synced): work(*it), synced)
+
+    def look_at_ledger(self, door):
+        """The other mount meets the write lease of one that does not answer."""
+        path = self.mounts[1 - door].path / self.open_ledgers[door]
+        self.record(self.reads, 1 - door, path.name, lambda: list(path.glob("*")))
 
     def nemesis(self, dice):
         end, kinds = monotonic() + SECONDS, itertools.cycle(["kill", "pause", "leader", "freeze", "dataserver"])
@@ -108,6 +115,7 @@ class History:
                 kind, door, began = next(kinds), dice.randrange(2), monotonic()
                 if kind == "kill":
                     self.mounts[door].kill()
+                    self.look_at_ledger(door)
                     self.mounts[door] = Mount(remote(self.top))
                 elif kind == "leader":
                     ask("kill-leader")
@@ -117,7 +125,9 @@ class History:
                     ask(f"start-dataserver {door}")
                 else:
                     self.mounts[door].process.send_signal(signal.SIGSTOP)
-                    self.done.wait(dice.uniform(0.5, 5) if kind == "pause" else dice.uniform(9, 13))
+                    if kind == "freeze":
+                        self.look_at_ledger(door)
+                    self.done.wait(dice.uniform(0.5, 5))
                     self.mounts[door].process.send_signal(signal.SIGCONT)
                 self.faults.append((kind, door, began, monotonic()))
         finally:

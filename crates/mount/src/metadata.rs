@@ -19,6 +19,9 @@ use crate::leases::Effect;
 /// The kernel asks for it before each write, to remove it.
 pub(crate) const CAPABILITY: &str = "security.capability";
 
+/// `ls -l` asks each file for it, until it hears that the file system has no labels.
+const LABEL: &str = "security.selinux";
+
 /// What `setattr` changes.
 #[derive(Default)]
 pub(crate) struct Changes {
@@ -150,7 +153,11 @@ impl Fs {
             None => self.node(number).await?,
         };
         node.and_then(|mut node| node.extended.remove(name))
-            .ok_or(Errno::ENODATA)
+            .ok_or(if name == LABEL {
+                Errno::EOPNOTSUPP
+            } else {
+                Errno::ENODATA
+            })
     }
 
     /// The names, each with a zero behind it.

@@ -71,7 +71,8 @@ impl Notices {
             let each = names
                 .iter()
                 .map(|place| notifier.expire_entry(INodeNo(place.parent), &place.local_name()));
-            each.filter_map(Result::err).last().map_or(Ok(()), Err)
+            // All are sent, also behind one that the kernel has forgotten.
+            Vec::from_iter(each).into_iter().collect()
         })
         .await;
     }

@@ -173,7 +173,8 @@ impl Servers {
                 return Err("lost: a lease is in the way of a change that has returned".to_owned());
             }
             verdicts.push(verdict);
-            if has_returned && verdict != Verdict::Done || world.fault(0.1) {
+            let waits = verdict == Verdict::Leased && planted!(WaitsInTheQueue);
+            if waits || has_returned && verdict != Verdict::Done || world.fault(0.1) {
                 break;
             }
         }

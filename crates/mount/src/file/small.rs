@@ -35,7 +35,8 @@ pub(crate) struct SmallFiles {
     order: VecDeque<(u64, u64)>,
     bytes: u64,
     limit: u64,
-    missed: Option<Instant>,
+    /// When a file was missing last, and in which directory.
+    missed: Option<(Instant, u64)>,
 }
 
 impl SmallFiles {
@@ -75,21 +76,23 @@ impl Fs {
         let content = {
             let mut small = locked(&self.small_files);
             if !small.contents.contains_key(&file.inode) {
-                small
-                    .missed
-                    .replace(Instant::now())
-                    .filter(|last| last.elapsed() < RECENT)?;
-                self.fetch_neighbours(&mut small, file);
+                let last = small.missed.replace((Instant::now(), file.target.directory));
+                let (_, last) = last.filter(|(at, _)| at.elapsed() < RECENT)?;
+                self.fetch_neighbours(&mut small, file, last);
             }
             small.contents.remove(&file.inode)?
         };
         content.await
     }
 
-    fn fetch_neighbours(&self, small: &mut SmallFiles, file: &Address) {
-        let directory = Address::of_directory(file.tree, file.target.directory);
+    /// A program that comes from a directory beside this one probably goes on to the next ones.
+    fn fetch_neighbours(&self, small: &mut SmallFiles, file: &Address, last: u64) {
+        let [place, before] =
+            [file.target.directory, last].map(|it| Some(self.inodes().get(it)?.place.clone()));
+        let above = place
+            .filter(|it| before.is_some_and(|before| before.parent == it.parent && before.name < it.name));
         let (mut fetches, mut room) = (Vec::new(), MAX_BYTES.min(small.limit / 2));
-        for (name, node) in self.leases.neighbours(file, MAX_FILES) {
+        for (address, node) in self.leases.neighbours(file, above.as_ref(), MAX_FILES) {
             let has_pages = node.inode != file.inode
                 && self
                     .inodes()
@@ -102,11 +105,7 @@ impl Fs {
                 continue;
             }
             room -= node.size;
-            let (files, leases, address) = (
-                self.transfers.clone(),
-                self.leases.clone(),
-                directory.of_child(&name, &node),
-            );
+            let (files, leases) = (self.transfers.clone(), self.leases.clone());
             let (fetch, content) = async move {
                 let asked = leases.settled(address.inode).await;
                 let opened = files

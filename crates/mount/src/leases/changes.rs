@@ -60,14 +60,14 @@ impl Behind {
             && self.reserved.is_some_and(|at| at.elapsed() < RESERVED_TIME)
     }
 
-    /// Counts a change. Returns whether a write lease pays. One above new directories would mostly be in the way of others.
-    fn count(&mut self, directory: u64, is_mkdir: bool) -> bool {
+    /// Counts a change. Returns whether a write lease pays. One for a single subdirectory would mostly be in the way of others.
+    fn count(&mut self, directory: u64, is_of_subdirectory: bool) -> bool {
         let now = Instant::now();
         self.recent.retain(|(at, _)| now - *at < RECENT);
         let here = self.recent.iter().filter(|(_, it)| *it == directory).count();
         self.recent.push_front((now, directory));
         self.recent.truncate(BUSY_MOUNT);
-        here >= BUSY_DIRECTORY || self.recent.len() == BUSY_MOUNT && !is_mkdir
+        here >= BUSY_DIRECTORY || self.recent.len() == BUSY_MOUNT && !is_of_subdirectory
     }
 }
 
@@ -213,7 +213,9 @@ impl Leases {
             let directories = effect
                 .needs(&state.cache)
                 .filter(|_| self.most == Some(Mode::Write))?;
-            let pays = state.behind.count(directories[0], is_mkdir);
+            let is_of_subdirectory =
+                is_mkdir || directories.len() == 2 && !matches!(effect, Effect::Rename(..));
+            let pays = state.behind.count(directories[0], is_of_subdirectory);
             if let (Effect::Remove(_), &[parent, removed]) = (&*effect, &directories[..]) {
                 self.take_ahead(&mut state, parent, removed);
             }
@@ -240,6 +242,7 @@ impl Leases {
         {
             let (mut below, this) = (state.cache.subdirectories(parent, AHEAD), self.clone());
             below.retain(|it| *it != removed);
+            below.push(parent);
             tokio::spawn(async move { join_all(below.iter().map(|it| this.take(*it, Mode::Write))).await });
         }
     }

@@ -12,7 +12,7 @@ use super::cache::Tick;
 use super::{Leases, State};
 use crate::errno::{Result, gone, patiently};
 use crate::fs::Fs;
-use crate::inodes::Address;
+use crate::inodes::{Address, Place};
 use crate::listing::{Entry, PAGE};
 
 /// Each so many lookups that the cache of a directory cannot answer fetch a page of its names. The third one is the first.
@@ -73,20 +73,39 @@ impl Leases {
         }
     }
 
-    /// Up to `most` cached files that follow `file` in its directory, and then those before it.
-    pub(crate) fn neighbours(&self, file: &Address, most: usize) -> Vec<(Arc<str>, Node)> {
+    /// Up to `most` cached files: those that follow `file`, those before it, and those of the next directories in `above`.
+    pub(crate) fn neighbours(
+        &self,
+        file: &Address,
+        above: Option<&Place>,
+        most: usize,
+    ) -> Vec<(Address, Node)> {
         let (state, own) = (self.state(), Arc::<str>::from(&*file.target.path));
-        let Some(known) = state.cache.peek(file.target.directory) else {
-            return Vec::new();
-        };
-        let names = known
-            .names
-            .range(own.clone()..)
-            .chain(known.names.range(..own))
-            .take(most);
-        let nodes = names
-            .filter_map(|(name, entry)| Some((name.clone(), state.node(entry.as_ref()?.number)?.clone())));
-        nodes.filter(|(_, node)| node.kind() == Kind::File).collect()
+        let next = above
+            .and_then(|it| Some(state.cache.peek(it.parent)?.behind(&it.name)))
+            .into_iter()
+            .flatten();
+        let directories = [file.target.directory]
+            .into_iter()
+            .chain(next.take(most).map(|(_, it)| it.number));
+        let names = directories
+            .filter_map(|it| Some((it, &state.cache.peek(it)?.names)))
+            .flat_map(|(directory, names)| {
+                names
+                    .range(own.clone()..)
+                    .chain(names.range(..own.clone()))
+                    .map(move |it| (directory, it))
+            });
+        let files = names.take(most).filter_map(|(directory, (name, entry))| {
+            let node = state
+                .node(entry.as_ref()?.number)
+                .filter(|it| it.kind() == Kind::File)?;
+            Some((
+                Address::of_directory(file.tree, directory).of_child(name, node),
+                node.clone(),
+            ))
+        });
+        files.collect()
     }
 
     /// A program lists this directory.

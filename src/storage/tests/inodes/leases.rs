@@ -154,5 +154,9 @@ fn returned_steps_take_reserved_inodes_stop_at_a_refusal_and_keep_their_bytes() 
     let records = format!("{:?}", dump(&rig.storage).remove("mounts"));
     let digests =
         [&encoding::encode_batch(&commands)[..], records.as_bytes()].map(xxhash_rust::xxh3::xxh3_64);
-    assert_eq!(digests, [0, 0], "this needs a new format");
+    assert_eq!(
+        digests,
+        [17_657_870_290_434_173_031, 879_379_870_395_352_411],
+        "this needs a new format"
+    );
 }
