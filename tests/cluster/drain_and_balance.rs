@@ -47,8 +47,9 @@ async fn server(client: &Client, id: &str) -> Option<DataServerUpkeep> {
     upkeep.data_servers.into_iter().find(|server| server.id == id)
 }
 
+/// A busy disk can cause elections, and each new leader counts a silence from its start.
 async fn becomes(client: &Client, id: &str, status: &str) {
-    until(&format!("{id} is {status}"), EVENTUALLY, async || {
+    until(&format!("{id} is {status}"), 3 * EVENTUALLY, async || {
         (server(client, id).await?.status == status).then_some(())
     })
     .await;
