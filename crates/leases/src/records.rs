@@ -16,7 +16,7 @@ pub const FIRST_KIND: u8 = 16;
 pub(crate) const LEASE: u8 = FIRST_KIND;
 /// By session: its [`Account`].
 pub(crate) const ACCOUNT: u8 = 17;
-/// By session and the number of the recall: a [`Recall`].
+/// By session and the number of the recall: a `Recall`.
 pub const RECALL: u8 = 18;
 /// By slot and need: a [`Backoff`].
 pub(crate) const BACKOFF: u8 = 19;
