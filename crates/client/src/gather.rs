@@ -22,7 +22,7 @@ pub(crate) struct Limits {
     pub(crate) questions: usize,
     /// Bytes of one call. A single larger question gets a call of its own.
     pub(crate) bytes: usize,
-    /// A call that takes longer holds up no further one. `None`: it does.
+    /// After this time, further calls stop waiting for a slow one. `None`: they wait until it ends.
     pub(crate) patience: Option<Duration>,
 }
 

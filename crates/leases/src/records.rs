@@ -45,7 +45,7 @@ pub trait StoreMut: Store {
     fn set(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
 }
 
-/// What a session has at a directory and below it. Each directory above a lease has this record, too.
+/// The leases of a session on a directory and below it. Each ancestor of a leased directory has such a record.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Lease {
     /// 0 for the root.

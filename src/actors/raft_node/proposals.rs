@@ -95,7 +95,7 @@ impl Proposal {
     /// Answers it.
     pub fn answer(self, answer: Result<Applied, ProposeError>) {
         let answer = match answer {
-            // No request id has recorded that, so the earlier attempt may still be applied.
+            // This outcome is not stored under the request id, so the earlier attempt may still be applied.
             Ok(Ok(Outcome::Leased { .. })) if self.earlier_effect_unknown => Err(ProposeError::Unknown(
                 "a lease was in the way of its repeat".to_owned(),
             )),

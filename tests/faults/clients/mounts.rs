@@ -44,7 +44,7 @@ pub struct Mounts {
     points: MountPoints,
     processes: Vec<Child>,
     slices: u64,
-    /// Until a change returns, the kernel of its own mount may show the old state. So no read there overlaps it.
+    /// Until a change returns, the kernel of its own mount may show the old state. So reads on that mount wait for it.
     turns: [RwLock<()>; 2],
 }
 

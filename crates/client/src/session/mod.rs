@@ -273,7 +273,7 @@ impl Session {
         locked(&self.state.stamps).acknowledge(time);
     }
 
-    /// Ends it behind all changes that are queued. Its locks and pins go.
+    /// Ends the session after all queued changes. The servers free its locks and pins.
     pub async fn close(&self) {
         let close = self.change(Operation::CloseSession(CloseSession {}), Time::default());
         if let Err(error) = close.await {

@@ -1,4 +1,4 @@
-//! Sends the queue of a session. One request is under way, and the next one takes all that waits.
+//! Sends the queue of a session, one request at a time. Each request carries a batch of the waiting steps.
 //!
 //! After an error the same number is sent without steps. That *fence* tells what has happened, and keeps the failed request from
 //! happening later.
@@ -36,7 +36,7 @@ pub(super) struct Waiting {
     pub operation: Operation,
     pub time: Time,
     pub answer: Option<oneshot::Sender<Result<Outcome>>>,
-    /// Of a `Write` that has returned: its content, and the ranges for that.
+    /// The content of a `Write` that has returned early. `staged` says where it is stored.
     pub content: Option<Arc<(Files, Patch)>>,
     staged: Option<Staged>,
     /// Why its content cannot be stored.
