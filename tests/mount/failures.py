@@ -1,15 +1,18 @@
 """Mounts outlive servers and each other. The cluster has three MetaServers and four DataServers."""
 
+import contextlib
 import fcntl
 import os
 import random
+import re
 import signal
 import threading
 from errno import EAGAIN
 from pathlib import Path
 
 import programs
-from harness import KIB, MIB, Mount, ask, check, ended, main, opened, python, refused, together, until, write_durably
+from harness import EVENTUALLY, KIB, MIB, Mount, ask, check, ended, main, need_root, opened, python, refused, together, until
+from harness import write_durably
 
 
 def waits_for_a_mount(process):
@@ -77,6 +80,39 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
 def a_killed_mount_leaves_no_lock_and_loses_nothing_that_was_synced(a, b):
     with Mount() as doomed:
         return programs.sqlite_with_a_killed_mount(doomed, doomed.path / a.name, b, commits=1)
+
+
+def waits_for_a_page(process):
+    for thread in Path(f"/proc/{process.pid}/task").iterdir():
+        with contextlib.suppress(OSError):
+            if re.search("folio_|_page", (thread / "wchan").read_text()):
+                return True
+    return False
+
+
+@check
+def a_mount_ends_while_the_kernel_waits_for_it(a, b):
+    """A read holds a page, and the mount waits in the kernel to drop that page. No signal ends this wait."""
+    need_root()
+    write_durably(a / "file", os.urandom(MIB))
+    read = "import os, sys; file = os.open(sys.argv[1], os.O_RDWR); print(flush=True); input(); os.pread(file, 1, 900_000)"
+    for last in (signal.SIGKILL, signal.SIGTERM):
+        mount = Mount()
+        reader = python(read, mount.path / a.name / "file")
+        reader.stdout.readline()
+        for n in range(4):
+            ask(f"kill-dataserver {n}")
+        try:
+            print(file=reader.stdin, flush=True)
+            until("the read waits", lambda reader=reader: waits_for_a_page(reader))
+            mount.process.terminate()
+            until("the mount waits for the page", lambda mount=mount: waits_for_a_page(mount.process))
+            mount.process.send_signal(last)
+            mount.process.wait(EVENTUALLY)
+            assert "Errno" in ended(reader, code=1, limit=EVENTUALLY)
+        finally:
+            for n in range(4):
+                ask(f"start-dataserver {n}")
 
 
 main()

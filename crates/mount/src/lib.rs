@@ -208,7 +208,7 @@ impl Mounted {
         let requests = Requests::new(fs.clone());
         let attached = spawn_blocking(move || mount_point::attach(requests, &directory, &config)).await;
         let refused = |error| refused(&self.directory, error);
-        let mut session = attached.map_err(|died| refused(died.into()))??;
+        let (mut session, abort) = attached.map_err(|died| refused(died.into()))??;
         fs.notices.connect(&session).map_err(refused)?;
         self.unmounter = Some(session.unmount_callable());
         let (tell, served) = oneshot::channel();
@@ -217,7 +217,12 @@ impl Mounted {
         let thread = std::thread::Builder::new()
             .name("mount".to_owned())
             .spawn(move || {
+                let watchdog = abort.and_then(|abort| abort.watch());
+                if let Err(error) = &watchdog {
+                    log::warn!("this mount has no watchdog, and may hang if it is killed: {error}");
+                }
                 let served = session.run();
+                drop(watchdog);
                 fs.notices.disconnect();
                 let _ = tell.send(served);
             });

@@ -1,6 +1,7 @@
 //! Attaches a file system to a directory, and names what is missing for that. All of it blocks.
 
 mod stale;
+mod watchdog;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -9,6 +10,7 @@ use std::path::Path;
 
 use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
 
+use self::watchdog::Abort;
 use crate::{Error, Options};
 
 /// The options for the kernel.
@@ -45,21 +47,24 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// Mounts `file_system` at `directory`.
+/// Mounts `file_system` at `directory`. It also works if its connection cannot be aborted.
 pub(crate) fn attach<F: Filesystem>(
     file_system: F,
     directory: &Path,
     config: &Config,
-) -> Result<Session<F>, Error> {
+) -> Result<(Session<F>, io::Result<Abort>), Error> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
     device.map_err(Error::Device)?;
     stale::remove(directory);
-    check(directory)?;
-    Session::new(file_system, directory, config).map_err(|source| match source.to_string() {
-        text if text.contains("user_allow_other") => Error::AllowOther,
-        text if text.contains("no FUSE mount helper") => Error::NoFusermount,
-        _ => refused(directory, source),
-    })
+    let covered = check(directory)?;
+    let real = fs::canonicalize(directory);
+    let session =
+        Session::new(file_system, directory, config).map_err(|source| match source.to_string() {
+            text if text.contains("user_allow_other") => Error::AllowOther,
+            text if text.contains("no FUSE mount helper") => Error::NoFusermount,
+            _ => refused(directory, source),
+        })?;
+    Ok((session, real.and_then(|real| Abort::open(&real, covered))))
 }
 
 pub(crate) fn refused(directory: &Path, source: io::Error) -> Error {
@@ -67,7 +72,8 @@ pub(crate) fn refused(directory: &Path, source: io::Error) -> Error {
     Error::Kernel { directory, source }
 }
 
-fn check(directory: &Path) -> Result<(), Error> {
+/// Returns the device of a directory that can take a mount.
+fn check(directory: &Path) -> Result<u64, Error> {
     let busy = || Error::Busy(directory.display().to_string());
     let there = match fs::metadata(directory) {
         Ok(there) if there.is_dir() => there,
@@ -84,6 +90,6 @@ fn check(directory: &Path) -> Result<(), Error> {
     let is_minfs = |line: &str| line.split(' ').nth(2) == Some(&device) && line.contains(" - fuse.minfs ");
     match is_mount_point && String::from_utf8_lossy(&mounts).lines().any(is_minfs) {
         true => Err(busy()),
-        false => Ok(()),
+        false => Ok(there.dev()),
     }
 }

@@ -1,0 +1,72 @@
+//! Aborts the FUSE connection when the mount dies. It blocks.
+//!
+//! The kernel does that by itself when `/dev/fuse` is closed. But a notice can wait in the kernel for a request to this mount, and
+//! SIGKILL does not end that wait. The device would stay open for ever, and `sync` would hang on the whole machine.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, makedev, open, openat, statx};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::process::{Signal, set_parent_process_death_signal, setsid};
+
+/// A shell, so that `killall minfs` spares it. It needs the signal, because a thread that hangs also keeps the pipe open.
+const SCRIPT: &str = "trap '' HUP INT QUIT TERM; trap 'echo 1; exit' USR1; read line; echo 1";
+
+/// The file `abort` of one connection. It never reaches a later connection with the same number.
+pub(crate) struct Abort(OwnedFd);
+
+/// A process that aborts the connection when this is dropped, or when the thread that has started it dies.
+pub(crate) struct Watchdog(Child);
+
+impl Abort {
+    /// That of the new mount at the real path `directory`, which covers the device `covered`. It sends the mount no request.
+    pub(super) fn open(directory: &Path, covered: u64) -> io::Result<Self> {
+        let root = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+        if makedev(root.stx_dev_major, root.stx_dev_minor) == covered {
+            return Err(io::Error::other("it is not mounted any more"));
+        }
+        let name = format!("{}/abort", root.stx_dev_minor);
+        let path = format!("/sys/fs/fuse/connections/{name}");
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = open(&path, flags, Mode::empty()).or_else(|error| {
+            let own = private_fusectl().and_then(|all| openat(all, name, flags, Mode::empty()));
+            own.map_err(|_| io::Error::other(format!("{path}: {error}")))
+        });
+        file.map(Self)
+    }
+
+    pub(crate) fn watch(self) -> io::Result<Watchdog> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", SCRIPT, "fuse-watchdog"]);
+        shell.env_clear().current_dir("/");
+        shell.stdin(Stdio::piped()).stdout(self.0).stderr(Stdio::null());
+        let detach = || {
+            // A signal to the process group spares it, too.
+            setsid()?;
+            Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
+        };
+        // SAFETY: `detach` makes two system calls, and neither allocates nor locks.
+        let started = unsafe { shell.pre_exec(detach) }.spawn();
+        started
+            .map(Watchdog)
+            .map_err(|error| io::Error::other(format!("/bin/sh: {error}")))
+    }
+}
+
+/// Without systemd, fusectl is seldom mounted. Root can have one that is attached nowhere.
+fn private_fusectl() -> rustix::io::Result<OwnedFd> {
+    let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        // This closes the pipe first.
+        let _ = self.0.wait();
+    }
+}
