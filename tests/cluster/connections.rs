@@ -17,7 +17,7 @@ use crate::support::http::{get, metric};
 use crate::support::minfs::done;
 use crate::support::process::program;
 use crate::support::s3_gateway::{Gateway, KEY};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 /// One port of a server.
 struct Port {
@@ -124,7 +124,6 @@ async fn no_port_is_locked_by_silent_connections_or_by_a_lack_of_descriptors() {
     .await;
     let data = DataServers::started(&cluster, 1).await;
     // To raise the format, a node opens a file. The lowered limit below leaves it none of its reserve for that.
-    until_newest_format(&cluster.any_client().await).await;
     let gateway = gateway(&cluster.servers());
     let (node, s3) = (cluster.node(0), gateway.endpoint.replace("http://", ""));
     let ports = [

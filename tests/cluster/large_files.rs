@@ -14,7 +14,7 @@ use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::memory::{Memory, memory};
 use crate::support::minfs::{done, ended, got, minfs};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 async fn one_node() -> (Cluster, DataServers) {
     let setup = Setup {
@@ -25,7 +25,6 @@ async fn one_node() -> (Cluster, DataServers) {
     };
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, 1).await;
-    until_newest_format(&cluster.any_client().await).await;
     (cluster, data_servers)
 }
 

@@ -11,7 +11,6 @@ use minfs_proto::v1::{self, Quota, file_system_client::FileSystemClient};
 use crate::support::blocks::DataServers;
 use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{Cluster, Setup, connect, shared_turn};
-use crate::support::wait::until_newest_format;
 
 const MIB: u64 = 1 << 20;
 
@@ -24,7 +23,6 @@ async fn one_node() -> (Cluster, DataServers) {
     };
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, 1).await;
-    until_newest_format(&cluster.any_client().await).await;
     (cluster, data_servers)
 }
 

@@ -13,7 +13,7 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got, put};
 use crate::support::s3::modules;
 use crate::support::s3_gateway::Gateway;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 /// A cluster with so many MetaServers, and three DataServers.
 pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
@@ -26,7 +26,6 @@ pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
         cluster.start(n);
     }
     let data_servers = DataServers::started(&cluster, 3).await;
-    until_newest_format(&cluster.any_client().await).await;
     (cluster, data_servers)
 }
 

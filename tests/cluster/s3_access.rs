@@ -17,7 +17,6 @@ use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::minfs::{done, got, put};
 use crate::support::s3_gateway::Gateway;
-use crate::support::wait::until_newest_format;
 
 const MINFS: &str = env!("CARGO_BIN_EXE_minfs");
 
@@ -30,7 +29,6 @@ async fn policies_and_acls_decide_beside_the_grants_of_a_secured_cluster() {
     });
     let _data_servers = DataServers::secured(&mut cluster, 2, &[(Role::Gateway, "gateway")]).await;
     let admin = cluster.any_client().await;
-    until_newest_format(&admin).await;
     let dir = cluster.security_dir("gateway");
     let environment = [("MINFS_SECURITY_DIR", dir.to_str().unwrap())];
     let gateway = Gateway::start_with(

@@ -13,7 +13,6 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::wait::until_newest_format;
 
 const BLOCK: usize = 100_000;
 
@@ -32,7 +31,6 @@ async fn a_writer_writes_in_any_order_and_commits_all_or_nothing() {
     .await;
     let _data_servers = DataServers::started(&cluster, 1).await;
     let client = cluster.any_client().await;
-    until_newest_format(&client).await;
     let options = TransferOptions {
         jobs: 2,
         ..TransferOptions::default()

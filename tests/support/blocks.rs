@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
 use super::memory::{Memory, memory};
 use super::process::{processor_time, program};
-use super::wait::until;
+use super::wait::{until, until_newest_format};
 
 /// A configuration with short timeouts: a DataServer is declared lost after seconds, not minutes. Without a past, so that the
 /// blocks of deleted files are deleted soon. Replicas do not move to balance the DataServers.
@@ -63,6 +63,7 @@ impl DataServers {
 
     /// Starts `count` DataServers. Waits until the leader counts all of them as alive.
     pub async fn started(cluster: &Cluster, count: usize) -> DataServers {
+        until_newest_format(&cluster.any_client().await).await;
         let mut all = DataServers::new(cluster.servers(), count);
         for n in 0..count {
             all.start(n);
@@ -85,6 +86,7 @@ impl DataServers {
             cluster.start(n);
         }
         cluster.complete().await;
+        until_newest_format(&cluster.any_client().await).await;
         for n in 0..count {
             all.start_secured(n, cluster, Mode::Required, &[]);
         }

@@ -30,7 +30,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::process::{self, Signal, processor_time, program};
-use super::wait::until;
+use super::wait::{until, until_newest_format};
 
 /// The time limit for facts that need no further action of the test. It is long because the machine may be busy.
 pub const EVENTUALLY: Duration = Duration::from_secs(20);
@@ -208,6 +208,7 @@ impl Cluster {
             cluster.start(n);
         }
         cluster.complete().await;
+        until_newest_format(&cluster.any_client().await).await;
         cluster
     }
 

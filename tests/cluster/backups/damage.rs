@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::{Operator, Tree, bundles, text};
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 fn flip_a_bit(file: &Path, at: u64) {
     let (file, mut byte) = (
@@ -53,7 +53,6 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
     });
     let mut data = DataServers::secured(&mut cluster, 2, &[]).await;
     let (client, dir) = (cluster.any_client().await, TempDir::new().unwrap());
-    until_newest_format(&client).await;
     let operator =
         Operator::of(&cluster.servers()).with("MINFS_SECURITY_DIR", &cluster.security_dir("admin"));
     let place = text(dir.path());

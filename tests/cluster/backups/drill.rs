@@ -21,7 +21,7 @@ use crate::standalone::Standalone;
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup};
 use crate::support::process::program;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 const WRITERS: usize = 2;
 const ROUNDS: usize = 5;
@@ -98,7 +98,6 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
     let cluster = Cluster::formed(impatient()).await;
     let _data = DataServers::started(&cluster, 3).await;
     let (client, operator) = (cluster.any_client().await, Operator::of(&cluster.servers()));
-    until_newest_format(&client).await;
     let sizes = (0..count).map(|n| if n % 1000 == 7 { 9 << 20 } else { n * 7919 % 30_000 });
     let (fixed, _) = timed("put", || operator.put("/fixed", 1, sizes));
     let (histories, stop) = (
@@ -198,19 +197,20 @@ async fn restored_cluster(backup: &str) -> Tree {
     cluster.start(0);
     let _data = DataServers::started(&cluster, 2).await;
     let (operator, repair) = (Operator::of(&cluster.servers()), ["backup", "repair", backup]);
+    let fsck_ends_with = async |code| {
+        let ended = operator.command(&["fsck"]).output().unwrap();
+        (ended.status.code() == Some(code)).then_some(())
+    };
+    // A block counts as missing only some seconds after it was written.
+    until("fsck misses the blocks", EVENTUALLY, async || {
+        fsck_ends_with(1).await
+    })
+    .await;
     operator.says(1, "minfs backup repair", &["fsck"]);
     kill_within(Duration::from_millis(500), operator.command(&repair));
     timed("repair", || operator.ends(0, &repair));
     operator.says(0, "has lost none", &repair);
-    let is_healthy = async || {
-        operator
-            .command(&["fsck"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-            .then_some(())
-    };
+    let is_healthy = async || fsck_ends_with(0).await;
     until("all files have two replicas", EVENTUALLY, is_healthy).await;
     operator.tree("/")
 }

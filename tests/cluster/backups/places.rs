@@ -11,7 +11,7 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
 use crate::support::s3::S3;
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 const MIB: usize = 1 << 20;
 
@@ -26,7 +26,6 @@ async fn site(backup: String) -> (Cluster, DataServers, Operator) {
     })
     .await;
     let data = DataServers::started(&cluster, 1).await;
-    until_newest_format(&cluster.any_client().await).await;
     let operator = Operator::of(&cluster.servers());
     (cluster, data, operator)
 }

@@ -27,7 +27,6 @@ use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, Setup, Turn, shared_turn};
 use crate::support::minfs::ended;
 use crate::support::process::program;
-use crate::support::wait::until_newest_format;
 
 /// The user and group `nobody`.
 const NOBODY: u32 = 65534;
@@ -91,7 +90,6 @@ impl Scene {
         let cluster = Cluster::formed(setup).await;
         let data = DataServers::started(&cluster, 1).await;
         let client = cluster.any_client().await;
-        until_newest_format(&client).await;
         client
             .create_with_parents(top.path().to_str().unwrap())
             .await

@@ -10,7 +10,6 @@ use minfs_proto::v1::lease::Action;
 use minfs_proto::v1::{GiveBackLeases, Lease, TakeLease, Time};
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
-use crate::support::wait::until_newest_format;
 
 fn lease(action: Action) -> Operation {
     Operation::Lease(Lease { action: Some(action) })
@@ -35,7 +34,6 @@ async fn one_change_recalls_a_lease_from_all_mounts() {
     let count = std::env::var("MINFS_MOUNTS").map_or(20, |count| count.parse().unwrap());
     let mut cluster = Cluster::formed(Setup::default()).await;
     let (client, leader) = (cluster.any_client().await, cluster.leader().await);
-    until_newest_format(&client).await;
     let mut directories = Vec::new();
     for path in (0..20).map(|n| format!("/{n}")) {
         client.create(&path, FileType::Directory).await.unwrap();

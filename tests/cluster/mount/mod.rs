@@ -14,7 +14,6 @@ use crate::support::cluster::{Cluster, Port, Setup, shared_turn};
 use crate::support::mount::MountPoints;
 use crate::support::s3_gateway::Gateway;
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::until_newest_format;
 
 /// The time limit for one program. It is long because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -32,7 +31,6 @@ async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
     let points = MountPoints::new()?;
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, data_servers).await;
-    until_newest_format(&cluster.any_client().await).await;
     Some(Site {
         points,
         cluster,
@@ -93,7 +91,6 @@ async fn a_mount_of_a_secured_cluster_has_the_rights_of_its_user() {
     let users = [(Role::User, "anna"), (Role::User, "guest")];
     let data_servers = DataServers::secured(&mut cluster, 1, &users).await;
     cluster.add_user("anna", "/anna", Right::Write).await;
-    until_newest_format(&cluster.any_client().await).await;
     let admin = cluster.security_dir("admin");
     let mut site = Site {
         points,
@@ -118,7 +115,6 @@ async fn a_full_cluster_refuses_writes_and_loses_nothing() {
     data_servers.start(0);
     let client = cluster.any_client().await;
     data_servers.alive(&client, 1).await;
-    until_newest_format(&client).await;
     let mut site = Site {
         points,
         cluster,

@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 use self::file::{BLOCK, PatchedFile};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, connect_with, shared_turn};
-use crate::support::wait::until;
+use crate::support::wait::{until, until_newest_format};
 
 /// Each of three DataServers lacks some blocks. No past keeps a block.
 fn setup() -> Setup {
@@ -255,6 +255,8 @@ async fn a_secured_cluster_assembles_for_who_has_a_ticket_and_for_old_clients() 
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
     cluster.bootstrap(0);
     cluster.complete().await;
+    // Only that format records which DataServers assemble.
+    until_newest_format(&cluster.any_client().await).await;
     let mut data = DataServers::new(cluster.servers(), 3);
     for n in 0..3 {
         data.start_secured(n, &cluster, Mode::Required, &["--legacy-networks", "127.0.0.0/8"]);

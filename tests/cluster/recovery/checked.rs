@@ -11,7 +11,7 @@ use super::restored::restore;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 /// More than the MetaServers take inline.
 const SIZE: usize = 100_000;
@@ -73,7 +73,6 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     let cluster = patient_cluster();
     let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
     // The oldest format stores no CRC-32C.
-    until_newest_format(&cluster.any_client().await).await;
     done(&servers, &["mkdir", "-p", "/dir/sub"]);
     let in_deleted_directory = put_file(&cluster, "/dir/sub/a", 1).await;
     let replaced = put_file(&cluster, "/b", 2).await;

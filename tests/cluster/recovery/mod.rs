@@ -40,9 +40,12 @@ fn put_files(data: &DataServers, servers: &str, prefix: &str, count: u64) -> BTr
         fs::write(&local, file(prefix, n)).unwrap();
         put(servers, &local, &format!("/{prefix}-{n}"));
     }
+    // Small files that were written earlier may have arrived meanwhile. They have lower numbers.
     data.replicas()
         .into_keys()
         .filter(|block| !before.contains(block))
+        .rev()
+        .take(2 * count as usize)
         .collect()
 }
 
