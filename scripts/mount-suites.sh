@@ -14,8 +14,9 @@
 #   rsync       rsync -aHX of 3,000 files, there and back
 #   postgres    initdb and pgbench; kill -9 of the server and its mount after 10,000 transactions
 #   memory      the memory of a mount after a walk of ten million names
+#   power       20 losses of power on all machines while a mount writes; the disks are loop devices
 #
-# Without a name it runs all. --scale N divides the sizes by N. pjdfstest and postgres need root. It uses the debug programs, or
+# Without a name it runs all. --scale N divides the sizes by N. pjdfstest, postgres and power need root. It uses the debug programs, or
 # those in MINFS_BIN_DIR: the full sizes need a release build.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -34,7 +35,7 @@ while (($# > 0)); do
     --scale) [[ "${2:-}" =~ ^[1-9][0-9]*$ ]] || usage; scale=$2; shift ;;
     --seed) [[ "${2:-}" =~ ^[0-9]+$ ]] || usage; seed=$2; shift ;;
     pjdfstest | fsx | kills) suites+=("$1"); tools+=(exercisers) ;;
-    fio | stress_ng | rsync | postgres) suites+=("$1"); tools+=(workloads) ;;
+    fio | stress_ng | rsync | postgres | power) suites+=("$1"); tools+=(workloads) ;;
     sqlite | git | cargo | memory) suites+=("$1") ;;
     *) usage ;;
     esac
@@ -44,4 +45,4 @@ done
 
 scripts/setup.sh "${tools[@]}"
 MINFS_MOUNT_ONLY="${suites[*]}" MINFS_MOUNT_SCALE=$scale MINFS_MOUNT_SEED=$seed \
-    cargo test --locked --workspace --test cluster -- --ignored --exact --nocapture mount::suites
+    cargo test --locked --workspace --test cluster -- --ignored --exact --nocapture --test-threads 1 mount::suites mount::power_loss

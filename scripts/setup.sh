@@ -82,6 +82,7 @@ for what in "$@"; do
     workloads)
         need fio fio
         need stress-ng stress-ng
+        [[ -x /sbin/mkfs.ext4 ]] || packages+=(e2fsprogs)
         need rsync rsync
         compgen -G '/usr/lib/postgresql/*/bin/pgbench' >/dev/null || packages+=(postgresql)
         ;;

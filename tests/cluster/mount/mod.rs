@@ -135,6 +135,17 @@ async fn suites() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "scripts/mount-suites.sh runs it"]
+async fn power_loss() {
+    let mut site = site(Setup::default(), 4).await.expect("it needs FUSE");
+    let of_nodes = site.cluster.all().into_iter().map(|n| site.cluster.data_dir(n));
+    let of_blocks = (0..site.data_servers.len()).map(|n| site.data_servers.data_dir(n));
+    let dirs = std::env::join_paths(of_nodes.chain(of_blocks)).unwrap();
+    site.run(site.python("power.py").env("DATA_DIRS", dirs), 6 * LIMIT)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "scripts/faults.sh --only mounts runs it"]
 async fn histories() {
     let mut site = site(Setup::default(), 4).await.expect("it needs FUSE");
