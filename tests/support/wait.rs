@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use minfs_client::Error;
+
 /// Calls `fact` until it returns `Some`. Panics with `what` when `bound` has passed.
 pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
@@ -21,7 +23,12 @@ pub async fn until_newest_format(client: &minfs_client::Client) {
     let abandon = minfs_client::Operation::Abandon(Default::default());
     let bound = Duration::from_secs(60);
     until("the newest format", bound, async || {
-        client.change(abandon.clone()).await.ok()
+        match client.change(abandon.clone()).await {
+            // The servers of an older release do not know the operation.
+            Ok(_) | Err(Error::InvalidArgument(_)) => Some(()),
+            Err(Error::Server { code, .. }) => (code == tonic::Code::Unimplemented).then_some(()),
+            Err(_) => None,
+        }
     })
     .await;
 }
