@@ -26,7 +26,8 @@ use super::work::{Metered, Stop};
 /// One command stops recalling after so many leases. Whoever waits sends it again.
 const RECALLED_AT_ONCE: usize = 10_000;
 
-/// Which accesses of a change are checked against leases. A step that has returned early reads only under its session's leases.
+/// Says which reads and writes of `op` must be checked against leases.
+/// `has_returned`: the mount has already reported success. Such a step reads only directories that its session has leased.
 pub(super) fn counted(op: &ClientOp, has_returned: bool) -> Counted {
     match op {
         // These change nothing that a mount shows.

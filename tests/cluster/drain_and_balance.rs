@@ -47,7 +47,7 @@ async fn server(client: &Client, id: &str) -> Option<DataServerUpkeep> {
     upkeep.data_servers.into_iter().find(|server| server.id == id)
 }
 
-/// A busy disk can cause elections, and each new leader counts a silence from its start.
+/// A busy disk can cause elections. Each new leader restarts the heartbeat timeouts.
 async fn becomes(client: &Client, id: &str, status: &str) {
     until(&format!("{id} is {status}"), 3 * EVENTUALLY, async || {
         (server(client, id).await?.status == status).then_some(())

@@ -47,7 +47,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// Mounts `file_system` at `directory`. It also works if its connection cannot be aborted.
+/// Mounts `file_system` at `directory`. The mount succeeds even if its `Abort` file cannot be opened.
 pub(crate) fn attach<F: Filesystem>(
     file_system: F,
     directory: &Path,

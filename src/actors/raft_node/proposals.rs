@@ -95,7 +95,7 @@ impl Proposal {
     /// Answers it.
     pub fn answer(self, answer: Result<Applied, ProposeError>) {
         let answer = match answer {
-            // This outcome is not stored under the request id, so the earlier attempt may still be applied.
+            // The state does not remember `Leased` for a request id. So the earlier attempt can still succeed.
             Ok(Ok(Outcome::Leased { .. })) if self.earlier_effect_unknown => Err(ProposeError::Unknown(
                 "a lease was in the way of its repeat".to_owned(),
             )),

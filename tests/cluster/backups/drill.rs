@@ -201,7 +201,7 @@ async fn restored_cluster(backup: &str) -> Tree {
         let ended = operator.command(&["fsck"]).output().unwrap();
         (ended.status.code() == Some(code)).then_some(())
     };
-    // A block counts as missing only some seconds after it was written.
+    // fsck does not report a block as missing in the first seconds after its write.
     until("fsck misses the blocks", EVENTUALLY, async || {
         fsck_ends_with(1).await
     })

@@ -40,7 +40,7 @@ fn put_files(data: &DataServers, servers: &str, prefix: &str, count: u64) -> BTr
         fs::write(&local, file(prefix, n)).unwrap();
         put(servers, &local, &format!("/{prefix}-{n}"));
     }
-    // Small files that were written earlier may have arrived meanwhile. They have lower numbers.
+    // The leader may deliver older small files meanwhile. Our blocks have the highest numbers.
     data.replicas()
         .into_keys()
         .filter(|block| !before.contains(block))

@@ -36,7 +36,7 @@ pub(super) struct Waiting {
     pub operation: Operation,
     pub time: Time,
     pub answer: Option<oneshot::Sender<Result<Outcome>>>,
-    /// The content of a `Write` that has returned early. `staged` says where it is stored.
+    /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
     pub content: Option<Arc<(Files, Patch)>>,
     staged: Option<Staged>,
     /// Why its content cannot be stored.

@@ -19,11 +19,12 @@ const SCRIPT: &str = "trap '' HUP INT QUIT TERM; trap 'echo 1; exit' USR1; read 
 /// The file `abort` of one connection. It never reaches a later connection with the same number.
 pub(crate) struct Abort(OwnedFd);
 
-/// A process that aborts the connection when this is dropped, or when the thread that has started it dies.
+/// A child process. It aborts the connection when this value is dropped, or when the thread that called `Abort::watch` dies.
 pub(crate) struct Watchdog(Child);
 
 impl Abort {
-    /// That of the new mount at the real path `directory`, which covers the device `covered`. It sends the mount no request.
+    /// Opens the file for the new mount at `directory`, a canonical path. `covered` is the device that `directory` had without the mount.
+    /// The mount does not answer yet, so this must send it no request.
     pub(super) fn open(directory: &Path, covered: u64) -> io::Result<Self> {
         let root = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
         if makedev(root.stx_dev_major, root.stx_dev_minor) == covered {
@@ -49,7 +50,7 @@ impl Abort {
             setsid()?;
             Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
         };
-        // SAFETY: `detach` makes two system calls, and neither allocates nor locks.
+        // SAFETY: `detach` only makes two system calls. It allocates no memory and takes no lock.
         let started = unsafe { shell.pre_exec(detach) }.spawn();
         started
             .map(Watchdog)
@@ -57,7 +58,7 @@ impl Abort {
     }
 }
 
-/// Without systemd, fusectl is seldom mounted. Root can have one that is attached nowhere.
+/// Mounts fusectl without a mount point, which needs root. Machines without systemd often have no fusectl mounted.
 fn private_fusectl() -> rustix::io::Result<OwnedFd> {
     let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&context)?;
