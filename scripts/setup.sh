@@ -14,7 +14,7 @@
 #   scripts/setup.sh seaweedfs      SeaweedFS, for the benchmarks
 #   scripts/setup.sh juicefs        JuiceFS and Redis, for the benchmark of the mount
 #   scripts/setup.sh browser        Chromium, Playwright and axe-core, for the tests of the console
-#   scripts/setup.sh lint           shellcheck, ruff, mypy and ESLint, for scripts/lint.sh
+#   scripts/setup.sh lint           shellcheck, ruff, mypy and ESLint, for scripts/checks/lint.sh
 #   scripts/setup.sh docs           Python, curl, unshare and fusermount3, for scripts/docs.py
 #   scripts/setup.sh buildah        buildah, for scripts/image.sh
 #   scripts/setup.sh image          that, Podman, runc and mmdebstrap, for the test of the container image
@@ -94,13 +94,13 @@ for what in "$@"; do
     browser)
         need chromium chromium
         need npm npm
-        npm=1
+        npm="$root/scripts/checks"
         wheels+=(playwright:playwright==1.66.1)
         ;;
     lint)
         need shellcheck shellcheck
         need npm npm
-        npm=1
+        npm="$root/scripts/checks"
         wheels+=(ruff:ruff==0.17.5 mypy:mypy==2.5.0)
         ;;
     docs)
@@ -186,9 +186,9 @@ for wheel in "${wheels[@]}"; do
     fi
 done
 
-if [[ -n "$npm" && ! "$root/node_modules/.package-lock.json" -nt "$root/package-lock.json" && ${#problems[@]} == 0 ]]; then
-    echo "setup.sh: installing ESLint and axe-core in $root/node_modules"
-    if ! said="$(cd "$root" && npm ci --ignore-scripts --no-audit --no-fund 2>&1 </dev/null)"; then
+if [[ -n "$npm" && ! "$npm/node_modules/.package-lock.json" -nt "$npm/package-lock.json" && ${#problems[@]} == 0 ]]; then
+    echo "setup.sh: installing ESLint and axe-core in $npm/node_modules"
+    if ! said="$(cd "$npm" && npm ci --ignore-scripts --no-audit --no-fund 2>&1 </dev/null)"; then
         tail -n 20 <<<"$said" >&2
         problems+=("npm could not install them; its last output is above")
     fi

@@ -1,6 +1,6 @@
 //! The fuzz targets: functions that take any bytes and panic if an invariant is violated.
 //!
-//! Other crates have such a module, too. `fuzz/` has the libFuzzer program for all targets, and `scripts/fuzz.sh` builds and runs
+//! Other crates have such a module, too. `fuzz/` has the libFuzzer program for all targets, and `scripts/checks/fuzz.sh` builds and runs
 //! it. The tests run every input in `fuzz/seeds/`, so that a mended fault stays mended. Servers do not contain these modules: they
 //! need the feature `fuzzing`, or a test build.
 

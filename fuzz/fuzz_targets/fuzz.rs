@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use minfs::fuzzing::Target;
 
-/// The largest allocation, in bytes. scripts/fuzz.sh gives the same to libFuzzer.
+/// The largest allocation, in bytes. scripts/checks/fuzz.sh gives the same to libFuzzer.
 const MAX_ALLOCATION: usize = 64 << 20;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {

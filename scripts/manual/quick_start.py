@@ -55,7 +55,7 @@ def _steps() -> list[Step]:
 
 def _make_clone(clone: Path, programs: Path) -> None:
     """What the commands need of a clone in which the build has run."""
-    shutil.copytree(ROOT / "scripts", clone / "scripts", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "scripts", clone / "scripts", ignore=shutil.ignore_patterns("__pycache__", "checks"))
     shutil.copy(ROOT / "config.yaml", clone)
     (clone / "target").mkdir()
     (clone / "target/release").symlink_to(programs)

@@ -11,7 +11,7 @@ import samples
 import servers
 from browser import Case, expect
 
-AXE = (servers.ROOT / "node_modules/axe-core/axe.min.js").read_text()
+AXE = (servers.ROOT / "scripts/checks/node_modules/axe-core/axe.min.js").read_text()
 PICTURES = os.environ.get("MINFS_SCREENSHOTS")
 LOOKS = {"light": ("light", 1280, 800), "dark": ("dark", 1280, 800), "phone": ("light", 375, 740)}
 PLAN = "# Survey 2026\n\nSites: north ridge, lake, old quarry\nSamples: 120 for each site\nDeadline: 15 March\n"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the fuzz targets (fuzzing.rs in each crate) with inputs from libFuzzer.
 #
-#   scripts/fuzz.sh [--seconds N] [--seed N] [--asan] [TARGET...]
+#   scripts/checks/fuzz.sh [--seconds N] [--seed N] [--asan] [TARGET...]
 #
 # Each target runs for N seconds (default 10). It starts with the inputs in fuzz/seeds/ and those that earlier runs found
 # useful (fuzz/corpus/, not in git). With the same seed it tries the same inputs, as far as the time allows. An input that
@@ -10,7 +10,7 @@
 # An input fails if it panics, runs for 20 seconds, or allocates more than 64 MiB at once.
 # With --asan, it compiles everything with nightly Rust and the address sanitizer, which takes minutes.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # Each target has a directory of seeds.
 ALL=(fuzz/seeds/*)

@@ -2,11 +2,11 @@
 # Checks shell scripts with shellcheck, JavaScript with ESLint, and Python files with ruff (ruff.toml has the rules). Python files
 # that are no tests must also pass `mypy --strict`.
 #
-#   scripts/lint.sh
+#   scripts/checks/lint.sh
 #
-# It checks every such file that git tracks or could track, except those in scripts/lint-exempt.txt.
+# It checks every such file that git tracks or could track, except those in scripts/checks/lint-exempt.txt.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 scripts/setup.sh lint
 listed="$(git -c core.quotePath=false ls-files --cached --others --exclude-standard)"
@@ -29,13 +29,14 @@ while IFS= read -r file; do
         python+=("$file")
         [[ "/$file" == */tests/* ]] || typed+=("$file")
     fi
-done < <(grep --invert-match --line-regexp --fixed-strings --file scripts/lint-exempt.txt <<<"$listed")
+done < <(grep --invert-match --line-regexp --fixed-strings --file scripts/checks/lint-exempt.txt <<<"$listed")
 
 status=0
 ((${#shell[@]} == 0)) || shellcheck --external-sources -- "${shell[@]}" || status=1
-((${#python[@]} == 0)) || "$HOME/.cache/minfs/ruff/bin/ruff" check --no-cache -- "${python[@]}" || status=1
+((${#python[@]} == 0)) || "$HOME/.cache/minfs/ruff/bin/ruff" check --config scripts/checks/ruff.toml --no-cache -- "${python[@]}" || status=1
 ((${#typed[@]} == 0)) ||
     PYTHONPATH="$HOME/.cache/minfs/mypy" python3 -m mypy --strict --cache-dir /dev/null -- "${typed[@]}" || status=1
-((${#scripts[@]} == 0)) || node_modules/.bin/eslint --max-warnings 0 -- "${scripts[@]}" || status=1
+((${#scripts[@]} == 0)) ||
+    scripts/checks/node_modules/.bin/eslint --config scripts/checks/eslint.config.mjs --max-warnings 0 -- "${scripts[@]}" || status=1
 echo "lint.sh: checked ${#shell[@]} shell scripts, ${#python[@]} Python files and ${#scripts[@]} JavaScript files"
 exit "$status"
