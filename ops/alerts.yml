@@ -67,6 +67,11 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations: { summary: "{{ $value }} blocks have no replica that can be read" }
+      - alert: MinfsAtRisk
+        expr: minfs_at_risk == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations: { summary: "A single failure would lose files or stop the cluster: see minfs cluster" }
       - alert: MinfsReplicasMissing
         # While a DataServer is in maintenance, its blocks have fewer replicas on purpose.
         expr: minfs_blocks_under_replicated > 0 unless on (instance) minfs_data_servers_away{mode="maintenance"} > 0

@@ -19,6 +19,7 @@ tests:
       - { series: 'minfs_raft_log_flush_duration_seconds_bucket{le="0.25"}', values: "0+10x60" }
       - { series: 'minfs_raft_log_flush_duration_seconds_bucket{le="+Inf"}', values: "0+10x60" }
       - { series: minfs_blocks_missing, values: "1x60" }
+      - { series: minfs_at_risk, values: "1x60" }
       - { series: minfs_blocks_under_replicated, values: "1x60" }
       - { series: minfs_replicas_unplaceable, values: "1x60" }
       - { series: minfs_heartbeat_accepted, values: "0x60" }
@@ -45,6 +46,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples:
+          - { labels: '{alertname="MinfsAtRisk"}', value: 1 }
           - { labels: '{alertname="MinfsBlocksMissing"}', value: 1 }
           - { labels: '{alertname="MinfsCertificateExpires"}', value: 2 }
           - { labels: '{alertname="MinfsConnectionsAtLimit"}', value: 2 }
@@ -89,6 +91,7 @@ tests:
       - { series: 'minfs_raft_log_flush_duration_seconds_bucket{le="0.1"}', values: "0+10x60" }
       - { series: 'minfs_raft_log_flush_duration_seconds_bucket{le="+Inf"}', values: "0+10x60" }
       - { series: minfs_blocks_missing, values: "0x60" }
+      - { series: minfs_at_risk, values: "0x10 1x20 0x30" }
       # A repair that ends within 15 minutes.
       - { series: minfs_blocks_under_replicated, values: "0x10 9x20 0x30" }
       - { series: 'minfs_blocks_under_replicated{instance="m3"}', values: "9x60" }

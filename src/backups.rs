@@ -6,7 +6,8 @@
 //! Invariant: whatever the clocks say, a leader waits for at most `backup.every` after a backup.
 
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chrono::Utc;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 
 use crate::actors::raft_node::messages::LeadershipChanged;
 use crate::config::Backup;
+use crate::domain::upkeep::tolerance;
 use crate::{background, catalog};
 
 /// The bounds of the pause after a failure.
@@ -33,7 +35,7 @@ pub struct Schedule {
     pub to: String,
     /// The other settings.
     pub settings: Backup,
-    /// A directory with room for a copy of the state.
+    /// The data directory. It has room for a copy of the state.
     pub scratch: PathBuf,
     /// How connections are secured.
     pub tls: Tls,
@@ -50,6 +52,8 @@ pub struct BackupStatus {
     pub newest: Option<Instant>,
     /// Whether the last try failed, or the newest backup lacks files.
     pub failed: bool,
+    /// Where the newest backup is, if it has all content.
+    pub content: tolerance::Backup,
 }
 
 /// Makes backups while this node leads, and publishes how they are. Ends when the node stops.
@@ -60,26 +64,27 @@ pub async fn make_backups(
 ) {
     let every = schedule.settings.every;
     while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
-        let publish = |newest, failed| {
+        let publish = |newest, failed, content| {
             status.send_replace(Some(BackupStatus {
                 every,
                 newest,
                 failed,
+                content,
             }));
         };
         // An alert must also fire if the first try never ends.
         let known = status.borrow().as_ref().map(|status| status.newest);
         if known.is_none() {
-            publish(None, false);
+            publish(None, false, tolerance::Backup::Unknown);
         }
         let pause = match in_background(schedule.clone()).await {
-            Ok((newest, manifest)) => {
-                publish(Some(newest), manifest.unreadable_files() > 0);
+            Ok((newest, manifest, content)) => {
+                publish(Some(newest), manifest.unreadable_files() > 0, content);
                 every.saturating_sub(newest.elapsed())
             }
             Err(error) => {
                 log::error!("no backup was made: {error} (backup.to)");
-                publish(known.flatten(), true);
+                publish(known.flatten(), true, tolerance::Backup::Unknown);
                 (every / 10).clamp(RETRY.0, RETRY.1)
             }
         };
@@ -93,13 +98,27 @@ pub async fn make_backups(
 }
 
 /// Hashing and encryption take processor time, so they do not run on the thread of the actors.
-async fn in_background(schedule: Schedule) -> Result<(Instant, Manifest), String> {
-    let made = background::block_on("backups", move || async move { schedule.keep_up().await }).await;
+async fn in_background(schedule: Schedule) -> Result<(Instant, Manifest, tolerance::Backup), String> {
+    let made = background::block_on("backups", move || async move {
+        let (began, newest) = schedule.keep_up().await?;
+        let content = schedule.content_of(&newest);
+        Ok::<_, Error>((began, newest, content))
+    })
+    .await;
     made.map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())
 }
 
 impl Schedule {
+    fn content_of(&self, backup: &Manifest) -> tolerance::Backup {
+        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        match backup.content.is_some() && backup.unreadable_files() == 0 {
+            true if device(Path::new(&self.to)) == device(&self.scratch) => tolerance::Backup::SameDisk,
+            true => tolerance::Backup::Elsewhere,
+            false => tolerance::Backup::Unknown,
+        }
+    }
+
     /// Makes a backup if one is due, and deletes old ones. Returns the newest one, and when it began.
     async fn keep_up(&self) -> Result<(Instant, Manifest), Error> {
         let settings = &self.settings;

@@ -6,18 +6,19 @@ use std::path::Path;
 use minfs_backup::catalog::{Attributes, Catalog, Extent, Item, Kind};
 use minfs_backup::records::Records;
 use minfs_backup::{Error, Result};
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
 use minfs_proto::path::CleanPath;
 use rustix::fs::FileType;
 
-use crate::domain::access::{Demand, real_path};
-use crate::domain::kept_files::{self, Position, Walk};
-use crate::domain::past::children_at;
-use crate::domain::pieces::runs_of_file;
-use crate::domain::state::{self, Entry, EntryKind, Special, Stamp, UsedRun};
+use crate::domain::access::rights::{Demand, real_path};
+use crate::domain::blocks::extents::next_with_bytes;
+use crate::domain::blocks::pieces::runs_of_file;
+use crate::domain::history::kept_files::{self, Position, Walk};
+use crate::domain::history::past::children_at;
+use crate::domain::state::{self, Entry, EntryKind, Special, Stamp};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{LastLink, find};
+use crate::domain::tree::walk::{LastLink, find};
 use crate::encoding::OtherFormat;
 use crate::storage::StorageError;
 use crate::storage::scratch::ScratchState;
@@ -220,23 +221,6 @@ fn extents(view: &StateView<'_>, file: &Entry) -> std::result::Result<Vec<Extent
         false => Err(StorageError::Corrupt(format!(
             "file {} has {start} of its {} bytes",
             file.inode, file.size
-        ))),
-    }
-}
-
-/// The first of these blocks of a run that is no hole, and the stored blocks that have its bytes.
-fn next_with_bytes(
-    view: &StateView<'_>,
-    used: &UsedRun,
-    blocks: &std::ops::Range<u64>,
-) -> std::result::Result<Option<(BlockId, Vec<state::Extent>)>, StorageError> {
-    let block = BlockId(blocks.start);
-    match (blocks.is_empty(), used.run.is_patched()) {
-        (true, _) => Ok(None),
-        (false, true) => view.next_extents(blocks.clone()),
-        (false, false) => Ok(Some((
-            block,
-            vec![state::Extent::whole(block, used.bytes_of(block))],
         ))),
     }
 }

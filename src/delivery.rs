@@ -1,4 +1,4 @@
-//! Gives DataServers the contents of small files that only the MetaServers have, see [`crate::domain::inline`].
+//! Gives DataServers the contents of small files that only the MetaServers have, see [`crate::domain::content::inline`].
 //!
 //! The leader does this in the background, many blocks at a time: they share calls, flushes and a log entry.
 //!
@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use crate::actors::gateway::Locator;
 use crate::actors::proposer::Proposer;
 use crate::actors::raft_node::messages::{LeadershipChanged, Propose};
+use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::UpkeepOp;
-use crate::domain::inline::KEPT_BYTES;
-use crate::domain::replicas::replicas_of;
-use crate::domain::state::{BlockRun, DataServer, ServerMode, ServerStatus};
+use crate::domain::content::inline::KEPT_BYTES;
+use crate::domain::state::{BlockRun, DataServer, ServerMode, ServerStatus, Storage};
 use crate::domain::tables::ReadTables;
 use crate::storage::tables::StateView;
 use crate::storage::{StateReader, StorageError};
@@ -224,11 +224,11 @@ impl Deliveries {
                 break;
             }
             batch.next = BlockId(number.0 + 1);
-            let Some(used) = view.run(number)?.filter(|used| used.is_undelivered()) else {
+            let Some(used) = view.run(number)?.filter(|used| used.storage() == Storage::Inline) else {
                 continue;
             };
             bytes += content.len();
-            let mut located = locator.block(&used.run, number)?;
+            let mut located = locator.block(&used, number)?;
             // Nobody should wait for a server that is known to be away, if there are others.
             let (present, away): (Vec<_>, Vec<_>) = located
                 .locations

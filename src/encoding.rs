@@ -41,7 +41,7 @@ pub use self::users::{
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)). `docs/formats.md` says what a change needs.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// The oldest format that this server reads. It writes this one until all members can read a newer one.
 pub const OLDEST_FORMAT: u32 = 5;

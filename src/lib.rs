@@ -16,7 +16,8 @@
 //! 8. [`raft`]: what openraft needs from us: the log, the state machine, the network, and the identity of a node.
 //! 9. [`actors`]: the running server. Each actor owns one part of the mutable data: `raft_node` proposes commands
 //!    and grants read permits, `store` applies the log, `data_servers` tracks the DataServers, `scheduler` runs the
-//!    upkeep, `auditor` compares the states of the nodes, `registrar` registers this node in etcd, and `gateway`
+//!    upkeep, `surveyor` says which losses the cluster survives,
+//!    `auditor` compares the states of the nodes, `registrar` registers this node in etcd, and `gateway`
 //!    answers gRPC requests.
 //! 10. [`catalog`]: looks into the state of a backup.
 //! 11. [`backups`]: makes backups on a schedule.

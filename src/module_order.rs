@@ -1,5 +1,5 @@
-//! Checks the module list in the documentation of `lib.rs`: it is complete, and every module imports only modules
-//! above it.
+//! Checks the module lists in the documentation of `lib.rs` and of the domain: they are complete, and every module imports only
+//! modules above it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ fn listed_modules(lib: &str) -> Vec<&str> {
     items.collect()
 }
 
-/// The top-level modules that a source file names in `crate::…` paths, with their line numbers. Ignores comments.
-fn imported_modules(source: &str) -> Vec<(usize, String)> {
+/// The modules that a source file names behind `prefix`, with their line numbers. Ignores comments.
+fn imported_modules(source: &str, prefix: &str) -> Vec<(usize, String)> {
     let code = source
         .lines()
         .map(|line| line.split("//").next().unwrap_or_default());
     let code = code.collect::<Vec<_>>().join("\n");
     let mut imports = Vec::new();
-    for (at, path) in code.match_indices("crate::") {
+    for (at, path) in code.match_indices(prefix) {
         let line = 1 + code[..at].matches('\n').count();
         let rest = &code[at + path.len()..];
         // Either one path, or a list of paths without nested lists.
@@ -50,15 +50,21 @@ fn source_files(path: &Path, files: &mut Vec<PathBuf>) {
 
 #[test]
 fn every_module_imports_only_modules_above_it_in_the_list() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let lib = fs::read_to_string(src.join("lib.rs")).unwrap();
+    check_order("src/lib.rs", "crate::");
+    check_order("src/domain/mod.rs", "domain::");
+}
+
+/// `list` is the file with the list, and `prefix` is what stands before its modules in a path.
+fn check_order(list: &str, prefix: &str) {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(list);
+    let (src, lib) = (file.parent().unwrap(), fs::read_to_string(&file).unwrap());
     let modules = listed_modules(&lib);
     for line in lib.lines() {
         let declaration = line.trim_start_matches("pub ").strip_prefix("mod ");
         if let Some(name) = declaration.and_then(|rest| rest.strip_suffix(';')) {
             assert!(
                 modules.contains(&name) || name == "module_order",
-                "`{name}` is missing in the module list of lib.rs"
+                "`{name}` is missing in the module list of {list}"
             );
         }
     }
@@ -70,16 +76,14 @@ fn every_module_imports_only_modules_above_it_in_the_list() {
         files.retain(|file| file.exists());
         assert!(
             !files.is_empty(),
-            "lib.rs lists `{module}`, which has no source file"
+            "{list} lists `{module}`, which has no source file"
         );
         for file in files {
-            for (line, import) in imported_modules(&fs::read_to_string(&file).unwrap()) {
+            for (line, import) in imported_modules(&fs::read_to_string(&file).unwrap(), prefix) {
                 let below = modules[position + 1..].contains(&import.as_str());
                 if below {
-                    let file = file.strip_prefix(&src).unwrap().display();
-                    wrong.push(format!(
-                        "src/{file}:{line}: `{module}` must not import `{import}`"
-                    ));
+                    let file = file.display();
+                    wrong.push(format!("{file}:{line}: `{module}` must not import `{import}`"));
                 }
             }
         }
@@ -90,7 +94,7 @@ fn every_module_imports_only_modules_above_it_in_the_list() {
 #[test]
 fn imports_are_found_in_single_paths_and_in_lists() {
     let source = "use crate::raft::{a, b};\n// crate::node\nuse crate::{config, space::Level};\nlet x = crate::domain::y();";
-    let found = imported_modules(source);
+    let found = imported_modules(source, "crate::");
     let found: Vec<_> = found.iter().map(|(line, name)| (*line, name.as_str())).collect();
     assert_eq!(found, [(1, "raft"), (3, "config"), (3, "space"), (4, "domain")]);
 }

@@ -26,9 +26,11 @@ use crate::actors::raft_node::messages::{
     AwaitRead, GetStatus, LeadershipChanged, NodeStatus, RaftStatus, Role,
 };
 use crate::actors::scheduler::messages::{GetUpkeepStatus, UpkeepStatus};
+use crate::actors::surveyor::GetTolerance;
 use crate::backups::BackupStatus;
 use crate::domain::state::{ServerMode, ServerStatus};
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::tolerance::Tolerance;
 use crate::storage::{StateReader, StorageError};
 
 /// How long an actor may take to answer. Otherwise its metrics are missing this time.
@@ -49,6 +51,8 @@ pub struct Monitor {
     pub get_orders: Recipient<GetOrders>,
     /// The scheduler: what its last passes found.
     pub get_upkeep: Recipient<GetUpkeepStatus>,
+    /// The surveyor: which losses the cluster survives.
+    pub get_tolerance: Recipient<GetTolerance>,
     /// The state of this node.
     pub state: StateReader,
     /// The requests to the gateway.
@@ -96,12 +100,17 @@ impl Monitored for Monitor {
             if let Some(status) = &*self.backups.borrow() {
                 backups(&mut registry, status);
             }
-            let (status, reports, orders, upkeep) = tokio::join!(
+            let (afresh, within) = (false, ANSWER_TIMEOUT / 2);
+            let (status, reports, orders, upkeep, tolerance) = tokio::join!(
                 ask(&self.get_status, GetStatus),
                 ask(&self.get_reports, GetDataServerReports),
                 ask(&self.get_orders, GetOrders),
                 ask(&self.get_upkeep, GetUpkeepStatus),
+                ask(&self.get_tolerance, GetTolerance { afresh, within }),
             );
+            if let Some((tolerance, _)) = tolerance.flatten() {
+                fault_tolerance(&mut registry, &tolerance);
+            }
             if let Some(status) = status {
                 raft(&mut registry, &status.raft);
                 disk(&mut registry, &status);
@@ -319,6 +328,21 @@ fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus
         let help = "Orphan blocks that wait for minfs fsck --allow-mass-delete";
         gauge(registry, "blocks_held_back", help, gc.counts.held_back);
     }
+}
+
+fn fault_tolerance(registry: &mut Registry, tolerance: &Tolerance) {
+    let losses = [
+        ("zone", tolerance.zones),
+        ("host", tolerance.hosts),
+        ("disk", tolerance.disks),
+        ("metaserver", tolerance.meta_servers),
+    ];
+    let losses =
+        losses.map(|(domain, most)| (vec![("domain", domain.to_owned())], ConstGauge::new(most as u64)));
+    let help = "The cluster survives the loss of any so many zones, hosts, disks or MetaServers";
+    registry.register("fault_tolerance", help, Labeled::from_iter(losses));
+    let help = "1 if a single failure would lose files or stop the cluster; minfs cluster says what to do";
+    gauge(registry, "at_risk", help, tolerance.at_risk.into());
 }
 
 fn backups(registry: &mut Registry, status: &BackupStatus) {

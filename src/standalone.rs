@@ -34,7 +34,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{Database, NodeSettings};
-use crate::domain::access::ADMIN;
+use crate::domain::access::rights::ADMIN;
 
 mod console;
 mod credentials;

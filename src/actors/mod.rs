@@ -16,6 +16,7 @@ pub mod raft_node;
 pub mod registrar;
 pub mod scheduler;
 pub mod store;
+pub mod surveyor;
 #[cfg(test)]
 pub(crate) mod testing;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, Recipient, ResponseFuture};
 use minfs_proto::ids::InodeId;
+use minfs_proto::ids::ServerId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft as pb;
 use tempfile::TempDir;
@@ -15,12 +16,16 @@ use tokio::sync::{mpsc, watch};
 use super::data_servers::DataServersSettings;
 use super::data_servers::allocation::{AllocationPlanner, Contacts};
 use super::raft_node::messages::{LeadershipChanged, Role};
+use crate::actors::data_servers::messages::DataServerReport;
+use crate::actors::raft_node::messages::{MemberStatus, NodeStatus, RaftStatus};
+use crate::domain::blocks::placement::Replicas;
 use crate::domain::command::{
     AllocationPlan, Applied, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Target, UpkeepOp,
 };
-use crate::domain::placement::Replicas;
 use crate::domain::state::{ALL_OWN, Checksums, DataServer, Stamp};
+use crate::domain::state::{ServerMode, ServerStatus};
 use crate::encoding as convert;
+use crate::space::SpaceStatus;
 use crate::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
 
 type Answer<M> = Box<dyn FnMut(&M) -> ResponseFuture<<M as Message>::Result>>;
@@ -313,5 +318,65 @@ pub fn role(term: u64, role: Role) -> LeadershipChanged {
         term,
         role,
         leader: None,
+    }
+}
+
+/// The report of a healthy DataServer without blocks.
+pub fn report(server: u32) -> DataServerReport {
+    DataServerReport {
+        server: ServerId(server),
+        id: format!("ds-{server}"),
+        addr: format!("host-{server}:8000"),
+        status: ServerStatus::Healthy,
+        // Later than every command of the test state.
+        reported_ms: Some(1_800_000_000_000),
+        blocks: Default::default(),
+        corrupt: Default::default(),
+        takes_blocks: true,
+        free_space: 1 << 40,
+        total_capacity: 1 << 40,
+        alive: true,
+        has_left: false,
+        own_from: ALL_OWN,
+        foreign_blocks: 0,
+        disk_failure: None,
+        blank: false,
+        zone: String::new(),
+        mode: ServerMode::Normal,
+    }
+}
+
+/// The status of the first of these members.
+pub fn node_status(members: Vec<MemberStatus>) -> NodeStatus {
+    NodeStatus {
+        name: "meta-1".to_owned(),
+        cluster_id: None,
+        space: SpaceStatus::with(20, 30),
+        writes_refused: None,
+        raft: RaftStatus {
+            incarnation: 1,
+            role: Role::Follower,
+            term: 1,
+            leader: None,
+            last_log: None,
+            committed: None,
+            applied: None,
+            snapshot: None,
+            purged: None,
+            members,
+        },
+    }
+}
+
+/// A voter.
+pub fn member(id: u64) -> MemberStatus {
+    MemberStatus {
+        name: format!("meta-{id}"),
+        incarnation: id,
+        raft_addr: String::new(),
+        grpc_addr: format!("host-{id}:9090"),
+        voter: true,
+        leaving: false,
+        matched: None,
     }
 }

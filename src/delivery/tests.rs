@@ -89,7 +89,10 @@ impl Rig {
             let contents: Vec<_> = view.contents_from(BlockId(0))?.collect::<Result<_, _>>()?;
             let mut waiting = 0;
             for (block, _) in &contents {
-                waiting += usize::from(view.run(*block)?.is_some_and(|used| used.is_undelivered()));
+                waiting += usize::from(
+                    view.run(*block)?
+                        .is_some_and(|used| used.storage() == Storage::Inline),
+                );
             }
             Ok((waiting, contents.len()))
         });

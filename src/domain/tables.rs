@@ -7,8 +7,8 @@ use minfs_leases::Need;
 use minfs_leases::records::Key;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
-use super::command::{Applied, Refusal, RequestId};
-use super::state::{
+use crate::domain::command::{Applied, Refusal, RequestId};
+use crate::domain::state::{
     Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
     SessionId, Snapshot, Stamp, UsedRun, User,
 };
@@ -20,7 +20,7 @@ pub struct RequestRecord {
     pub sequence: u64,
     /// The command's time, Unix milliseconds.
     pub time_ms: i64,
-    /// The digest of the request: [`Command::digest`](super::command::Command::digest).
+    /// The digest of the request: [`Command::digest`](crate::domain::command::Command::digest).
     pub digest: u64,
     /// The first answer.
     pub applied: Applied,
@@ -108,7 +108,7 @@ pub trait ReadTables {
     fn servers(&self) -> Result<Vec<DataServer>, Self::Error>;
     /// The counters.
     fn counters(&self) -> Result<Counters, Self::Error>;
-    /// Counts [work](super::work) that a rule does without reading.
+    /// Counts [work](crate::domain::apply::work) that a rule does without reading.
     fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
         Ok(())
     }
@@ -129,7 +129,7 @@ pub trait ReadTables {
     fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, Self::Error>;
     /// The first file to write anew behind this directory and name, in the order of both.
     fn next_rewrite(&self, after: &(InodeId, String)) -> Result<Option<(InodeId, String)>, Self::Error>;
-    /// The record of the user with this name. [`user`](super::access::user) also knows the first user of a cluster.
+    /// The record of the user with this name. [`user`](crate::domain::access::rights::user) also knows the first user of a cluster.
     fn user(&self, name: &str) -> Result<Option<User>, Self::Error>;
     /// All users, in the byte order of their names.
     fn users(&self) -> Result<Vec<User>, Self::Error>;
@@ -249,7 +249,7 @@ pub trait Tables: ReadTables {
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
     /// Writes a record of leases, or removes it.
     fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
-    /// Says that the present change needs this, beside what its [accesses](super::claims) show.
+    /// Says that the present change needs this, beside what its [accesses](crate::domain::mounts::claims) show.
     fn claim(&self, _directory: InodeId, _need: Need) {}
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;

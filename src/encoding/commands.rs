@@ -21,13 +21,13 @@ use super::{
     operation_to_proto, own_from_from_proto, own_from_to_proto, run_from_proto, run_to_proto,
     status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
 };
-use crate::domain::access::{ADMIN, SINCE_FORMAT};
+use crate::domain::access::rights::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
     Applied, Caller, ClientOp, Command, Credential, Group, MountOp, NewKind, Op, Orphan, Outcome, Part,
     Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
 use crate::domain::state::{
-    SessionId, Stamp, Tenure, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
+    Piece, SessionId, Stamp, Tenure, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -119,6 +119,7 @@ fn format_of_op(op: &Op) -> u32 {
         ) => OLDEST_FORMAT,
         Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. } | UpkeepOp::PlaceBlocks { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
+        Op::Upkeep(UpkeepOp::SetReplication { .. }) => 15,
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => *format,
         Op::User(_) => SINCE_FORMAT,
     }
@@ -258,6 +259,16 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             block: block.0,
             from: from.0,
             to: to.0,
+        }),
+        UpkeepOp::SetReplication { runs, replicas } => P::SetReplication(pb::SetReplication {
+            runs: runs
+                .iter()
+                .map(|run| pb::BlockRange {
+                    first: run.first.0,
+                    count: run.count,
+                })
+                .collect(),
+            replicas: *replicas,
         }),
         UpkeepOp::PlaceBlocks { runs } => P::PlaceBlocks(pb::PlaceBlocks {
             runs: runs.iter().map(run_to_proto).collect(),
@@ -402,6 +413,16 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             from: ServerId(c.from),
             to: ServerId(c.to),
         }),
+        P::SetReplication(c) => {
+            let piece = |pb::BlockRange { first, count }| Piece {
+                first: BlockId(first),
+                count: count.min(u64::MAX - first),
+            };
+            Op::Upkeep(UpkeepOp::SetReplication {
+                runs: c.runs.into_iter().map(piece).collect(),
+                replicas: c.replicas,
+            })
+        }
         P::PlaceBlocks(c) => Op::Upkeep(UpkeepOp::PlaceBlocks {
             runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
         }),

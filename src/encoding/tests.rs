@@ -6,7 +6,7 @@ use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation;
 
 use super::*;
-use crate::domain::access::SINCE_FORMAT;
+use crate::domain::access::rights::SINCE_FORMAT;
 use crate::domain::command::{
     Caller, ClientOp, Credential, Limit, Op, Subject, UpkeepOp, UserChange, UserOp,
 };

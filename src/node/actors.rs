@@ -22,12 +22,14 @@ use crate::actors::raft_node::messages::LeadershipChanged;
 use crate::actors::raft_node::{RaftNodeActor, RaftNodeSettings};
 use crate::actors::registrar::{Registrar, RegistrarSettings};
 use crate::actors::scheduler::{SchedulerActor, SchedulerNeighbours, SchedulerSettings};
+use crate::actors::surveyor::{SurveyorActor, SurveyorNeighbours};
 use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
 use crate::config::Config;
 use crate::connections::{self, Threads};
 use crate::delivery::deliver;
-use crate::domain::placement::Replicas;
+use crate::domain::blocks::placement::Replicas;
+use crate::domain::upkeep::tolerance::Backup;
 use crate::monitoring::Monitor;
 
 /// How often the leader's upkeep checks for work that cannot wait for the next pass.
@@ -64,6 +66,8 @@ impl Actors {
             failed,
         )
         .start();
+        let backups = start_backups(core, &leadership);
+        let surveyor = start_surveyor(core, &raft_node, &data_servers, backups.clone());
         let calls = gateway::count_calls();
         let monitor = Monitor {
             leadership: leadership.clone(),
@@ -77,7 +81,8 @@ impl Actors {
             tls: core.channels.tls().clone(),
             log_flushes: core.log_flushes.clone(),
             keep_past: core.settings.config.history.keep,
-            backups: start_backups(core, &leadership),
+            backups,
+            get_tolerance: surveyor.clone().recipient(),
         };
         start_deliveries(core, &raft_node, &leadership);
         let neighbours = GatewayNeighbours {
@@ -89,6 +94,7 @@ impl Actors {
             registry: RegistryClient::new(&data_servers),
             scheduler: SchedulerClient::new(&scheduler),
             auditor: AuditorClient::new(&auditor),
+            surveyor: surveyor.recipient(),
             monitor: std::sync::Arc::new(monitor.clone()),
         };
         let settings = gateway_settings(core);
@@ -218,6 +224,34 @@ fn start_scheduler(
         remove: data_servers.clone().recipient(),
     };
     SchedulerActor::new(settings, core.reader.clone(), core.space.subscribe(), neighbours).start()
+}
+
+fn start_surveyor(
+    core: &Core,
+    raft_node: &Addr<RaftNodeActor>,
+    data_servers: &Addr<DataServersActor>,
+    backups: watch::Receiver<Option<BackupStatus>>,
+) -> Addr<SurveyorActor> {
+    let peers = core.peers.clone();
+    let neighbours = SurveyorNeighbours {
+        state: core.reader.clone(),
+        reports: data_servers.clone().recipient(),
+        status: raft_node.clone().recipient(),
+        ping: Box::new(move |member, within| {
+            let peers = peers.clone();
+            Box::pin(async move {
+                let answer = peers.identify(&member.name, false, within).await;
+                answer.is_ok_and(|answer| answer.incarnation == member.incarnation)
+            })
+        }),
+        backup: Box::new(move || {
+            backups
+                .borrow()
+                .as_ref()
+                .map_or(Backup::Unknown, |status| status.content)
+        }),
+    };
+    SurveyorActor::new(neighbours).start()
 }
 
 fn start_registrar(core: &Core, data_servers: &Addr<DataServersActor>) -> Addr<Registrar> {

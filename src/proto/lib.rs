@@ -102,6 +102,16 @@ pub mod admin {
     /// The most elements of a [`LocateBlocksRequest`] or a [`PlaceLostBlocksRequest`].
     pub const MAX_LOCATED: usize = 4096;
 
+    impl StoredBlocks {
+        /// The `written_ms` of content that only the MetaServers have.
+        pub const INLINE_MS: i64 = i64::MAX;
+
+        /// Whether `written_ms` is no time, because only the MetaServers have the content.
+        pub fn is_inline(written_ms: i64) -> bool {
+            written_ms == Self::INLINE_MS
+        }
+    }
+
     /// The most blocks of a [`PlaceLostBlocksRequest`].
     pub const MAX_PLACED: u64 = 1 << 17;
 }

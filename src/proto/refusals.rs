@@ -10,8 +10,9 @@
 
 use std::fmt::Display;
 
+pub use tonic::Code;
+use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Status};
 
 use crate::metadata;
 use crate::v1::{Reason, Refusal};

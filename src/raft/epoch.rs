@@ -1,7 +1,7 @@
 //! Begins an epoch of a cluster with one node: after a lost majority, or from a backup.
 //!
 //! Two entries are added to the node's log. The first makes the node the only voter. The second is the command that lets
-//! numbers jump ([`crate::domain::epoch`]). So the state does not change here: at its next start the node elects itself and
+//! numbers jump ([`crate::domain::blocks::epoch`]). So the state does not change here: at its next start the node elects itself and
 //! applies them before it serves a client. The other members stay in the membership as learners. When they come back with
 //! empty disks, the leader refills them.
 //!
@@ -21,8 +21,8 @@ use super::log_store::LogStore;
 use super::types::{
     Batch, Entry, EntryPayload, LeaderId, Leaving, LogId, Membership, Node, NodeId, TypeConfig, Vote,
 };
+use crate::domain::blocks::epoch;
 use crate::domain::command::{Command, UpkeepOp};
-use crate::domain::epoch;
 use crate::domain::state::Counters;
 use crate::encoding::encode_batch;
 

@@ -15,7 +15,7 @@ use minfs_security::Mode;
 use super::credentials::write_private;
 use super::{Result, ports};
 use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE, Security};
-use crate::domain::state::{ServerMode, WriteState};
+use crate::domain::state::{ServerMode, Storage};
 use crate::domain::tables::ReadTables;
 use crate::raft::identity::Identity;
 use crate::storage::StateReader;
@@ -188,7 +188,7 @@ impl Directory {
             return Ok(());
         };
         let stored = runs.iter().filter(|used| {
-            let is_written = matches!(used.write, WriteState::Written { .. }) && !used.is_undelivered();
+            let is_written = matches!(used.storage(), Storage::Replicated { .. });
             is_written && used.run.servers == [own.server] && servers.len() == 1
         });
         let ends = stored.flat_map(|used| {

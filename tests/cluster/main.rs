@@ -24,6 +24,7 @@ mod data_servers_come_and_go;
 mod discovery;
 mod disk_full;
 mod drain_and_balance;
+mod fault_tolerance;
 mod files_in_and_out;
 mod files_service;
 mod first_steps;

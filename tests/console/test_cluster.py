@@ -23,6 +23,7 @@ class Cluster(Case):
         self.press("Cluster")
         self.expect_answer("good")
         self.expect_text("#answer", "HEALTHY: every file has all its replicas")
+        self.expect_text("#answer", "Survives the loss of any 1 host or 2 disks")
         self.expect_text("#servers", "zone west")
         self.expect_text("#space", "KiB")
         self.expect_text("#certificates", "MetaServer m")

@@ -8,7 +8,7 @@ use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
     CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, EndMountRequest,
     GetBlockSizesRequest, GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse,
-    ListMountsRequest, Mount, VerifyStateRequest, VerifyStateResponse,
+    ListMountsRequest, Mount, SetPastReplicasRequest, VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
@@ -175,6 +175,25 @@ impl Client {
     /// [`Error::NotFound`], [`Error::InvalidArgument`].
     pub async fn check_files(&self, request: CheckFilesRequest) -> Result<CheckFilesResponse> {
         rpc::check_files(self, request).await
+    }
+
+    /// Gives the versions, the files of snapshots and the rest of the history at or below `path` a replication factor.
+    /// [`Client::set_replicas`] does that for a present file. Blocks that several files share lose replicas only if `path` is `/`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::Denied`], [`Error::Unavailable`]; [`Error::Server`] from a server of release 0.4.0.
+    pub async fn set_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
+        let mut request = SetPastReplicasRequest {
+            path: path.to_owned(),
+            replicas,
+            after: String::new(),
+        };
+        loop {
+            request.after = rpc::set_past_replicas(self, request.clone()).await?.next;
+            if request.after.is_empty() {
+                return Ok(());
+            }
+        }
     }
 
     /// The state of the leader's upkeep: DataServers, garbage, repairs.

@@ -41,6 +41,8 @@ calls! {
     Read meta.heartbeat(dfs::HeartbeatRequest) -> dfs::HeartbeatResponse;
 
     Read admin.check_files(admin::CheckFilesRequest) -> admin::CheckFilesResponse;
+    Read admin.get_fault_tolerance(admin::GetFaultToleranceRequest) -> admin::GetFaultToleranceResponse;
+    Read admin.set_past_replicas(admin::SetPastReplicasRequest) -> admin::SetPastReplicasResponse;
     Read admin.get_upkeep(admin::GetUpkeepRequest) -> admin::GetUpkeepResponse;
     Read admin.get_block_sizes(admin::GetBlockSizesRequest) -> admin::GetBlockSizesResponse;
     Read admin.allow_mass_delete(admin::AllowMassDeleteRequest) -> admin::AllowMassDeleteResponse;

@@ -58,6 +58,7 @@ pub struct Console {
     pub(crate) settings: Settings,
     pub(crate) guesses: Guesses,
     pub(crate) changes: Arc<Semaphore>,
+    pub(crate) tolerance: Cached<Option<minfs_client::view::FaultTolerance>>,
     pub(crate) fsck: Cached<Result<(FileCheck, Time), minfs_client::Error>>,
     /// When the certificates of the DataServers expire, by their ids.
     pub(crate) certificates: Cached<Vec<(String, Time)>>,
@@ -81,6 +82,7 @@ impl Console {
             settings,
             guesses: Guesses::default(),
             changes: Arc::new(Semaphore::new(MAX_CHANGES)),
+            tolerance: Cached::default(),
             fsck: Cached::default(),
             certificates: Cached::default(),
             files: Files::new(client, options),

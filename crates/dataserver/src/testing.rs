@@ -279,6 +279,17 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn get_fault_tolerance(
+        &self,
+        _: Request<GetFaultToleranceRequest>,
+    ) -> Answer<GetFaultToleranceResponse> {
+        unsupported()
+    }
+
+    async fn set_past_replicas(&self, _: Request<SetPastReplicasRequest>) -> Answer<SetPastReplicasResponse> {
+        unsupported()
+    }
+
     async fn list_backups(&self, _: Request<ListBackupsRequest>) -> Answer<ListBackupsResponse> {
         unsupported()
     }

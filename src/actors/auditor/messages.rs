@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::Message;
 
-use crate::domain::state_hash::{Hashes, StateHash};
+use crate::domain::apply::state_hash::{Hashes, StateHash};
 
 /// It is time to compare the state hashes of this node with those of its peers.
 #[derive(Clone, Copy, Debug, Message)]

@@ -1,7 +1,7 @@
 //! The auditor: finds nodes whose state is wrong, and stops this node if its own is.
 //!
 //! At intervals it compares the recent state hashes of this node with those of the other members
-//! (`domain::state_hash`). At an operator's request it reads the whole state on a background thread and computes its hash
+//! (`domain::apply::state_hash`). At an operator's request it reads the whole state on a background thread and computes its hash
 //! anew.
 //!
 //! Invariant: a state that differs from a majority, or does not match its own hash, is marked on the disk before the node
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::actors::notify_every;
 use crate::actors::raft_node::messages::{GetStatus, MemberStatus, NodeStatus};
 use crate::background;
-use crate::domain::state_hash::{Comparison, Difference, Hashes, Participants, compare_hashes};
+use crate::domain::apply::state_hash::{Comparison, Difference, Hashes, Participants, compare_hashes};
 use crate::storage::{REFILL_HINT, StateReader};
 
 pub mod messages;

@@ -8,11 +8,9 @@ use minfs_proto::state_hash::StateHash;
 use tempfile::TempDir;
 
 use super::*;
-use crate::actors::raft_node::messages::{RaftStatus, Role};
-use crate::actors::testing::{create, wait_until};
+use crate::actors::testing::{create, member, node_status, wait_until};
 use crate::domain::command::Command;
 use crate::encoding::encode_batch;
-use crate::space::SpaceStatus;
 use crate::storage::{LogRecord, RecordContent, Storage, StorageOptions};
 
 /// Answers with these members.
@@ -26,36 +24,7 @@ impl Handler<GetStatus> for Status {
     type Result = MessageResult<GetStatus>;
 
     fn handle(&mut self, _: GetStatus, _: &mut Self::Context) -> Self::Result {
-        MessageResult(NodeStatus {
-            name: "meta-1".to_owned(),
-            cluster_id: None,
-            space: SpaceStatus::with(20, 30),
-            writes_refused: None,
-            raft: RaftStatus {
-                incarnation: 1,
-                role: Role::Follower,
-                term: 1,
-                leader: None,
-                last_log: None,
-                committed: None,
-                applied: None,
-                snapshot: None,
-                purged: None,
-                members: self.0.clone(),
-            },
-        })
-    }
-}
-
-fn member(id: u64) -> MemberStatus {
-    MemberStatus {
-        name: format!("meta-{id}"),
-        incarnation: id,
-        raft_addr: String::new(),
-        grpc_addr: String::new(),
-        voter: true,
-        leaving: false,
-        matched: None,
+        MessageResult(node_status(self.0.clone()))
     }
 }
 

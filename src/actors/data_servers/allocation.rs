@@ -23,12 +23,13 @@ use tokio::sync::watch;
 
 use super::health::{LastHeartbeat, Space};
 use super::{DataServersSettings, records};
+use crate::domain::blocks::failure_domains::{FailureDomains, places, spread};
+use crate::domain::blocks::placement;
 use crate::domain::command::{AllocationPlan, Refusal};
-use crate::domain::held_space::snapshots_holding_space;
-use crate::domain::spread::{Place, places};
+use crate::domain::content::inline;
+use crate::domain::history::held_space::snapshots_holding_space;
 use crate::domain::state::{DataServer, ServerMode, Stamp};
 use crate::domain::tables::ReadTables;
-use crate::domain::{inline, placement};
 use crate::storage::StateReader;
 
 /// What this node heard of the DataServers, beside what the replicated state says.
@@ -126,7 +127,7 @@ impl Contacts {
                     present.push((known.server, place));
                 }
             } else if takes_blocks(Space::default()) {
-                targets.full += 1;
+                targets.full.push(place);
             }
         }
         if present.len() >= settings.replicas.at_least as usize {
@@ -140,9 +141,21 @@ impl Contacts {
 #[derive(Debug, Default)]
 struct Targets {
     /// In the order of their numbers.
-    servers: Vec<(ServerId, Place)>,
-    /// How many others have no space for a block, and are healthy.
-    full: usize,
+    servers: Vec<(ServerId, FailureDomains)>,
+    /// Where those are that have no space for a block, and are healthy.
+    full: Vec<FailureDomains>,
+}
+
+impl Targets {
+    /// Whether so many replicas would lie in more failure domains if no DataServer were full.
+    fn are_crowded(&self, replicas: usize) -> bool {
+        let open = self.servers.iter().map(|(_, place)| *place);
+        let (now, best) = (
+            spread(open.clone()),
+            spread(open.chain(self.full.iter().copied())),
+        );
+        now.zones < best.zones.min(replicas) || now.hosts < best.hosts.min(replicas)
+    }
 }
 
 /// Plans allocations for the Raft node while that leads.
@@ -152,6 +165,8 @@ pub struct AllocationPlanner {
     contacts: watch::Receiver<Contacts>,
     /// Where the last allocation began its walk over the DataServers.
     last_start: u64,
+    /// When it last looked whether full DataServers crowd the replicas.
+    crowding_checked: Option<Instant>,
     /// The snapshots that held space after this change. Refused clients try again and again.
     holding: Option<(Stamp, Vec<String>)>,
 }
@@ -169,6 +184,7 @@ impl AllocationPlanner {
             contacts,
             last_start: u64::MAX,
             holding: None,
+            crowding_checked: None,
         }
     }
 
@@ -206,8 +222,19 @@ impl AllocationPlanner {
         let DataServersSettings {
             block_size, replicas, ..
         } = self.settings;
+        let is_due = self
+            .crowding_checked
+            .is_none_or(|at| now.duration_since(at).as_secs() >= 60);
+        if !targets.full.is_empty() && targets.servers.len() >= replicas.at_least as usize && is_due {
+            self.crowding_checked = Some(now);
+            if targets.are_crowded(replicas.wanted as usize) {
+                log::warn!(
+                    "DataServers are full, so new blocks lie on fewer hosts or zones: see `minfs cluster`"
+                );
+            }
+        }
         placement::plan(&targets.servers, size, block_size, replicas, self.last_start)
-            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full))
+            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full.len()))
     }
 
     /// The plan of a Write with `inline` bytes of content. It has no DataServers if there is none, or if the MetaServers cannot take

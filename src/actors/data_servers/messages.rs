@@ -7,10 +7,10 @@ use actix::Message;
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
 
+use crate::domain::blocks::failure_domains::places;
 use crate::domain::command::Refusal;
-use crate::domain::replica_map::{ReplicaMap, ReportedServer};
-use crate::domain::spread::places;
 use crate::domain::state::{ServerMode, ServerStatus};
+use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 
 /// The key of a DataServer appeared or changed in etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
@@ -150,6 +150,8 @@ pub struct DataServerReports {
     pub servers: Vec<DataServerReport>,
     /// Which DataServers are refused because another one has the same id or address: sentences for operators.
     pub conflicts: Vec<String>,
+    /// See [`ReplicaMap::written_replicas`].
+    pub written_replicas: Option<usize>,
 }
 
 impl DataServerReports {
@@ -167,6 +169,13 @@ impl DataServerReports {
     }
 }
 
+impl DataServerReport {
+    /// Whether it answers readers now.
+    pub fn runs(&self) -> bool {
+        self.alive && !self.has_left
+    }
+}
+
 impl From<&DataServerReports> for ReplicaMap {
     fn from(reports: &DataServerReports) -> Self {
         let servers = reports.servers.iter();
@@ -175,6 +184,7 @@ impl From<&DataServerReports> for ReplicaMap {
             server: report.server,
             status: report.status,
             alive: report.alive,
+            has_left: report.has_left,
             reported_ms: report.reported_ms,
             takes_blocks: report.takes_blocks,
             free_space: (report.total_capacity > 0).then_some(report.free_space),
@@ -185,7 +195,9 @@ impl From<&DataServerReports> for ReplicaMap {
             corrupt: report.corrupt.clone(),
             own_from: report.own_from,
         });
-        ReplicaMap::new(servers.collect())
+        let mut replica_map = ReplicaMap::new(servers.collect());
+        replica_map.written_replicas = reports.written_replicas;
+        replica_map
     }
 }
 

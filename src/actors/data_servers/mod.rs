@@ -57,7 +57,7 @@ use self::registration::Registration;
 use super::proposer::Proposer;
 use super::raft_node::messages::{LeadershipChanged, Propose};
 use super::unix_ms;
-use crate::domain::placement::Replicas;
+use crate::domain::blocks::placement::Replicas;
 use crate::domain::state::DataServer;
 use crate::domain::tables::ReadTables;
 use crate::storage::{StateReader, StorageError};

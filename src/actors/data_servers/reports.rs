@@ -107,6 +107,7 @@ impl Handler<GetDataServerReports> for DataServersActor {
         MessageResult(DataServerReports {
             complete: self.is_complete(&servers, view, now),
             generation: self.generation,
+            written_replicas: Some(self.settings.replicas.wanted as usize),
             servers: servers
                 .into_iter()
                 .map(|known| self.report_of(known, view, now))

@@ -60,6 +60,8 @@ about! {
     admin::ReadStateRequest: _it => String::new();
     admin::CheckFilesRequest: it => it.path.clone();
     admin::GetMetricsRequest: _it => String::new();
+    admin::GetFaultToleranceRequest: _it => String::new();
+    admin::SetPastReplicasRequest: it => it.path.clone();
     admin::GetUpkeepRequest: _it => String::new();
     admin::AllowMassDeleteRequest: _it => String::new();
     admin::AdmitDataServerRequest: it => it.data_server.clone();

@@ -17,18 +17,18 @@ use tokio::time::timeout;
 
 use super::backend::Backend;
 use super::call::Call;
-use super::locator::{Locator, expect_blocks};
+use super::locator::{Locator, check_served, expect_blocks};
 use super::old_clients::{self, old_port};
 use super::scanner::ScanError;
 use super::status::{Failure, success};
 use crate::actors::raft_node::messages::ProposeError;
 use crate::connections::Encoded;
-use crate::domain::access::Demand;
+use crate::domain::access::rights::Demand;
 use crate::domain::command::{ClientOp, Outcome, Refusal};
-use crate::domain::replica_map::ReplicaMap;
 use crate::domain::state::{BlockRun, EntryKind, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{LastLink, find};
+use crate::domain::tree::walk::{LastLink, find};
+use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::encoding::{digest_by, operation_from_proto};
 use crate::storage::tables::StateView;
 
@@ -206,14 +206,8 @@ fn blocks_of_size(
         return Err(refusals::uneven_blocks(path).into());
     }
     let replication = locator.each_block(&entry, &mut answer, |answer, used, block| {
-        // The client will ask DataServers.
-        match used.is_undelivered() {
-            true => Err(ScanError::Undelivered),
-            false if used.run.is_patched() && block.locations.is_empty() => {
-                Err(refusals::nobody_assembles(path).into())
-            }
-            false => Ok(answer.push(BLOCK_LOCATIONS, &block)?),
-        }
+        check_served(used, &block.locations, path)?;
+        Ok(answer.push(BLOCK_LOCATIONS, &block)?)
     })?;
     let has_blocks = answer.bytes() > 0;
     answer.merge(&GetBlockLocationsResponse {
@@ -234,7 +228,7 @@ async fn allocated(backend: &Backend, call: &Call, outcome: Outcome, size: u64) 
         let (mut locator, mut answer) = (locator.for_old_port(old_port.as_deref()), empty.sibling());
         expect_blocks(view, &answer, std::iter::once(0..run.count), u64::MAX)?;
         for block in run.blocks() {
-            answer.push(BLOCK_LOCATIONS, &locator.block(run, block)?)?;
+            answer.push(BLOCK_LOCATIONS, &locator.allocated(run, block)?)?;
         }
         answer.merge(&GetBlockLocationsResponse {
             inode: inode.0,
@@ -255,7 +249,9 @@ pub(super) async fn locate_allocated(
 ) -> Result<Vec<BlockLocations>, Failure> {
     let list = |view: &StateView<'_>, mut locator: Locator<'_, '_>, run: &BlockRun| {
         view.spend(run.count)?;
-        run.blocks().map(|block| Ok(locator.block(run, block)?)).collect()
+        run.blocks()
+            .map(|block| Ok(locator.allocated(run, block)?))
+            .collect()
     };
     list_allocated(backend, call, run, size, list).await
 }

@@ -32,7 +32,7 @@ use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::actors::unix_ms;
 use crate::connections::Tenant;
-use crate::domain::access::{Access, user};
+use crate::domain::access::rights::{Access, user};
 use crate::domain::command::{Credential, Limit, Refusal, Subject};
 use crate::domain::state::Right;
 

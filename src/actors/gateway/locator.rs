@@ -1,4 +1,4 @@
-//! Finds the DataServers of blocks and their addresses.
+//! The resolver: gives a reader or a writer the DataServers of a block, with their addresses and tickets.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::refusals;
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
@@ -13,11 +14,12 @@ use minfs_security::tickets::{
 
 use super::scanner::ScanError;
 use crate::connections::Encoded;
+use crate::domain::blocks::pieces::runs_of;
+use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::Subject;
-use crate::domain::replica_map::ReplicaMap;
-use crate::domain::replicas::replicas_of;
-use crate::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, UsedRun};
+use crate::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, Storage, UsedRun};
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -33,23 +35,6 @@ const ASSEMBLERS: usize = 3;
 /// The ticket for a patched block is also signed for this id, which no DataServer has. So only a MetaServer can make one that shows
 /// the extents.
 pub(super) const NO_DATA_SERVER: &str = "";
-
-/// The runs with a file's content, in order. They are read one at a time: a file can name the same runs again and again.
-pub(super) fn runs_of(
-    view: &StateView<'_>,
-    file: &Entry,
-) -> impl Iterator<Item = Result<UsedRun, StorageError>> {
-    file.pieces().iter().flat_map(move |piece| {
-        let mut blocks = piece.blocks();
-        std::iter::from_fn(move || {
-            let used = view.run(BlockId(blocks.next()?)).transpose()?;
-            blocks.start = used
-                .as_ref()
-                .map_or(blocks.end, |used| used.run.first.0 + used.run.count);
-            Some(used)
-        })
-    })
-}
 
 /// Refuses at once to locate these blocks, or the `most` first of them, if they do not fit into the memory or the work is
 /// beyond the budget of the view.
@@ -163,20 +148,46 @@ impl<'v, 'e> Locator<'v, 'e> {
         for used in runs_of(self.view, file) {
             let used = used?;
             for block in used.run.blocks() {
-                visit(answer, &used, self.block(&used.run, block)?)?;
+                visit(answer, &used, self.block(&used, block)?)?;
             }
             replication = replication.max(used.run.replication);
         }
         Ok(replication)
     }
 
+    /// The DataServers that a reader asks for a block, the best first.
+    fn sources(&mut self, used: &UsedRun, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
+        match used.storage() {
+            Storage::Patched => self.assemblers(block),
+            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } => {
+                self.replicas(&used.run, block)
+            }
+        }
+    }
+
     /// One block of a run, with its replicas. A patched block has DataServers that assemble it, or none.
-    pub fn block(&mut self, run: &BlockRun, block: BlockId) -> Result<BlockLocations, StorageError> {
+    pub fn block(&mut self, used: &UsedRun, block: BlockId) -> Result<BlockLocations, StorageError> {
+        let sources = self.sources(used, block)?;
+        self.located(&used.run, block, sources)
+    }
+
+    /// One block of an allocation, with the DataServers that take it.
+    pub(super) fn allocated(
+        &mut self,
+        run: &BlockRun,
+        block: BlockId,
+    ) -> Result<BlockLocations, StorageError> {
+        let replicas = self.replicas(run, block)?;
+        self.located(run, block, replicas)
+    }
+
+    fn located(
+        &mut self,
+        run: &BlockRun,
+        block: BlockId,
+        replicas: Vec<ServerId>,
+    ) -> Result<BlockLocations, StorageError> {
         self.view.spend(BLOCK_WORK)?;
-        let replicas = match run.is_patched() {
-            true => self.assemblers(block)?,
-            false => self.replicas(run, block)?,
-        };
         let old = self
             .tickets
             .as_ref()
@@ -218,7 +229,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             }
         }
         let keys = replicas.iter().filter_map(|replica| tickets.keys.get(replica));
-        let own = run
+        let own = block
             .is_patched()
             .then(|| tickets.office.key(NO_DATA_SERVER, tickets.period));
         let keys = keys.chain(own.iter().flatten());
@@ -293,6 +304,19 @@ impl<'v, 'e> Locator<'v, 'e> {
             self.servers.insert(number, server);
         }
         Ok(self.servers.get(&number).and_then(Option::as_ref))
+    }
+}
+
+/// Refuses a reader that depends on the DataServers at `locations`, if these cannot serve a block of `used`.
+pub(super) fn check_served(
+    used: &UsedRun,
+    locations: &[String],
+    file: impl std::fmt::Display,
+) -> Result<(), ScanError> {
+    match used.storage() {
+        Storage::Inline => Err(ScanError::Undelivered),
+        Storage::Patched if locations.is_empty() => Err(refusals::nobody_assembles(file).into()),
+        Storage::Allocated | Storage::Replicated { .. } | Storage::Patched => Ok(()),
     }
 }
 

@@ -18,10 +18,10 @@ use super::rights::Look;
 use super::scanner::{ScanError, entry_at};
 use super::status::{Failure, success};
 use crate::connections::Encoded;
-use crate::domain::access::Sight;
+use crate::domain::access::rights::Sight;
 use crate::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
 use crate::domain::state::{Entry, EntryKind, Stamp};
-use crate::domain::tree::{LastLink, find, with_totals};
+use crate::domain::tree::walk::{LastLink, find, with_totals};
 use crate::storage::tables::StateView;
 use crate::storage::tables::view::{FileSummary, Listed};
 

@@ -24,6 +24,7 @@ use crate::actors::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
 use crate::actors::store::CopyAtSnapshot;
+use crate::actors::surveyor::GetTolerance;
 use crate::domain::command::{Op, Outcome};
 use crate::domain::state::SessionId;
 use crate::raft::types::Node;
@@ -48,6 +49,8 @@ pub struct GatewayNeighbours {
     pub scheduler: SchedulerClient,
     /// Verifies the state.
     pub auditor: AuditorClient,
+    /// Says which losses the cluster survives.
+    pub surveyor: Recipient<GetTolerance>,
     /// Gathers the metrics.
     pub monitor: std::sync::Arc<dyn minfs_daemon::monitoring::Monitored>,
 }
@@ -369,7 +372,7 @@ impl AuditorClient {
 /// Sends a question and waits for the answer, but no longer than the service may wait.
 ///
 /// actix's own `send(..).timeout(..)` is not used: it ignores the clock while the mailbox is full.
-async fn ask<M>(
+pub(super) async fn ask<M>(
     actor: &'static str,
     recipient: &Recipient<M>,
     question: M,

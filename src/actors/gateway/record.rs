@@ -7,7 +7,7 @@ use minfs_daemon::record::{Author, Deed, Recorder};
 use minfs_proto::ids::InodeId;
 
 use super::scanner::MEDIUM;
-use crate::domain::access::real_path;
+use crate::domain::access::rights::real_path;
 use crate::domain::command::{Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
 use crate::storage::StateReader;
 use crate::storage::tables::meter::ReadBudget;

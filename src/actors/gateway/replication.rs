@@ -1,7 +1,7 @@
 //! How many replicas every block should have, and how many DataServers reported it.
 //!
 //! The records say where replicas should be. The reports, which only the leader has, say where they are. A report counts
-//! while its DataServer is alive; a damaged replica never counts. An intact replica counts on every DataServer.
+//! while its DataServer is alive; a damaged replica never counts. The status counts only recorded replicas.
 //!
 //! A patched block is described with the DataServers that assemble it. The status of its file follows the extents.
 //!
@@ -21,16 +21,17 @@ use prost::Message;
 
 use super::backend::Backend;
 use super::call::Call;
-use super::locator::{Locator, expect_blocks, runs_of};
+use super::locator::{Locator, expect_blocks};
 use super::old_clients::{self, old_port};
 use super::scanner::{ScanError, entry_at};
 use super::status::Failure;
 use crate::connections::Encoded;
-use crate::domain::access::Demand;
-use crate::domain::patches::stored_runs;
-use crate::domain::replica_map::{Health, ReplicaMap};
-use crate::domain::state::{Entry, Right, WriteState};
+use crate::domain::access::rights::Demand;
+use crate::domain::blocks::pieces::runs_of;
+use crate::domain::state::{Entry, Right};
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::judge::{Health, judge_file};
+use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -135,23 +136,12 @@ impl Inspector<'_, '_> {
 
     /// The status of a file, without its blocks.
     fn file(&self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
-        let (mut worst, mut least, mut expected_replicas) = (Health::Healthy, None, 0);
-        for used in runs_of(self.view, entry) {
-            let used = used?;
-            expected_replicas = expected_replicas.max(used.run.replication);
-            for stored in stored_runs(self.view, used) {
-                let (_, used) = stored?;
-                let moved = self.view.moved_in(used.run.first, used.run.count)?;
-                let mut views = self.replica_map.views(&used.run, &moved);
-                while let Some((block, _)) = views.next_alike() {
-                    self.view.spend(1)?;
-                    if let WriteState::Written { at_ms, .. } = used.write {
-                        worst = worst.max(self.replica_map.health(&block, at_ms));
-                    }
-                    least = Some(least.unwrap_or(u32::MAX).min(block.good.len() as u32));
-                }
-            }
-        }
+        let (mut worst, mut least) = (Health::Healthy, None);
+        let expected_replicas = judge_file(self.view, self.replica_map, entry, |block, _, _| {
+            worst = worst.max(block.health);
+            least = Some(least.unwrap_or(u32::MAX).min(block.view.good.len() as u32));
+            self.view.spend(1)
+        })?;
         let status = match worst {
             Health::Healthy | Health::Unreported => HEALTHY,
             Health::OverReplicated => OVER,
@@ -182,7 +172,10 @@ impl Inspector<'_, '_> {
             let mut views = self.replica_map.views(&run, &moved);
             while let Some(view) = views.next() {
                 self.view.spend(1)?;
-                let assemblers = run.is_patched().then(|| self.locator.assemblers(view.block));
+                let assemblers = view
+                    .block
+                    .is_patched()
+                    .then(|| self.locator.assemblers(view.block));
                 let assemblers = assemblers.transpose()?;
                 let (good, expected) = assemblers
                     .as_deref()

@@ -9,7 +9,7 @@ use minfs_proto::ids::InodeId;
 
 use super::scanner::ScanError;
 use crate::actors::unix_ms;
-use crate::domain::access::{Access, Demand};
+use crate::domain::access::rights::{Access, Demand};
 use crate::domain::command::{Subject, Target};
 use crate::domain::state::Right;
 use crate::storage::tables::StateView;
@@ -66,11 +66,12 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::RenewSession => Rule::User,
         Rpc::LocatePatched => Rule::DataServer,
         Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,
-        Rpc::ChangeUser | Rpc::AddKey => Rule::Change,
+        Rpc::ChangeUser | Rpc::AddKey | Rpc::SetPastReplicas => Rule::Change,
         Rpc::GetKey => Rule::Gateway,
         Rpc::GetNodeStatus | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
         Rpc::CheckFiles
         | Rpc::GetUpkeep
+        | Rpc::GetFaultTolerance
         | Rpc::CheckStop
         | Rpc::LocateBlocks
         | Rpc::ListBackups

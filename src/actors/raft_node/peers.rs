@@ -14,8 +14,8 @@ use tonic::transport::Channel;
 
 use super::messages::{Leader, MemberStatus, ProposeError};
 use crate::actors::auditor::PeerHashes;
+use crate::domain::apply::state_hash::{Hashes, StateHash};
 use crate::domain::command::{Applied, Command};
-use crate::domain::state_hash::{Hashes, StateHash};
 use crate::encoding::{applied_from_proto, command_to_proto, refusal_from_proto};
 use crate::raft::call_metadata::stamp;
 use crate::raft::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};

@@ -14,10 +14,10 @@ use minfs_proto::ids::BlockId;
 use super::SchedulerActor;
 use super::gc::{MAX_REMOVALS, orders_to_remove};
 use super::passes::{self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SLICE, for_each_slice};
-use crate::domain::fsck::Replica;
-use crate::domain::gc::DueGarbage;
-use crate::domain::replica_map::ReplicaMap;
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::fsck::Replica;
+use crate::domain::upkeep::gc::DueGarbage;
+use crate::domain::upkeep::replica_map::ReplicaMap;
 
 /// Checks take at most one part in so many of the time.
 const TIME_SHARE: u32 = 10;

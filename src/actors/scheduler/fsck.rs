@@ -15,13 +15,13 @@ use super::messages::{FsckDue, FsckSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each_slice};
 use super::proposals::{abandon_writes, move_replicas};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
-use crate::domain::balance::{Balance, Relocations, ServerUse};
-use crate::domain::fsck::{Fsck, FsckCounts, FsckPlan, FsckSettings};
-use crate::domain::open_writes::OpenWrites;
-use crate::domain::replica_map::ReplicaMap;
-use crate::domain::slices::{RunPart, read_runs};
 use crate::domain::state::WriteState;
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::balance::{Balance, Relocations, ServerUse};
+use crate::domain::upkeep::fsck::{Fsck, FsckCounts, FsckPlan, FsckSettings};
+use crate::domain::upkeep::open_writes::OpenWrites;
+use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::slices::{RunPart, read_runs};
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.

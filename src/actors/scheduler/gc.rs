@@ -18,12 +18,12 @@ use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each
 use super::proposals::{discard_orphans, release_garbage, skip_numbers};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
 use crate::actors::unix_ms;
-use crate::domain::epoch;
-use crate::domain::fsck::Replica;
-use crate::domain::gc::{Gc, GcPlan, GcSettings, KnownOrphans, Now, UnrecordedBlocks};
-use crate::domain::replica_map::ReplicaMap;
-use crate::domain::slices::read_named;
+use crate::domain::blocks::epoch;
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::fsck::Replica;
+use crate::domain::upkeep::gc::{Gc, GcPlan, GcSettings, KnownOrphans, Now, UnrecordedBlocks};
+use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::slices::read_named;
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.

@@ -1,8 +1,8 @@
-//! Lets the past of [heavy](crate::domain::past_shares) directories expire before that of others, when space is short.
+//! Lets the past of [heavy](crate::domain::history::past_shares) directories expire before that of others, when space is short.
 
 use crate::actors::proposer::Proposer;
 use crate::domain::command::{Outcome, UpkeepOp};
-use crate::domain::past_shares::{Share, Shares, Shortage, Sums};
+use crate::domain::history::past_shares::{Share, Shares, Shortage, Sums};
 use crate::domain::tables::ExpiryKey;
 use crate::storage::{StateReader, StorageError};
 

@@ -9,8 +9,8 @@ use minfs_leases::{Watchdog, table};
 
 use super::SchedulerActor;
 use super::messages::LeaseCheckDue;
-use crate::domain::claims::Leases;
 use crate::domain::command::UpkeepOp;
+use crate::domain::mounts::claims::Leases;
 use crate::domain::state::SessionId;
 
 /// The time between two checks.

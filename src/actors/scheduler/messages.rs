@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use actix::Message;
 use minfs_proto::ids::ServerId;
 
-use crate::domain::balance::ServerUse;
-use crate::domain::fsck::FsckCounts;
-use crate::domain::gc::{GcCounts, UnrecordedBlocks};
 use crate::domain::state::{SessionId, Stamp};
+use crate::domain::upkeep::balance::ServerUse;
+use crate::domain::upkeep::fsck::FsckCounts;
+use crate::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
 
 /// It is time to check the health of the DataServers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]

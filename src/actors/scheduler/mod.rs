@@ -80,7 +80,7 @@ pub struct SchedulerSettings {
     pub late_writes: Duration,
     /// `scheduler.orphan_grace`: how long a block may be reported without a record.
     pub orphan_grace: Duration,
-    /// `scheduler.mass_delete_share`: see [`crate::domain::gc`].
+    /// `scheduler.mass_delete_share`: see [`crate::domain::upkeep::gc`].
     pub mass_delete_share: f64,
     /// Whether replicas move to less full DataServers, and to better failure domains.
     pub balances: bool,

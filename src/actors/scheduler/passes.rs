@@ -18,8 +18,8 @@ use minfs_proto::ids::BlockId;
 
 use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
 use crate::actors::raft_node::messages::{GetReadIndex, ReadError};
-use crate::domain::slices::SliceBounds;
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::slices::SliceBounds;
 use crate::storage::{StateReader, StorageError};
 
 /// The size of a slice: some milliseconds of work.

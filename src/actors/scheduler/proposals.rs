@@ -9,7 +9,7 @@ use minfs_proto::ids::BlockId;
 use super::passes::Cancel;
 use crate::actors::proposer::Proposer;
 use crate::domain::command::{Orphan, Outcome, UpkeepOp};
-use crate::domain::fsck::Move;
+use crate::domain::upkeep::fsck::Move;
 
 /// The most moves under way. They share log entries.
 const MAX_MOVES_UNDER_WAY: usize = 64;

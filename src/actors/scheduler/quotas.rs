@@ -9,11 +9,11 @@ use minfs_proto::ids::BlockId;
 use super::SchedulerActor;
 use super::passes::{PassError, PassSources, reports};
 use crate::actors::proposer::Proposer;
-use crate::domain::allocations::needs_review;
 use crate::domain::command::UpkeepOp;
-use crate::domain::replica_map::ReplicaMap;
+use crate::domain::content::allocations::needs_review;
 use crate::domain::state::{BlockRun, WITH_LIMITS, WriteState};
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::replica_map::ReplicaMap;
 
 /// The open writes that one review looks at.
 const WRITES_PER_REVIEW: usize = 512;

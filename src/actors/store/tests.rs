@@ -8,11 +8,11 @@ use tempfile::TempDir;
 
 use super::{AppliedIndex, CloseStore, CopyAtSnapshot, StoreActor};
 use crate::actors::testing::{create, target};
-use crate::domain::access::Demand;
+use crate::domain::access::rights::Demand;
 use crate::domain::command::{ClientOp, Command, Outcome};
 use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{LastLink, find};
+use crate::domain::tree::walk::{LastLink, find};
 use crate::encoding::encode_batch;
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::ports::{ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot};

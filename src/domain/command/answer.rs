@@ -3,8 +3,8 @@
 use minfs_leases::Need;
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::InvalidPath;
+use minfs_proto::refusals::Code;
 use minfs_proto::v1;
-use tonic::Code;
 
 use crate::domain::state::{BlockRun, Lock, SessionId, Stamp};
 

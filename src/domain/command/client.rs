@@ -129,7 +129,7 @@ pub enum ClientOp {
         /// Which version the write builds on.
         condition: Condition,
     },
-    /// Writes a small file in one step. Its content is in the command: see [`inline`](crate::domain::inline).
+    /// Writes a small file in one step. Its content is in the command: see [`inline`](crate::domain::content::inline).
     Put {
         /// The file. A missing one is created.
         target: Target,
@@ -318,7 +318,7 @@ pub struct AllocationPlan {
     pub block_size: u64,
     /// Replicas per block.
     pub replication: u32,
-    /// See [`crate::domain::placement`].
+    /// See [`crate::domain::blocks::placement`].
     pub servers: Vec<ServerId>,
 }
 

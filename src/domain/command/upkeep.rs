@@ -4,7 +4,7 @@ use minfs_leases::Need;
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, ServerId};
 
-use crate::domain::state::{BlockRun, ServerMode, ServerStatus, SessionId, Stamp};
+use crate::domain::state::{BlockRun, Piece, ServerMode, ServerStatus, SessionId, Stamp};
 use crate::domain::tables::ExpiryKey;
 
 /// A change that keeps the cluster in order.
@@ -62,6 +62,13 @@ pub enum UpkeepOp {
     PlaceBlocks {
         /// The blocks, and the rule that places them. Each is a written run, or a part of one.
         runs: Vec<BlockRun>,
+    },
+    /// Changes the replication factor of blocks, whichever files have them.
+    SetReplication {
+        /// The blocks. Each piece was one run when the command was made.
+        runs: Vec<Piece>,
+        /// The new factor.
+        replicas: u32,
     },
     /// Registers a DataServer, or its new address. It is healthy from then on.
     RegisterDataServer {
@@ -134,7 +141,7 @@ pub enum UpkeepOp {
         /// The time since the last such command, in milliseconds of the leader's monotonic clock.
         ms: u64,
     },
-    /// Begins an epoch, after a recovery or a restore. See [`epoch`](crate::domain::epoch).
+    /// Begins an epoch, after a recovery or a restore. See [`epoch`](crate::domain::blocks::epoch).
     BeginEpoch {
         /// How many numbers of inodes and of blocks are skipped.
         skip: u64,
@@ -182,6 +189,7 @@ impl UpkeepOp {
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
             UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
             UpkeepOp::PlaceBlocks { runs } => runs.iter().map(|run| 32 + 5 * run.servers.len()).sum(),
+            UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {

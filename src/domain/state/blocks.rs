@@ -20,7 +20,7 @@ pub struct BlockRun {
     pub block_size: u64,
     /// Replicas per block. With fewer `servers`, a block has one replica on each of them.
     pub replication: u32,
-    /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`. None: the blocks are patched.
+    /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
     pub servers: Vec<ServerId>,
 }
 
@@ -40,7 +40,7 @@ pub enum WriteState {
     Open(OpenWrite),
     /// A file has it. Every replica should exist.
     Written {
-        /// When DataServers got it, Unix milliseconds by the leader's clock. [`UNDELIVERED`]: they have not yet.
+        /// When DataServers got it, Unix milliseconds by the leader's clock. Read it with [`UsedRun::storage`].
         at_ms: i64,
         /// The content's size in bytes. The last block may be shorter than the others.
         size: u64,
@@ -49,22 +49,7 @@ pub enum WriteState {
     },
 }
 
-/// The time of a write whose content only the MetaServers have, see [`inline`](crate::domain::inline). No report of a DataServer is
-/// newer, so nobody takes the missing replicas for lost ones.
-pub const UNDELIVERED: i64 = i64::MAX;
-
 impl UsedRun {
-    /// Whether only the MetaServers have the content.
-    pub fn is_undelivered(&self) -> bool {
-        matches!(
-            self.write,
-            WriteState::Written {
-                at_ms: UNDELIVERED,
-                ..
-            }
-        )
-    }
-
     /// Records that the file of an open write has another place.
     pub fn move_to(&mut self, directory: InodeId, file_name: &str) {
         if let WriteState::Open(OpenWrite { parent, name, .. }) = &mut self.write {
@@ -148,7 +133,7 @@ pub enum GarbageReason {
     Orphaned,
 }
 
-/// Bytes of a patched block that a stored block has, see [`patches`](crate::domain::patches).
+/// Bytes of a patched block that a stored block has, see [`extents`](crate::domain::blocks::extents).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     /// Where they begin in the patched block.

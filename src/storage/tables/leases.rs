@@ -7,7 +7,7 @@ use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 
 use super::StateView;
-use crate::domain::claims::{Leases, met_by_read};
+use crate::domain::mounts::claims::{Leases, met_by_read};
 use crate::domain::state::{Entry, SessionId};
 use crate::storage::StorageError;
 

@@ -12,7 +12,7 @@ use minfs_proto::state_hash::{StateHash, record_hash};
 
 use super::hashed_txn::HashedTxn;
 use super::{Layout, StateView};
-use crate::domain::state::UsedRun;
+use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::{StorageError, codec};
 
@@ -67,7 +67,10 @@ impl StateView<'_> {
         }
         for item in self.contents_from(BlockId(0))? {
             let (block, content) = item?;
-            if self.run(block)?.is_some_and(|used| !used.is_undelivered()) {
+            if self
+                .run(block)?
+                .is_some_and(|used| used.storage() != Storage::Inline)
+            {
                 let hash = record_hash(CONTENTS, &block.0.to_be_bytes(), content, &mut scratch);
                 found.hash = found.hash.wrapping_add(hash);
                 found.checksums.insert(block, crc32c::crc32c(content));
@@ -111,7 +114,7 @@ pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, St
     let used = (table == RUNS)
         .then(|| codec::decode_run(key, value))
         .transpose()?;
-    Ok(used.filter(|used| !used.run.is_patched()))
+    Ok(used.filter(|used| used.storage().is_stored()))
 }
 
 /// If this record is a run, its value with the replication that `replication` makes of the present one.

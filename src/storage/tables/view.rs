@@ -12,8 +12,8 @@ pub use super::codec::{FileSummary, Listed};
 use super::hashed_txn::HASHES_KEPT;
 use super::meter::Meter;
 use super::{Layout, codec, entry_key, entry_name, progress};
+use crate::domain::apply::state_hash::{Hashes, StateHash};
 use crate::domain::state::{Entry, EntryKind, UsedRun};
-use crate::domain::state_hash::{Hashes, StateHash};
 use crate::domain::tables::ReadTables;
 use crate::storage::{Progress, StorageError};
 

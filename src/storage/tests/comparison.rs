@@ -4,9 +4,9 @@ use super::model::tree::{Folder, Node};
 use super::model::{Model, minute_end};
 use super::soundness::Decoded;
 use super::*;
-use crate::domain::past::{Page, check_readable, children_at};
+use crate::domain::history::past::{Page, check_readable, children_at};
 use crate::domain::state::EntryKind;
-use crate::domain::tree::{entry_at, with_totals};
+use crate::domain::tree::walk::{entry_at, with_totals};
 
 /// Compares the tree as it was at a moment, [`Stamp::PRESENT`] included. `limit` is the size of the pages.
 pub fn assert_shows(view: &StateView<'_>, model: &Model, at: Stamp, limit: usize) {

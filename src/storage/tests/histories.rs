@@ -237,7 +237,7 @@ impl Player {
 
     fn reclaim_all(&mut self, horizon: Stamp) {
         let expires = |player: &Player| {
-            let due = |view: &StateView<'_>| crate::domain::expiry::is_due(view, Stamp(0));
+            let due = |view: &StateView<'_>| crate::domain::history::expiry::is_due(view, Stamp(0));
             player.storage.reader().read(due).unwrap()
         };
         self.command(None, "anna".into(), reclaim(0, horizon));

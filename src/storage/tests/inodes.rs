@@ -5,12 +5,12 @@ use minfs_proto::v1::Reason;
 
 use super::soundness::decoded;
 use super::*;
-use crate::domain::access::Access;
+use crate::domain::access::rights::Access;
 use crate::domain::command::{
     Credential, Handle, Limit, LockAction, MountOp, SessionGroup, Subject, UserChange, UserOp,
 };
-use crate::domain::inodes::resolve;
-use crate::domain::names::link_count;
+use crate::domain::history::inode_names::link_count;
+use crate::domain::names::inodes::resolve;
 use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time, WITH_MOUNTS};
 
 mod leases;

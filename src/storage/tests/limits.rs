@@ -5,9 +5,9 @@ use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_DEPTH, MAX_PIECES};
 use minfs_proto::refusals;
 
 use super::*;
+use crate::domain::apply::requests::MAX_REQUESTS;
 use crate::domain::command::Refusal;
-use crate::domain::expiry::is_due;
-use crate::domain::requests::MAX_REQUESTS;
+use crate::domain::history::expiry::is_due;
 use crate::domain::state::WITH_LIMITS;
 
 pub fn raise(storage: &mut Storage, format: u32) {

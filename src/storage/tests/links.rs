@@ -3,7 +3,7 @@
 use RefusalKind::{AlreadyExists, FailedPrecondition, NotFound};
 
 use super::*;
-use crate::domain::tree::{Missing, Place, place_of};
+use crate::domain::tree::walk::{Dentry, Missing, place_of};
 
 /// A storage with these paths: directories end with a slash, links have a target.
 fn tree(dir: &Path, paths: &[(&str, Option<&str>)]) -> Storage {
@@ -19,11 +19,11 @@ fn tree(dir: &Path, paths: &[(&str, Option<&str>)]) -> Storage {
     storage
 }
 
-fn walk(storage: &Storage, target: &Target, last_link: LastLink) -> Result<Place, Missing> {
+fn walk(storage: &Storage, target: &Target, last_link: LastLink) -> Result<Dentry, Missing> {
     walk_at(storage, target, Stamp::PRESENT, last_link)
 }
 
-fn walk_at(storage: &Storage, target: &Target, at: Stamp, last_link: LastLink) -> Result<Place, Missing> {
+fn walk_at(storage: &Storage, target: &Target, at: Stamp, last_link: LastLink) -> Result<Dentry, Missing> {
     let place = |view: &StateView<'_>| place_of(view, Demand::UNCHECKED, target, at, last_link);
     storage.reader().read(place).unwrap()
 }

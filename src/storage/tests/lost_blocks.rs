@@ -3,7 +3,7 @@
 use super::golden::BUMP;
 use super::golden_commands::{joined, nested};
 use super::*;
-use crate::domain::replicas::replicas_of;
+use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::state::BlockRun;
 
 fn place(first: u64, count: u64, servers: &[u32]) -> Op {
@@ -56,6 +56,20 @@ fn the_command_does_not_change() {
         &nested(0x12, &[b"\x08\x01\x22\x04anna\x9a\x03\x0d", &run]),
     ]);
     let commands = [at(1, place(5, 6, &[3]))];
+    assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
+    assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
+}
+
+#[test]
+fn the_command_that_sets_the_replication_does_not_change() {
+    // 70 set_replication { 1 runs { 1 first, 2 count }, 2 replicas }
+    let command = b"\x08\x01\x22\x04anna\xb2\x04\x08\x0a\x04\x08\x05\x10\x06\x10\x03";
+    let golden = joined(&[b"\x08\x0f", &nested(0x12, &[command])]);
+    let runs = vec![crate::domain::state::Piece {
+        first: BlockId(5),
+        count: 6,
+    }];
+    let commands = [at(1, UpkeepOp::SetReplication { runs, replicas: 3 }.into())];
     assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
     assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
 }

@@ -20,15 +20,15 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::path::CleanPath;
 
 use super::*;
-use crate::domain::access::Demand;
+use crate::domain::access::rights::Demand;
+use crate::domain::apply::state_hash::{Hashes, StateHash};
 use crate::domain::command::{
     AllocationPlan, AttributeChange, ClientOp, Command, Condition, Group, NewKind, Op, Outcome, Part,
     RefusalKind, Replace, RequestId, Target, UpkeepOp,
 };
 use crate::domain::state::{Checksums, Counters, Entry, Garbage, GarbageReason, Origin, Stamp, UsedRun};
-use crate::domain::state_hash::{Hashes, StateHash};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{self, LastLink};
+use crate::domain::tree::walk::{self as tree, LastLink};
 
 mod comparison;
 mod damage;

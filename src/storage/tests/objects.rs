@@ -6,8 +6,8 @@ use minfs_proto::object_keys::{IMPLICIT, ITSELF, path_of};
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::access::Access;
-use crate::domain::objects::{Position, Question, What, list};
+use crate::domain::access::rights::Access;
+use crate::domain::objects::listing::{Position, Question, What, list};
 
 /// The directory `/b`.
 fn bucket(view: &StateView<'_>) -> Result<Entry, StorageError> {

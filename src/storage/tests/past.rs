@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use RefusalKind::{AlreadyExists, FailedPrecondition, InvalidArgument, NotFound};
 
 use super::*;
-use crate::domain::expiry::horizon_for;
-use crate::domain::past::check_readable;
+use crate::domain::history::expiry::horizon_for;
+use crate::domain::history::past::check_readable;
 use crate::domain::state::{Change, EntryKind, Quota};
 
 const SECOND: i64 = 1_000;

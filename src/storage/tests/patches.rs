@@ -6,9 +6,9 @@ use minfs_proto::ids::PATCHED_FROM;
 
 use super::limits::raise;
 use super::*;
+use crate::domain::blocks::extents::extents_of;
+use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{Handle, MountOp, Refusal, SessionGroup, Source, Write, WriteRange};
-use crate::domain::patches::extents_of;
-use crate::domain::pieces::runs_of_file;
 use crate::domain::state::{SessionId, Time, WITH_MOUNTS, WriteState};
 
 mod examples;

@@ -4,8 +4,8 @@
 use minfs_proto::ids::ID_LIMIT;
 
 use super::*;
+use crate::domain::apply::requests::{MAX_REQUESTS, REQUEST_TTL_MS};
 use crate::domain::command::RefusalKind;
-use crate::domain::requests::{MAX_REQUESTS, REQUEST_TTL_MS};
 use crate::domain::state::Counters;
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::encoding::digest;
@@ -459,7 +459,7 @@ fn moving_a_replica_touches_one_record() {
             .reader()
             .read(|view| {
                 let owned = view.run_of(BlockId(block))?.unwrap();
-                crate::domain::replicas::replicas_of(view, &owned.run, BlockId(block))
+                crate::domain::blocks::replicas::replicas_of(view, &owned.run, BlockId(block))
             })
             .unwrap()
     };
@@ -500,7 +500,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
     let replicas = |block| {
         let found = storage.reader().read(|view| {
             let owned = view.run_of(BlockId(block))?.unwrap();
-            crate::domain::replicas::replicas_of(view, &owned.run, BlockId(block))
+            crate::domain::blocks::replicas::replicas_of(view, &owned.run, BlockId(block))
         });
         found.unwrap()
     };

@@ -151,7 +151,7 @@ impl Decoded {
         self.runs
             .values()
             .map(|used| &used.run)
-            .filter(|run| !run.is_patched())
+            .filter(|run| !run.first.is_patched())
     }
 
     /// The DataServers of every block that a record names.
@@ -425,7 +425,10 @@ impl Decoded {
             let mut end = 0;
             for extent in extents {
                 let stored = &self.runs[&extent.stored.0];
-                assert!(stored.run.count == 1 && !stored.run.is_patched(), "{stored:?}");
+                assert!(
+                    stored.run.count == 1 && stored.storage() != crate::domain::state::Storage::Patched,
+                    "{stored:?}"
+                );
                 let fits = extent.stored_offset + extent.length <= stored.bytes_of(extent.stored);
                 assert!(fits && extent.length > 0 && extent.offset >= end, "{extents:?}");
                 end = extent.offset + extent.length;
@@ -497,7 +500,10 @@ impl Decoded {
             let is_whole = matches!(used.write, WriteState::Written { size, .. } if size == *bytes);
             assert!(used.run.count == 1 && is_whole, "{bytes} bytes for {used:?}");
         }
-        let undelivered = self.runs.iter().filter(|(_, used)| used.is_undelivered());
+        let undelivered = self
+            .runs
+            .iter()
+            .filter(|(_, used)| used.storage() == crate::domain::state::Storage::Inline);
         for (first, used) in undelivered {
             assert!(self.contents.contains_key(first), "{used:?} is lost");
         }

@@ -3,9 +3,9 @@
 use minfs_proto::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
 
 use super::*;
-use crate::domain::access::{ADMIN, Access};
+use crate::domain::access::rights::{ADMIN, Access};
 use crate::domain::command::{Caller, Credential, Subject, UserChange, UserOp};
-use crate::domain::objects::{Position, Question, list};
+use crate::domain::objects::listing::{Position, Question, list};
 use crate::domain::state::{Entry, Right};
 use crate::encoding::FORMAT;
 

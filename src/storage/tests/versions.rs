@@ -8,10 +8,10 @@ use minfs_proto::object_keys::{
 
 use super::soundness::decoded;
 use super::*;
-use crate::domain::access::Access;
-use crate::domain::objects::{Position, Question, What, list};
+use crate::domain::access::rights::Access;
+use crate::domain::history::read_versions::{View, place_at};
+use crate::domain::objects::listing::{Position, Question, What, list};
 use crate::domain::state::{Quota, WITH_VERSIONS};
-use crate::domain::versions::{View, place_at};
 
 mod locks;
 mod random;

@@ -11,9 +11,6 @@ use super::lease::Lease;
 use crate::place::{is_in_future, newest_among};
 use crate::{Error, Manifest, Place, Result};
 
-/// The `written_ms` of a block that only the MetaServers have.
-const UNDELIVERED: i64 = i64::MAX;
-
 /// How many headers are read at once.
 const HEADERS: usize = 16;
 
@@ -53,7 +50,7 @@ impl Draft {
         // The time of an inline block changes when DataServers get it.
         let is_same = match self.checksums.get(&found.id) {
             Some(crc32c) => *crc32c == found.crc32c,
-            None => found.written_ms == entry.block.written_ms && found.written_ms != UNDELIVERED,
+            None => found.written_ms == entry.block.written_ms && !StoredBlocks::is_inline(found.written_ms),
         };
         if is_same && found.length == entry.block.length && entry.bundle == NO_BUNDLE {
             (entry.block.crc32c, entry.bundle) = (found.crc32c, bundle);

@@ -5,6 +5,7 @@
 //! | Which servers are there, and are they healthy? | [`cluster`] | [`ClusterView`] |
 //! | Which MetaServers vote? | [`Statuses::of_members`], then [`Statuses::members`] | [`Member`] |
 //! | Does every file have its replicas? | [`check_files`] | [`FileCheck`], with a [`Verdict`] |
+//! | What may fail now? | [`fault_tolerance`] | [`FaultTolerance`] |
 //! | What must an operator do about repairs and deletes? | [`Client::upkeep`], then [`Advice::for_upkeep`] | [`Advice`] |
 //! | May these servers be stopped? | [`check_stop`]; first [`ServerGroup::find`] for a host or zone | [`StopRisk`] |
 //!
@@ -18,6 +19,7 @@ mod meta_servers;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 
 use futures::future::BoxFuture;
 use minfs_proto::admin::GetUpkeepResponse;
@@ -31,6 +33,7 @@ pub use self::fsck::{
 };
 pub use self::meta_servers::{Member, MemberState, MetaServer, NODE_TIMEOUT, Statuses};
 pub use self::stop::{FailureDomain, ServerGroup, StopRisk, check_stop};
+pub use self::tolerance::{FaultTolerance, fault_tolerance};
 use crate::{Client, Error, Result};
 
 /// The servers of a cluster.

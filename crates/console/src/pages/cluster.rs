@@ -111,11 +111,16 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         let name = format!("MetaServer {}", server.name.as_ref().unwrap_or(&server.grpc));
         certificates.extend(expiry.map(|seconds| (name, Time(seconds as i64 * 1000))));
     }
-    let mut fsck = None;
+    let (mut fsck, mut tolerance) = (None, None);
     if let Some(upkeep) = &upkeep {
         let of_user = visit.client().clone();
         let check = async move { Ok((view::check_files(&of_user, "", PROBLEMS).await?, Time::now())) };
-        fsck = console.fsck.get(CHECKS.0, Box::pin(check)).await;
+        let of_user = visit.client().clone();
+        let survey = async move { view::fault_tolerance(&of_user).await.ok().flatten() };
+        (fsck, tolerance) = tokio::join!(
+            console.fsck.get(CHECKS.0, Box::pin(check)),
+            console.tolerance.get(CHECKS.0, Box::pin(survey))
+        );
         let check = Box::pin(data_server_certificates(client.clone(), upkeep.clone()));
         certificates.extend(
             console
@@ -143,6 +148,14 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         (_, None, _) => (Level::Warning, "The files are being checked.".to_owned()),
     };
     let mut findings = findings(&cluster, upkeep.as_ref(), check.map(|(check, _)| check));
+    if let Some(tolerance) = tolerance.flatten() {
+        let level = if tolerance.known && !tolerance.at_risk {
+            Level::Good
+        } else {
+            Level::Warning
+        };
+        findings.insert(0, (level, tolerance.to_string()));
+    }
     if backup.as_ref().is_some_and(|backup| backup.has_failed) {
         findings.push((
             Level::Warning,

@@ -16,11 +16,11 @@ use crate::actors::data_servers::DataServersActor;
 use crate::actors::data_servers::messages::DataServerCommand;
 use crate::actors::data_servers::reports::Stock;
 use crate::actors::unix_ms;
-use crate::domain::access::Demand;
-use crate::domain::patches::stored_runs;
-use crate::domain::state::{Entry, Stamp};
+use crate::domain::access::rights::Demand;
+use crate::domain::blocks::extents::stored_runs;
+use crate::domain::state::{Entry, Stamp, Storage};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{LastLink, path_of, place_of};
+use crate::domain::tree::walk::{LastLink, path_of, place_of};
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -217,7 +217,7 @@ fn is_worth_rewriting(
                 return Ok(false);
             };
             next += used.run.count;
-            let is_patched = used.run.is_patched();
+            let is_patched = used.storage() == Storage::Patched;
             for stored in stored_runs(state, used) {
                 let (_, used) = stored?;
                 (runs, *work) = (runs + usize::from(is_patched), *work + usize::from(is_patched));

@@ -10,7 +10,7 @@ use minfs_proto::refusals;
 
 use crate::actors::gateway::scanner::ScanError;
 use crate::domain::command::Refusal;
-use crate::domain::past::children_at;
+use crate::domain::history::past::children_at;
 use crate::domain::state::Stamp;
 use crate::domain::tables::{ExpiryKey, ReadTables};
 use crate::storage::StorageError;

@@ -1,23 +1,25 @@
-//! Blocks as readers get them: with tickets, with contents, and patched ones with their extents or with DataServers that assemble
+//! The part of the resolver for readers that know more than replicas.
+//!
+//! Blocks as they get them: with tickets, with contents, and patched ones with their extents or with DataServers that assemble
 //! them. LocatePatched tells such a DataServer the extents.
 
 use std::collections::BTreeMap;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::BlockId;
-use minfs_proto::{refusals, v1};
+use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
 use prost::Message;
 
 use super::reads::block;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER};
+use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
+use crate::domain::blocks::extents::extents_of;
 use crate::domain::command::Refusal;
-use crate::domain::patches::extents_of;
-use crate::domain::state::UsedRun;
+use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -71,17 +73,15 @@ impl<'v, 'e> Readable<'v, 'e> {
         id: BlockId,
         file: &impl std::fmt::Display,
     ) -> Result<v1::Block, ScanError> {
-        if !used.run.is_patched() {
-            return self.stored(used, id, false);
-        }
-        if self.reader.extents {
-            return self.with_extents(used, id);
-        }
-        let block = block(self.locator.block(&used.run, id)?, used.bytes_of(id));
-        match block.locations.is_empty() {
-            true => Err(refusals::nobody_assembles(file).into()),
-            false => Ok(block),
-        }
+        let block = match used.storage() {
+            Storage::Patched if self.reader.extents => return self.with_extents(used, id),
+            Storage::Patched => block(self.locator.block(used, id)?, used.bytes_of(id)),
+            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } => {
+                return self.stored(used, id, false);
+            }
+        };
+        check_served(used, &block.locations, file)?;
+        Ok(block)
     }
 
     fn with_extents(&mut self, used: &UsedRun, id: BlockId) -> Result<v1::Block, ScanError> {
@@ -124,8 +124,8 @@ impl<'v, 'e> Readable<'v, 'e> {
     /// so there is always room for what an extent needs.
     fn stored(&mut self, used: &UsedRun, id: BlockId, is_of_extent: bool) -> Result<v1::Block, ScanError> {
         let size = used.bytes_of(id);
-        let mut block = block(self.locator.block(&used.run, id)?, size);
-        let is_needed = is_of_extent && self.reader.contents && used.is_undelivered();
+        let mut block = block(self.locator.block(used, id)?, size);
+        let is_needed = is_of_extent && self.reader.contents && used.storage() == Storage::Inline;
         let fits = used.run.count == 1 && size <= MAX_INLINE_BYTES.min(self.room) as u64;
         let content = (fits || is_needed).then(|| self.view.content(id));
         match content.transpose()?.flatten() {
@@ -133,8 +133,7 @@ impl<'v, 'e> Readable<'v, 'e> {
                 self.room = self.room.saturating_sub(content.len());
                 block.content = content.into();
             }
-            None if used.is_undelivered() => return Err(ScanError::Undelivered),
-            None => {}
+            None => check_served(used, &block.locations, id)?,
         }
         Ok(block)
     }
@@ -156,7 +155,7 @@ pub(super) async fn locate_patched(
     backend.neighbours.raft_node.await_read(call).await?;
     let office = settings.tickets.clone();
     let scan = backend.scanner.scan(call, move |view| {
-        let Some(used) = view.run_of(id)?.filter(|used| used.run.is_patched()) else {
+        let Some(used) = view.run_of(id)?.filter(|used| used.storage() == Storage::Patched) else {
             return Err(Refusal::not_found(format!("no file has the patched block {id}")).into());
         };
         let (contents, extents) = (true, true);

@@ -21,18 +21,18 @@ use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER};
 use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
-use crate::domain::access::{Demand, Sight};
+use crate::domain::access::rights::{Demand, Sight};
+use crate::domain::blocks::extents::names_block;
+use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::{Handle, Refusal, Target};
-use crate::domain::held_space::snapshots_holding_space;
-use crate::domain::inodes::resolve;
-use crate::domain::names::link_count;
-use crate::domain::past::{Page, children_at, last_that_stood};
-use crate::domain::patches::names_block;
-use crate::domain::replicas::replicas_of;
+use crate::domain::history::held_space::snapshots_holding_space;
+use crate::domain::history::inode_names::link_count;
+use crate::domain::history::past::{Page, children_at, last_that_stood};
+use crate::domain::history::read_versions::place_at;
+use crate::domain::names::inodes::resolve;
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::{LastLink, Place, place_of};
-use crate::domain::versions::place_at;
+use crate::domain::tree::walk::{Dentry, LastLink, place_of};
 use crate::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
     target_from_proto, time_to_proto,
@@ -117,7 +117,7 @@ fn renewed(
     for replica in replicas_of(view, &used.run, id)? {
         holders.extend(view.server(replica)?.map(|server| server.id));
     }
-    let own = used.run.is_patched().then_some(NO_DATA_SERVER);
+    let own = id.is_patched().then_some(NO_DATA_SERVER);
     let ids = holders.iter().map(String::as_str).chain(own);
     let Some(operations) = office.recognize(&block.ticket, block.id, ids) else {
         return Ok(None);
@@ -141,7 +141,7 @@ fn renewed(
             let place = match VERSION_MOMENTS.contains(&at.0) {
                 _ if block.inode != 0 => {
                     let (target, inode) = (target.clone(), InodeId(block.inode));
-                    resolve(view, look.demand(), &Handle { target, inode }, at)?.map(Place::from)
+                    resolve(view, look.demand(), &Handle { target, inode }, at)?.map(Dentry::from)
                 }
                 true => place_at(view, look.demand(), target, at, LastLink::Follow)?,
                 false => place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from),
@@ -157,11 +157,11 @@ fn renewed(
         Some(size) => Locator::new(view).with_tickets_to_write(office, size, &reader.subject),
         None => Locator::new(view).with_tickets(office, &[Operation::Read]),
     };
-    Ok(Some(locator.block(&used.run, id)?))
+    Ok(Some(locator.block(&used, id)?))
 }
 
 /// Whether what is or was called so has this block.
-fn has_had(view: &StateView<'_>, place: &Place, block: BlockId) -> Result<bool, ScanError> {
+fn has_had(view: &StateView<'_>, place: &Dentry, block: BlockId) -> Result<bool, ScanError> {
     let has = |entry: &Entry| names_block(view, entry, block);
     if place.entry.as_ref().map_or(Ok(false), has)? {
         return Ok(true);
@@ -298,7 +298,7 @@ pub(super) async fn history(
             return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
         }
         // The stream does not keep the entry, which may be large.
-        Ok(Place { entry: None, ..place })
+        Ok(Dentry { entry: None, ..place })
     };
     let place = backend.scanner.scan(call, find).await?;
     let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
@@ -311,7 +311,7 @@ pub(super) async fn history(
 /// The versions of a name that ended after `after`, oldest first. The present one comes last.
 fn versions(
     view: &StateView<'_>,
-    place: &Place,
+    place: &Dentry,
     mut after: Stamp,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<Stamp>), ScanError> {
@@ -394,7 +394,7 @@ pub(super) fn existing(
     at: Stamp,
     last_link: LastLink,
 ) -> Result<(String, Entry), ScanError> {
-    let Place { name, entry, .. } = place_at(view, demand, target, at, last_link)??;
+    let Dentry { name, entry, .. } = place_at(view, demand, target, at, last_link)??;
     let entry = entry.ok_or_else(|| Refusal::not_found(format!("not found: {target}")))?;
     Ok((name, entry))
 }

@@ -17,7 +17,7 @@ use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
 use crate::background;
 use crate::domain::command::Refusal;
-use crate::domain::state::WriteState;
+use crate::domain::state::{Storage, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::storage::tables::StateView;
 
@@ -55,7 +55,9 @@ fn located(
 ) -> Result<Vec<Block>, ScanError> {
     let mut content_bytes = 0;
     let locate = |&id: &u64| {
-        let used = view.run_of(BlockId(id))?.filter(|used| !used.run.is_patched());
+        let used = view
+            .run_of(BlockId(id))?
+            .filter(|used| used.storage().is_stored());
         let Some((&WriteState::Written { size, .. }, used)) = used.as_ref().map(|used| (&used.write, used))
         else {
             return Ok(Block {
@@ -64,8 +66,8 @@ fn located(
             });
         };
         locator.set_allocated(size);
-        let mut block = block(locator.block(&used.run, BlockId(id))?, used.bytes_of(BlockId(id)));
-        let wants_content = request.with_content || used.is_undelivered() && !request.to_write;
+        let mut block = block(locator.block(used, BlockId(id))?, used.bytes_of(BlockId(id)));
+        let wants_content = request.with_content || used.storage() == Storage::Inline && !request.to_write;
         if wants_content
             && content_bytes < CONTENT_BYTES
             && let Some(content) = view.content(BlockId(id))?

@@ -7,7 +7,6 @@ use minfs_proto::ids::BlockId;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
-use crate::domain::state::{UsedRun, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -36,13 +35,8 @@ pub(super) async fn block_sizes(
 fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
     let counters = view.counters()?;
     let size_of = |&block: &u64| {
-        let (state, bytes) = match view.run_of(BlockId(block))?.filter(|used| !used.run.is_patched()) {
-            Some(
-                used @ UsedRun {
-                    write: WriteState::Written { .. },
-                    ..
-                },
-            ) => (State::Written, used.bytes_of(BlockId(block))),
+        let (state, bytes) = match view.run_of(BlockId(block))? {
+            Some(used) if used.storage().is_stored() => (State::Written, used.bytes_of(BlockId(block))),
             None if block < counters.next_block => (State::Unused, 0),
             Some(_) | None => (State::Open, 0),
         };

@@ -19,16 +19,14 @@ use prost::Message;
 use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::runs_of;
 use crate::actors::gateway::scanner::{ScanError, entry_at};
 use crate::actors::gateway::status::Failure;
-use crate::domain::access::{Demand, real_path};
+use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::Refusal;
-use crate::domain::kept_files::{self, Position, Walk};
-use crate::domain::patches::stored_runs;
-use crate::domain::replica_map::{Absence, BlockView, Health, ReplicaMap};
-use crate::domain::state::{Entry, EntryKind, UNDELIVERED, UsedRun, WriteState};
-use crate::domain::tables::ReadTables;
+use crate::domain::history::kept_files::{self, Position, Walk};
+use crate::domain::state::{Entry, EntryKind};
+use crate::domain::upkeep::judge::{Health, Judgement, judge_file};
+use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -65,12 +63,7 @@ pub(super) async fn check_files(
     };
     backend.confirm_leadership(call).await?;
     let reports = backend.neighbours.registry.reports(call).await?;
-    if !reports.complete {
-        // To a new leader every replica without a report would look missing.
-        return Err(Failure::NotReady(
-            "the leader is new and waits for the reports of the DataServers",
-        ));
-    }
+    super::check_complete(&reports)?;
     let page = Page {
         describes_all: request.describe_all,
         ..Page::new(&reports, request.max_problems, call.deadline.halfway())
@@ -109,8 +102,6 @@ fn below(path: &CleanPath, after: CleanPath) -> Result<CleanPath, Refusal> {
 struct Page {
     replica_map: ReplicaMap,
     addresses: HashMap<ServerId, String>,
-    /// The DataServers that have stopped, although their last heartbeat is not overdue yet.
-    left: Vec<ServerId>,
     max_problems: usize,
     describes_all: bool,
     /// When the page must end, full or not.
@@ -127,12 +118,6 @@ impl Page {
             replica_map: ReplicaMap::from(reports),
             addresses: servers
                 .map(|report| (report.server, report.addr.clone()))
-                .collect(),
-            left: reports
-                .servers
-                .iter()
-                .filter(|report| report.has_left)
-                .map(|report| report.server)
                 .collect(),
             max_problems: max_problems as usize,
             describes_all: false,
@@ -232,28 +217,24 @@ impl Page {
             self.counts.being_written += 1;
             return Ok(());
         }
-        let mut seen = Examined {
-            blocks: 0,
-            replication: 0,
-            worst: Health::Healthy,
-            corrupt: false,
-            bad_blocks: 0,
-            described: Vec::new(),
-        };
-        let mut index = 0;
-        for used in runs_of(view, file) {
-            let used = used?;
-            let (first, count) = (used.run.first, used.run.count);
-            seen.replication = seen.replication.max(used.run.replication);
-            for stored in stored_runs(view, used) {
-                let (block, stored) = stored?;
-                self.examine(view, &stored, index + block.0 - first.0, &mut seen)?;
+        let (mut worst, mut corrupt, mut blocks, mut bad_blocks) = (Health::Healthy, false, 0, 0);
+        let mut described = Vec::new();
+        let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
+            worst = worst.max(block.health);
+            blocks += alike;
+            corrupt |= !block.view.corrupt.is_empty();
+            // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
+            if block.health >= Health::UnderReplicated || !block.view.corrupt.is_empty() {
+                bad_blocks += alike;
+                if described.len() < BLOCKS_DESCRIBED {
+                    described.push(self.describe(block, index));
+                }
             }
-            index += count;
-        }
-        self.counts.blocks = self.counts.blocks.saturating_add(seen.blocks);
+            view.spend(1)
+        })?;
+        self.counts.blocks = self.counts.blocks.saturating_add(blocks);
         self.counts.bytes = self.counts.bytes.saturating_add(file.size);
-        let (count, state) = match seen.worst {
+        let (count, state) = match worst {
             Health::Healthy => (&mut self.counts.healthy, FileState::FileHealthy),
             Health::OverReplicated => (&mut self.counts.over_replicated, FileState::FileOverReplicated),
             Health::Unreported => (&mut self.counts.unreported, FileState::FileUnreported),
@@ -261,16 +242,16 @@ impl Page {
             Health::Missing => (&mut self.counts.missing, FileState::FileMissing),
         };
         *count += 1;
-        self.counts.corrupt += u64::from(seen.corrupt);
-        if (seen.bad_blocks > 0 || self.describes_all) && self.answer.problems.len() < self.max_problems {
+        self.counts.corrupt += u64::from(corrupt);
+        if (bad_blocks > 0 || self.describes_all) && self.answer.problems.len() < self.max_problems {
             let problem = FileProblem {
                 path: path.to_string(),
                 inode: file.inode.0,
                 size: i64::try_from(file.size).unwrap_or(i64::MAX),
-                expected_replicas: seen.replication,
+                expected_replicas: replication,
                 state: state.into(),
-                blocks: seen.described,
-                bad_blocks: seen.bad_blocks,
+                blocks: described,
+                bad_blocks,
                 kept,
             };
             self.problem_bytes += problem.encoded_len();
@@ -279,64 +260,14 @@ impl Page {
         Ok(())
     }
 
-    /// Checks the stored blocks of a run. It has bytes of a file from the block with the number `before` on, counted from 0.
-    fn examine(
-        &self,
-        view: &StateView<'_>,
-        used: &UsedRun,
-        before: u64,
-        seen: &mut Examined,
-    ) -> Result<(), StorageError> {
-        let run = &used.run;
-        seen.blocks += run.count;
-        let WriteState::Written { at_ms, .. } = used.write else {
-            return Ok(()); // content is always written
-        };
-        let moved = view.moved_in(run.first, run.count)?;
-        let mut blocks = self.replica_map.views(run, &moved);
-        while let Some((block, alike)) = blocks.next_alike() {
-            view.spend(1)?;
-            let health = match self.can_be_read(&block, at_ms) {
-                true => self.replica_map.health(&block, at_ms),
-                false => Health::Missing,
-            };
-            seen.worst = seen.worst.max(health);
-            // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
-            let no_problem = matches!(
-                health,
-                Health::Healthy | Health::OverReplicated | Health::Unreported
-            );
-            if no_problem && block.corrupt.is_empty() {
-                continue;
-            }
-            seen.corrupt |= !block.corrupt.is_empty();
-            seen.bad_blocks += alike;
-            if seen.described.len() < BLOCKS_DESCRIBED {
-                seen.described
-                    .push(self.describe(&block, before + block.block.0 - run.first.0));
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a reader finds the block now, as far as the leader knows. Readers ask only the DataServers of the record.
-    fn can_be_read(&self, block: &BlockView<'_>, written_ms: i64) -> bool {
-        let may_have = |server: &ServerId| {
-            block.good.contains(server)
-                || self.replica_map.absence(*server, block, written_ms) == Absence::Unreported
-        };
-        let mut running = block.expected.iter().filter(|server| !self.left.contains(server));
-        written_ms == UNDELIVERED || running.any(may_have)
-    }
-
-    fn describe(&self, block: &BlockView<'_>, index: u64) -> BlockProblem {
+    fn describe(&self, block: Judgement<'_>, index: u64) -> BlockProblem {
         BlockProblem {
-            block_id: block.block.0,
+            block_id: block.view.block.0,
             index,
-            live: self.named(block.good.iter().copied()),
+            live: self.named(block.holders()),
             missing: self.named(block.missing()),
-            corrupt: self.named(block.corrupt.iter().copied()),
-            surplus: self.named(block.surplus()),
+            corrupt: self.named(block.view.corrupt.iter().copied()),
+            surplus: self.named(block.view.surplus()),
         }
     }
 
@@ -345,17 +276,6 @@ impl Page {
             .filter_map(|server| self.addresses.get(&server).cloned())
             .collect()
     }
-}
-
-/// The health of one file's blocks.
-struct Examined {
-    blocks: u64,
-    /// Wanted replicas per block.
-    replication: u32,
-    worst: Health,
-    corrupt: bool,
-    bad_blocks: u64,
-    described: Vec<BlockProblem>,
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::membership::requests::MemberRequest;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::command::{Refusal, RefusalKind};
-use crate::domain::replica_map::{ReplicaMap, Views};
-use crate::domain::slices::{RunSlice, SliceBounds, read_runs};
-use crate::domain::state::WriteState;
+use crate::domain::upkeep::judge::judge;
+use crate::domain::upkeep::replica_map::{ReplicaMap, Views};
+use crate::domain::upkeep::slices::{RunSlice, SliceBounds, read_runs};
 use crate::storage::tables::StateView;
 
 /// What is read at once.
@@ -34,11 +34,7 @@ pub(super) async fn check_stop(
 ) -> Result<CheckStopResponse, Failure> {
     backend.confirm_leadership(call).await?;
     let CheckStopRequest { node, from } = request;
-    let mut reports = backend.neighbours.registry.reports(call).await?;
-    // A DataServer that has just stopped cannot help out.
-    for report in &mut reports.servers {
-        report.alive &= !report.has_left;
-    }
+    let reports = backend.neighbours.registry.reports(call).await?;
     let (members, data_servers) = named(&node, &reports, &backend.members());
     let mut problem = None;
     if !members.is_empty() && from == 0 {
@@ -104,17 +100,12 @@ async fn check_data_servers(
     stopped: BTreeSet<ServerId>,
     from: u64,
 ) -> Result<CheckStopResponse, Failure> {
-    if !reports.complete {
-        // To a new leader replicas without a report would look missing.
-        return Err(Failure::NotReady(
-            "the leader is new and waits for the reports of the DataServers",
-        ));
-    }
+    super::check_complete(reports)?;
     let others = reports
         .servers
         .iter()
         .filter(|other| !stopped.contains(&other.server));
-    let writable = others.filter(|other| other.alive && other.takes_blocks).count();
+    let writable = others.filter(|other| other.runs() && other.takes_blocks).count();
     let needed = backend.settings.min_write_replicas as usize;
     let mut answer = CheckStopResponse::default();
     if writable < needed && from == 0 {
@@ -148,23 +139,19 @@ fn count(
     stopped: &BTreeSet<ServerId>,
 ) {
     for part in &slice.parts {
-        if matches!(part.used.write, WriteState::Open(_)) {
+        if !part.used.storage().is_stored() {
             continue;
         }
         let (run, blocks) = (&part.used.run, part.blocks.clone());
         let moved = slice.moved_from(blocks.start);
         let mut blocks = Views::new(replica_map.sweep(blocks.clone()), run, blocks, moved);
         while let Some(block) = blocks.next() {
-            let left = block
-                .good
-                .iter()
-                .filter(|server| !stopped.contains(server))
-                .count();
-            match left {
-                _ if left == block.good.len() => {}
-                0 => answer.last_replicas += 1,
-                1 if block.wanted > 1 => answer.single_replicas += 1,
-                _ => {}
+            match judge(replica_map, block, part.used.storage())
+                .left_without(|server| stopped.contains(&server))
+            {
+                Some(0) => answer.last_replicas += 1,
+                Some(1) if block.wanted > 1 => answer.single_replicas += 1,
+                Some(_) | None => {}
             }
         }
     }

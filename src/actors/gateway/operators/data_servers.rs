@@ -110,7 +110,7 @@ fn check_drain(
         );
     }
     let others = || reports.listed().filter(|other| other.server != server.server);
-    let takes_blocks = |other: &&DataServerReport| other.alive && other.takes_blocks;
+    let takes_blocks = |other: &&DataServerReport| other.runs() && other.takes_blocks;
     let (left, all) = (others().filter(takes_blocks).count(), others().count());
     if left < replication as usize {
         return refuse(format!(

@@ -16,11 +16,12 @@ use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
+use crate::domain::blocks::placement::{Replicas, plan};
 use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::placement::{Replicas, plan};
-use crate::domain::replica_map::{ReplicaMap, ReportedServer};
-use crate::domain::state::{BlockRun, UNDELIVERED, UsedRun, WriteState};
+use crate::domain::state::{BlockRun, Storage, UsedRun};
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::judge::judge;
+use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 use crate::storage::tables::StateView;
 
 /// The records that one command writes, roughly. So it takes a few milliseconds.
@@ -52,11 +53,7 @@ pub(super) async fn place_lost_blocks(
         return Err(Refusal::about_servers(why).into());
     }
     let reports = backend.neighbours.registry.reports(call).await?;
-    if !reports.complete {
-        return Err(Failure::NotReady(
-            "the leader is new and waits for the reports of the DataServers",
-        ));
-    }
+    super::check_complete(&reports)?;
     let mut search = Search::new(&reports);
     let search = backend.scanner.scan_large(call, move |view| {
         blocks.iter().try_for_each(|range| search.examine(view, range))?;
@@ -72,8 +69,6 @@ pub(super) async fn place_lost_blocks(
 /// The search for lost blocks, and its result.
 struct Search {
     replica_map: ReplicaMap,
-    /// The DataServers that have stopped, although their last heartbeat is not overdue yet.
-    left: Vec<ServerId>,
     lost: Vec<u64>,
     /// The new places, and the records that they write.
     commands: Vec<(Vec<BlockRun>, u64)>,
@@ -81,10 +76,8 @@ struct Search {
 
 impl Search {
     fn new(reports: &DataServerReports) -> Self {
-        let left = reports.servers.iter().filter(|report| report.has_left);
         Search {
             replica_map: ReplicaMap::from(reports),
-            left: left.map(|report| report.server).collect(),
             lost: Vec::new(),
             commands: Vec::new(),
         }
@@ -100,10 +93,10 @@ impl Search {
             let blocks = next..end.min(used.run.first.0 + used.run.count);
             next = blocks.end;
             // A copy of the cluster may have given the same number to other content.
-            let is_same = |at_ms| [at_ms, UNDELIVERED].contains(&range.written_ms);
-            if matches!(used.write, WriteState::Written { at_ms, .. } if is_same(at_ms))
-                && !used.run.is_patched()
-            {
+            let since_ms = range.written_ms;
+            let is_same =
+                StoredBlocks::is_inline(since_ms) || used.storage() == Storage::Replicated { since_ms };
+            if is_same && used.storage().is_stored() {
                 self.examine_run(view, &used, blocks)?;
             }
         }
@@ -125,14 +118,15 @@ impl Search {
         let mut homeless: Vec<Range<u64>> = Vec::new();
         let mut views = self.replica_map.views(&part, &moved);
         while let Some(found) = views.next() {
-            if found.good.iter().any(|server| !self.left.contains(server)) {
+            let judged = judge(&self.replica_map, found, used.storage());
+            if judged.holders().next().is_some() {
                 continue;
             }
             let block = found.block;
             self.lost.push(block.0);
             let takes_it = |server: &ServerId| {
                 let reported = self.replica_map.server(*server);
-                reported.is_some_and(|reported| takes(reported, &self.left, block))
+                reported.is_some_and(|reported| takes(reported, block))
             };
             match homeless.last_mut() {
                 _ if found.expected.iter().all(takes_it) => {}
@@ -154,7 +148,7 @@ impl Search {
     /// Plans new places for `count` blocks of `run`. That writes so many `records`.
     fn place(&mut self, run: &BlockRun, first: BlockId, count: u64, records: u64) -> Result<(), Refusal> {
         let servers = self.replica_map.servers().iter();
-        let eligible = servers.filter(|reported| takes(reported, &self.left, first));
+        let eligible = servers.filter(|reported| takes(reported, first));
         let eligible: Vec<_> = eligible
             .map(|reported| (reported.server, reported.place))
             .collect();
@@ -184,6 +178,6 @@ impl Search {
     }
 }
 
-fn takes(server: &ReportedServer, left: &[ServerId], block: BlockId) -> bool {
-    server.alive && server.takes_blocks && server.may_hold(block) && !left.contains(&server.server)
+fn takes(server: &ReportedServer, block: BlockId) -> bool {
+    server.runs() && server.takes_blocks && server.may_hold(block)
 }

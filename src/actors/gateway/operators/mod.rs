@@ -20,8 +20,10 @@ use tonic::{Request, Response, Status};
 
 use super::backend::Backend;
 use super::call::Call;
+use super::rights::Rule;
 use super::status::Failure;
 use crate::actors::auditor::messages::Verification;
+use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::raft_node::membership::requests::MemberRequest;
 use crate::actors::raft_node::messages::{MemberStatus, Role};
 use crate::domain::command::Refusal;
@@ -35,6 +37,7 @@ mod check_stop;
 mod data_servers;
 mod lost_blocks;
 mod mounts;
+mod past_replicas;
 mod read_state;
 mod upkeep;
 mod users;
@@ -165,6 +168,26 @@ impl AdminService for OperatorService {
         self.0.respond(&call, upkeep::get_upkeep(&self.0, &call).await)
     }
 
+    async fn get_fault_tolerance(
+        &self,
+        request: Request<admin::GetFaultToleranceRequest>,
+    ) -> Result<Response<admin::GetFaultToleranceResponse>, Status> {
+        let (call, _) = self.0.accept(request);
+        self.0
+            .respond(&call, upkeep::fault_tolerance(&self.0, &call).await)
+    }
+
+    async fn set_past_replicas(
+        &self,
+        request: Request<admin::SetPastReplicasRequest>,
+    ) -> Result<Response<admin::SetPastReplicasResponse>, Status> {
+        let (mut call, message) = self.0.accept(request);
+        let answer = past_replicas::set_past_replicas(&self.0, &call, message).await;
+        // It needs a right only at its path, but goes into the audit log as commands do.
+        call.asker.rule = Rule::Command;
+        self.0.respond(&call, answer)
+    }
+
     async fn list_mounts(
         &self,
         request: Request<admin::ListMountsRequest>,
@@ -230,6 +253,12 @@ impl AdminService for OperatorService {
         self.0
             .respond(&call, check_stop::check_stop(&self.0, &call, message).await)
     }
+}
+
+/// To a new leader every replica without a report would look missing.
+fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
+    let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
+    reports.complete.then_some(()).ok_or(waits)
 }
 
 async fn change_members(

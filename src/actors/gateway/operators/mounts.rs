@@ -6,8 +6,8 @@ use minfs_proto::admin::{EndMountResponse, ListMountsResponse, Mount};
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::status::Failure;
-use crate::domain::claims::Leases;
 use crate::domain::command::{Refusal, UpkeepOp};
+use crate::domain::mounts::claims::Leases;
 use crate::domain::state::{SessionId, Stamp};
 use crate::domain::tables::ReadTables;
 

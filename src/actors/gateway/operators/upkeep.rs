@@ -1,23 +1,26 @@
-//! GetUpkeep, AllowMassDelete and AdmitDataServer: what the leader's upkeep does, and what operators decide about it.
+//! GetUpkeep, GetFaultTolerance, AllowMassDelete and AdmitDataServer: what the leader's upkeep does, and what operators decide about it.
 //!
 //! The numbers come from their owners: the DataServer registry has the reports and the orders, the scheduler has what its
 //! last passes found, the state has the garbage.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use minfs_proto::admin::{
-    AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetUpkeepResponse,
+    AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
+    GetUpkeepResponse,
 };
 
 use crate::actors::data_servers::messages::DataServerReport;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::neighbours::ask;
 use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::GcSummary;
+use crate::actors::surveyor::GetTolerance;
 use crate::actors::unix_ms;
-use crate::domain::balance::ServerUse;
-use crate::domain::gc::UnrecordedBlocks;
 use crate::domain::state::{ServerMode, ServerStatus};
+use crate::domain::upkeep::balance::ServerUse;
+use crate::domain::upkeep::gc::UnrecordedBlocks;
 
 /// What the upkeep does now and what it found last.
 pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpkeepResponse, Failure> {
@@ -62,6 +65,42 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
         stored_bytes: status.fsck.map(|fsck| fsck.bytes),
         relocations: status.relocations as u64,
     })
+}
+
+/// Which losses the cluster survives.
+pub(super) async fn fault_tolerance(
+    backend: &Backend,
+    call: &Call,
+) -> Result<GetFaultToleranceResponse, Failure> {
+    const PATIENCE: Duration = Duration::from_secs(2);
+    backend.confirm_leadership(call).await?;
+    let within = PATIENCE.min(call.deadline.halfway().saturating_duration_since(Instant::now()));
+    let question = GetTolerance { afresh: true, within };
+    Ok(
+        match ask(
+            "the surveyor",
+            &backend.neighbours.surveyor,
+            question,
+            &call.deadline,
+        )
+        .await?
+        {
+            Some((found, age)) => GetFaultToleranceResponse {
+                known: true,
+                zones: found.zones as u32,
+                hosts: found.hosts as u32,
+                disks: found.disks as u32,
+                meta_servers: found.meta_servers as u32,
+                at_risk: found.at_risk,
+                summary: found.summary,
+                age_ms: age.as_millis() as u64,
+            },
+            None => GetFaultToleranceResponse {
+                summary: "The fault tolerance is not known yet: the leader is checking the files.".to_owned(),
+                ..GetFaultToleranceResponse::default()
+            },
+        },
+    )
 }
 
 /// Allows the deletes that the upkeep holds back because they are many. Repeating it allows no more.
@@ -116,7 +155,7 @@ fn data_server(
         not_admitted: report.own_from.is_none(),
         zone: report.zone.clone(),
         draining,
-        drained: draining && found.draining && found.placed_blocks + found.open_blocks == 0,
+        drained: draining && found.draining && found.placed_blocks + found.open_blocks + found.missing == 0,
         maintenance_ms: match report.mode {
             ServerMode::Maintenance { until_ms } => u64::try_from(until_ms - now_ms).unwrap_or(0),
             ServerMode::Normal | ServerMode::Draining | ServerMode::Forgotten => 0,

@@ -4,8 +4,8 @@ use minfs_proto::admin::ChangeDataServerRequest;
 use minfs_proto::admin::change_data_server_request::Change::{self, Drain, Forget, MaintenanceMs};
 
 use super::*;
-use crate::domain::balance::ServerUse;
 use crate::domain::state::ServerMode;
+use crate::domain::upkeep::balance::ServerUse;
 
 const HOUR_MS: u64 = 3600 * 1000;
 

@@ -34,10 +34,11 @@ use crate::actors::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
 use crate::actors::store::CopyAtSnapshot;
+use crate::actors::surveyor::GetTolerance;
 use crate::connections::{Capacity, Threads};
+use crate::domain::blocks::failure_domains::FailureDomains;
+use crate::domain::blocks::placement::{self, Replicas};
 use crate::domain::command::{Applied, ClientOp, Command, Op, Refusal, UpkeepOp};
-use crate::domain::placement::{self, Replicas};
-use crate::domain::spread::Place;
 use crate::domain::state::ServerStatus;
 use crate::domain::tables::ReadTables;
 use crate::encoding::{digest, encode_batch};
@@ -190,7 +191,7 @@ impl Neighbour {
             let healthy: Vec<_> = servers
                 .iter()
                 .filter(|server| server.status == ServerStatus::Healthy)
-                .map(|server| (server.server, Place::default()))
+                .map(|server| (server.server, FailureDomains::default()))
                 .collect();
             let planned = placement::plan(&healthy, size, BLOCK, REPLICAS, 0);
             let too_few = || ProposeError::Refused(placement::too_few(REPLICAS, healthy.len(), 0));
@@ -337,7 +338,16 @@ impl Handler<GetDataServerReports> for Neighbour {
             generation: self.generation,
             servers: self.reports.clone(),
             conflicts: self.conflicts.clone(),
+            written_replicas: None,
         })
+    }
+}
+
+impl Handler<GetTolerance> for Neighbour {
+    type Result = MessageResult<GetTolerance>;
+
+    fn handle(&mut self, _: GetTolerance, _: &mut Self::Context) -> Self::Result {
+        MessageResult(None)
     }
 }
 
@@ -523,6 +533,7 @@ fn neighbours(
         registry: RegistryClient::new(neighbour),
         scheduler: SchedulerClient::new(neighbour),
         auditor: AuditorClient::new(neighbour),
+        surveyor: neighbour.clone().recipient(),
         monitor: Arc::new(NoMetrics),
     }
 }

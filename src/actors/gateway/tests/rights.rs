@@ -20,7 +20,7 @@ use tonic::Request;
 use super::*;
 use crate::actors::gateway::Security;
 use crate::actors::gateway::rights::{Rule, rule_of};
-use crate::domain::access::ADMIN;
+use crate::domain::access::rights::ADMIN;
 use crate::domain::command::{UserChange as DomainChange, UserOp};
 use crate::domain::state::Right;
 use crate::encoding::FORMAT;
@@ -275,6 +275,16 @@ impl Secured {
                 ..Default::default()
             })),
             Rpc::GetMetrics => ask!(admin.get_metrics(minfs_proto::admin::GetMetricsRequest {})),
+            Rpc::GetFaultTolerance => {
+                ask!(admin.get_fault_tolerance(minfs_proto::admin::GetFaultToleranceRequest {}))
+            }
+            Rpc::SetPastReplicas => ask!(admin.set_past_replicas(
+                minfs_proto::admin::SetPastReplicasRequest {
+                    path,
+                    replicas: 1,
+                    after: String::new()
+                }
+            )),
             Rpc::GetUpkeep => ask!(admin.get_upkeep(GetUpkeepRequest {})),
             Rpc::AllowMassDelete => ask!(admin.allow_mass_delete(AllowMassDeleteRequest {})),
             Rpc::AdmitDataServer => {

@@ -7,9 +7,9 @@ use minfs_proto::admin::{AllowMassDeleteRequest, DataServerUpkeep, GetUpkeepRequ
 use super::*;
 use crate::actors::scheduler::messages::{FsckSummary, GcSummary};
 use crate::actors::testing::expire_all;
-use crate::domain::balance::ServerUse;
-use crate::domain::fsck::FsckCounts;
-use crate::domain::gc::{GcCounts, UnrecordedBlocks};
+use crate::domain::upkeep::balance::ServerUse;
+use crate::domain::upkeep::fsck::FsckCounts;
+use crate::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
 
 impl Rig {
     async fn upkeep(&self) -> Result<GetUpkeepResponse, Status> {

@@ -4,8 +4,8 @@ use super::super::messages::{AllowMassDelete, GcSummary};
 use super::*;
 use crate::actors::data_servers::messages::Removal;
 use crate::domain::command::Orphan;
-use crate::domain::gc::UnrecordedBlocks;
 use crate::domain::state::GarbageReason;
+use crate::domain::upkeep::gc::UnrecordedBlocks;
 
 fn removals(replicas: &[(u32, u64)]) -> RemoveGarbage {
     let removal = |&(server, block): &(u32, u64)| Removal {

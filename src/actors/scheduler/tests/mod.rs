@@ -5,7 +5,6 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use actix::Addr;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
@@ -151,27 +150,11 @@ impl Harness {
                 own_from: crate::domain::state::ALL_OWN,
             });
             harness.state.apply(register).unwrap();
-            harness.reported.borrow_mut().servers.push(DataServerReport {
-                server: ServerId(server),
-                id: format!("ds-{server}"),
-                addr: format!("host-{server}:8000"),
-                status: ServerStatus::Healthy,
-                // Later than every command of the test state.
-                reported_ms: Some(1_800_000_000_000),
-                blocks: Arc::default(),
-                corrupt: Arc::default(),
-                takes_blocks: true,
-                free_space: 1 << 40,
-                total_capacity: 1 << 40,
-                alive: true,
-                has_left: false,
-                own_from: crate::domain::state::ALL_OWN,
-                foreign_blocks: 0,
-                disk_failure: None,
-                blank: false,
-                zone: String::new(),
-                mode: crate::domain::state::ServerMode::Normal,
-            });
+            harness
+                .reported
+                .borrow_mut()
+                .servers
+                .push(crate::actors::testing::report(server));
         }
         harness.reported.borrow_mut().complete = true;
         harness

@@ -3,7 +3,7 @@
 use super::*;
 
 use super::super::reclaim::RECLAIM_LIMIT;
-use crate::domain::expiry::is_due;
+use crate::domain::history::expiry::is_due;
 use crate::space::Measurement;
 
 /// Lets everything expire that ended until `horizon`.

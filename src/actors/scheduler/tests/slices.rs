@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::slices::{SliceBounds, read_named, read_runs};
+use crate::domain::upkeep::slices::{SliceBounds, read_named, read_runs};
 
 #[derive(Clone, Debug)]
 enum Step {

@@ -54,6 +54,7 @@ impl Model {
             UpkeepOp::ReviewWrites { .. }
             | UpkeepOp::ExpireEarly { .. }
             | UpkeepOp::ResealKey { .. }
+            | UpkeepOp::SetReplication { .. }
             | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")
             }

@@ -7,8 +7,8 @@ use rand::{RngExt, SeedableRng};
 use super::super::golden_commands::{joined, nested};
 use super::super::limits::raise;
 use super::*;
+use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{Handle, MountOp, SessionGroup, Source, VersionChange, Write, WriteRange};
-use crate::domain::pieces::runs_of_file;
 use crate::domain::state::{
     BucketLock, Directory, LockClock, LockTime, ObjectLock, Period, RetentionMode, SessionId, Tenure, Time,
     WITH_OBJECT_LOCK,

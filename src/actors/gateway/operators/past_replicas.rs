@@ -1,0 +1,110 @@
+//! SetPastReplicas: gives versions, the files of snapshots and the rest of the history a replication factor, one page at a time.
+//!
+//! Invariant: a file outside the path loses no replica. It may share blocks with the history inside, because it was renamed or
+//! copied from there.
+
+use std::time::Instant;
+
+use minfs_proto::admin::{SetPastReplicasRequest, SetPastReplicasResponse};
+use minfs_proto::ids::InodeId;
+use minfs_proto::path::CleanPath;
+
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::rights::Reader;
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
+use crate::domain::access::rights::real_path;
+use crate::domain::blocks::replication::{check_factor, runs_to_set};
+use crate::domain::command::{Refusal, UpkeepOp};
+use crate::domain::history::kept_files::{Position, Walk};
+use crate::domain::state::{Piece, Right, Stamp};
+use crate::domain::tree::walk::{LastLink, place_of};
+use crate::storage::tables::StateView;
+
+/// The runs of one command. A page ends with the file that fills one.
+const RUNS: usize = 512;
+
+pub(super) async fn set_past_replicas(
+    backend: &Backend,
+    call: &Call,
+    request: SetPastReplicasRequest,
+) -> Result<SetPastReplicasResponse, Failure> {
+    let replicas = request.replicas;
+    check_factor(replicas, &request.path)?;
+    backend.neighbours.raft_node.await_read(call).await?;
+    let (reader, until) = (call.reader(), call.deadline.halfway());
+    let scan = backend
+        .scanner
+        .scan_large(call, move |view| page(view, &reader, &request, until));
+    let (runs, answer) = scan.await?;
+    for runs in runs.chunks(RUNS).map(<[Piece]>::to_vec) {
+        backend
+            .propose(call, UpkeepOp::SetReplication { runs, replicas })
+            .await?;
+    }
+    Ok(answer)
+}
+
+fn page(
+    view: &StateView<'_>,
+    reader: &Reader,
+    request: &SetPastReplicasRequest,
+    until: Instant,
+) -> Result<(Vec<Piece>, SetPastReplicasResponse), ScanError> {
+    let (look, target) = (
+        reader.look(view)?,
+        CleanPath::parse(&request.path).map_err(Refusal::from)?.into(),
+    );
+    let place = place_of(
+        view,
+        look.access.to(Right::Administer),
+        &target,
+        Stamp::PRESENT,
+        LastLink::Follow,
+    )?;
+    let place = place.map_err(|missing| missing.or_not_found(&target))?;
+    let not_found = || Refusal::not_found(format!("not found: {target}"));
+    let scope = real_path(view, place.directory, &place.name)?.ok_or_else(not_found)?;
+    let scope = scope.trim_end_matches('/');
+    // The past of a file is under one key, so no other record is read.
+    let is_file = !place.entry.as_ref().ok_or_else(not_found)?.is_directory();
+    let after = match request.after.as_str() {
+        "" if is_file => Position::before_name(place.directory, &place.name),
+        "" => Position::before(InodeId::ROOT),
+        after => after
+            .parse()
+            .map_err(|()| Refusal::invalid_argument("no page ends at this position"))?,
+    };
+    let is_inside = |directory, name: &str| {
+        let path = real_path(view, directory, name)?;
+        let rest = path.as_ref().and_then(|path| path.strip_prefix(scope));
+        Ok::<_, ScanError>(rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
+    };
+    let (mut walk, mut runs) = (Walk::new(view, after)?.with_history(), Vec::new());
+    let goes_on = |position: &&Position| !is_file || position.key() == (place.directory, &place.name);
+    while let Some((directory, _)) = walk.position().filter(goes_on).map(Position::key) {
+        // No record outside the path is read, so no position tells the caller a name there.
+        if !is_file && !is_inside(directory, "")? {
+            walk.leave_directory(directory)?;
+        } else if let Some(file) = walk.step()?
+            && is_inside(file.directory, &file.name)?
+        {
+            runs.extend(runs_to_set(
+                view,
+                &file.entry,
+                request.replicas,
+                scope.is_empty(),
+            )?);
+        }
+        if runs.len() >= RUNS || Instant::now() >= until {
+            break;
+        }
+    }
+    let next = walk
+        .position()
+        .filter(goes_on)
+        .map(Position::to_string)
+        .unwrap_or_default();
+    Ok((runs, SetPastReplicasResponse { next }))
+}

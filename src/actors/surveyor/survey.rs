@@ -1,0 +1,115 @@
+//! One survey: judges the present files, those of snapshots, and the versions of objects.
+//!
+//! Each page has its own read transaction and the reports of its moment, because replicas move meanwhile.
+
+use std::time::{Duration, Instant};
+
+use actix::Recipient;
+use minfs_proto::ids::InodeId;
+use minfs_proto::path::CleanPath;
+
+use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
+use crate::background;
+use crate::domain::history::kept_files::{self, Position, Walk};
+use crate::domain::state::Entry;
+use crate::domain::upkeep::judge::judge_file;
+use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::tolerance::Exposure;
+use crate::storage::tables::StateView;
+use crate::storage::{StateReader, StorageError};
+
+/// How long a page reads.
+const PAGE: Duration = Duration::from_millis(50);
+
+/// The address and zone of each DataServer, and whether it runs.
+type Layout = Vec<(String, String, bool)>;
+
+pub(super) fn layout_of(reports: &DataServerReports) -> Layout {
+    let servers = reports.servers.iter();
+    servers
+        .map(|report| (report.addr.clone(), report.zone.clone(), report.runs()))
+        .collect()
+}
+
+pub(super) struct Survey {
+    pub begun: Instant,
+    pub took: Duration,
+    pub layout: Layout,
+    pub files: Exposure,
+}
+
+/// The last file of a page.
+pub(super) enum Cursor {
+    Present(CleanPath),
+    Kept(Position),
+}
+
+/// `None`: this node does not lead any more, the DataServers have changed meanwhile, or the state cannot be read.
+pub(super) async fn survey(state: StateReader, registry: Recipient<GetDataServerReports>) -> Option<Survey> {
+    let (begun, mut files, mut first_layout) = (Instant::now(), Exposure::default(), None);
+    let mut after = Cursor::Present(CleanPath::root());
+    loop {
+        let reports = registry.clone().send(GetDataServerReports).await.ok()?;
+        let layout = layout_of(&reports);
+        if !reports.complete || *first_layout.get_or_insert_with(|| layout.clone()) != layout {
+            return None;
+        }
+        let (state, replica_map, page_begun) = (state.clone(), ReplicaMap::from(&reports), Instant::now());
+        let read = move || state.read(|view| page(view, &replica_map, after, Instant::now() + PAGE));
+        let read = tokio::task::spawn_blocking(read).await.ok()?;
+        let (found, next) = read
+            .inspect_err(|error| log::error!("the fault tolerance is not known: {error}"))
+            .ok()?;
+        files.add(found);
+        match next {
+            Some(next) => after = next,
+            None => {
+                return Some(Survey {
+                    begun,
+                    took: begun.elapsed(),
+                    layout,
+                    files,
+                });
+            }
+        }
+        tokio::time::sleep(background::pause_after(page_begun.elapsed())).await;
+    }
+}
+
+/// Judges at least one record, and more until `until`.
+pub(super) fn page(
+    view: &StateView<'_>,
+    replica_map: &ReplicaMap,
+    after: Cursor,
+    until: Instant,
+) -> Result<(Exposure, Option<Cursor>), StorageError> {
+    let mut files = Exposure::default();
+    let mut add = |entry: &Entry| {
+        let mut file = Exposure::default();
+        judge_file(view, replica_map, entry, |block, _, _| {
+            file.add_block(replica_map, block);
+            Ok(())
+        })
+        .map(|_| files.add(file))
+    };
+    let next = match after {
+        Cursor::Present(after) => {
+            let (after, mut next) = (Vec::from_iter(after.names()), None);
+            view.for_each_file_after(InodeId::ROOT, &CleanPath::root(), &after, &mut |path, file| {
+                next = (Instant::now() >= until).then(|| Cursor::Present(path.clone()));
+                add(file).map(|()| next.is_none())
+            })?;
+            next.or(kept_files::may_exist(view)?.then(|| Cursor::Kept(Position::before(InodeId::ROOT))))
+        }
+        Cursor::Kept(after) => {
+            let mut walk = Walk::new(view, after)?;
+            loop {
+                walk.step()?.map_or(Ok(()), |file| add(&file.entry))?;
+                if walk.position().is_none() || Instant::now() >= until {
+                    break walk.position().cloned().map(Cursor::Kept);
+                }
+            }
+        }
+    };
+    Ok((files, next))
+}

@@ -1,0 +1,223 @@
+//! The rules of users: who there is, and who may change whose rights.
+//!
+//! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
+
+use minfs_proto::path::CleanPath;
+use minfs_proto::refusals;
+
+use super::rights::{Access, first_user, user};
+use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
+use crate::domain::state::{Key, Right, User, WITH_LIMITS};
+use crate::domain::tables::{ReadTables, Tables};
+
+/// The longest name, in bytes.
+const MAX_NAME_BYTES: usize = 64;
+
+/// The most grants, keys and groups of one user. Every request of the user reads them.
+const MAX_GRANTS: usize = 256;
+const MAX_KEYS: usize = 16;
+const MAX_GROUPS: usize = 64;
+
+/// The first number of a user that is given none.
+const FIRST_UID: u32 = 1000;
+
+/// Writes the record of the first user. From now on it is a user like others.
+pub(crate) fn begin<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
+    tables.put_user(&first_user())
+}
+
+/// Carries out a change of a user.
+pub(crate) fn change<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    access: &Access,
+    op: &UserOp,
+) -> Result<Applied, T::Error> {
+    let UserOp { user: name, change } = op;
+    if let Err(refusal) = check_rights(access, name, change) {
+        return Ok(Err(refusal));
+    }
+    let found = user(tables, name)?;
+    if let UserChange::Add { uid, groups } = change {
+        return add(tables, name, found.as_ref(), *uid, groups);
+    }
+    let Some(mut user) = found else {
+        return Ok(Err(Refusal::not_found(format!("there is no user {name}"))));
+    };
+    if administers(&user) && !is_kept(&user, change) && !others_administer(tables, name)? {
+        return Ok(Err(refusals::last_administrator(name).into()));
+    }
+    if *change == UserChange::Delete {
+        tables.remove_user(name)?;
+        return Ok(Ok(Outcome::Changed));
+    }
+    // A signature names only the id of its key.
+    if let UserChange::AddKey { id, .. } = change
+        && tables.counters()?.format >= WITH_LIMITS
+        && tables
+            .users()?
+            .iter()
+            .flat_map(|user| &user.keys)
+            .any(|key| key.id == *id)
+    {
+        return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
+    }
+    if let Err(refusal) = edit(&mut user, now_ms, change) {
+        return Ok(Err(refusal));
+    }
+    tables.put_user(&user)?;
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Replaces the encrypted secret of a key. A key that was deleted meanwhile stays deleted.
+pub(crate) fn reseal<T: Tables>(
+    tables: &mut T,
+    name: &str,
+    id: &str,
+    sealed: &[u8],
+) -> Result<Applied, T::Error> {
+    if let Some(mut user) = tables.user(name)?
+        && let Some(key) = user.keys.iter_mut().find(|key| key.id == id)
+    {
+        key.sealed = sealed.to_vec();
+        tables.put_user(&user)?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Whoever administers a path decides about rights there. Keys are also the user's own business.
+fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), Refusal> {
+    match change {
+        UserChange::Grant { path, .. } | UserChange::Revoke { path } => {
+            access.check_path(Right::Administer, path.as_str())
+        }
+        UserChange::AddKey { .. } | UserChange::DeleteKey { .. } if access.is_in_person(name) => Ok(()),
+        UserChange::Add { .. }
+        | UserChange::Delete
+        | UserChange::AddKey { .. }
+        | UserChange::DeleteKey { .. } => access.check_path(Right::Administer, "/"),
+    }
+}
+
+fn add<T: Tables>(
+    tables: &mut T,
+    name: &str,
+    found: Option<&User>,
+    uid: Option<u32>,
+    groups: &[u32],
+) -> Result<Applied, T::Error> {
+    if let Err(refusal) = check_name(name) {
+        return Ok(Err(refusal));
+    }
+    if found.is_some() {
+        return Ok(Err(Refusal::already_exists(format!(
+            "user already exists: {name}"
+        ))));
+    }
+    if groups.len() > MAX_GROUPS {
+        return Ok(Err(Refusal::invalid_argument(format!(
+            "a user can have at most {MAX_GROUPS} groups: {name}"
+        ))));
+    }
+    let uid = match uid {
+        Some(uid) => uid,
+        None => {
+            let highest = tables.users()?.iter().map(|user| user.uid).max();
+            highest
+                .map_or(FIRST_UID, |uid| uid.saturating_add(1))
+                .max(FIRST_UID)
+        }
+    };
+    tables.put_user(&User {
+        name: name.to_owned(),
+        uid,
+        groups: groups.to_vec(),
+        grants: Default::default(),
+        keys: Vec::new(),
+    })?;
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Names stand in certificates, headers, tokens and logs.
+fn check_name(name: &str) -> Result<(), Refusal> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-', '@'].contains(&c);
+    let fits = (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.starts_with(['.', '-']);
+    match fits && name.chars().all(is_plain) {
+        true => Ok(()),
+        false => Err(Refusal::invalid_argument(format!(
+            "the name of a user has 1 to {MAX_NAME_BYTES} letters, digits, and . _ - @, and does not begin with . or -: {name:?}"
+        ))),
+    }
+}
+
+fn edit(user: &mut User, now_ms: i64, change: &UserChange) -> Result<(), Refusal> {
+    let name = &user.name;
+    let too_many = |most: usize, what: &str| Err(refusals::too_many_of_user(most, what, name).into());
+    match change {
+        UserChange::Add { .. } | UserChange::Delete => {}
+        UserChange::Grant { path, right } => {
+            user.grants.insert(path.to_string(), *right);
+            if user.grants.len() > MAX_GRANTS {
+                return too_many(MAX_GRANTS, "grants");
+            }
+        }
+        UserChange::Revoke { path } => {
+            if user.grants.remove(path.as_str()).is_none() {
+                return Err(Refusal::not_found(format!(
+                    "{name} has no grant at {path}{}",
+                    nearest(user, path)
+                )));
+            }
+        }
+        UserChange::AddKey { id, sealed } => {
+            if user.keys.iter().any(|key| key.id == *id) {
+                return Err(Refusal::already_exists(format!("key already exists: {id}")));
+            }
+            if user.keys.len() >= MAX_KEYS {
+                return too_many(MAX_KEYS, "keys");
+            }
+            user.keys.push(Key {
+                id: id.clone(),
+                sealed: sealed.clone(),
+                since_ms: now_ms,
+            });
+        }
+        UserChange::DeleteKey { id } => {
+            let before = user.keys.len();
+            user.keys.retain(|key| key.id != *id);
+            if user.keys.len() == before {
+                return Err(Refusal::not_found(format!("{name} has no key {id}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A right can come from a grant above. Revoking it below does nothing, so the message says where it is.
+fn nearest(user: &User, path: &CleanPath) -> String {
+    let parent_of = |path: &CleanPath| path.split_last().map(|(parent, _)| parent);
+    let mut above = std::iter::successors(parent_of(path), parent_of);
+    let found = above.find(|parent| user.grants.contains_key(parent.as_str()));
+    found.map_or(String::new(), |parent| format!(", but one at {parent}"))
+}
+
+fn administers(user: &User) -> bool {
+    user.grants.get("/") == Some(&Right::Administer)
+}
+
+/// Whether a user who administers the root still does so afterwards.
+fn is_kept(user: &User, change: &UserChange) -> bool {
+    match change {
+        UserChange::Delete => false,
+        UserChange::Revoke { path } => !path.is_root(),
+        UserChange::Grant { path, right } => !path.is_root() || *right == Right::Administer,
+        UserChange::Add { .. } | UserChange::AddKey { .. } | UserChange::DeleteKey { .. } => {
+            administers(user)
+        }
+    }
+}
+
+fn others_administer<T: ReadTables>(tables: &T, name: &str) -> Result<bool, T::Error> {
+    let users = tables.users()?;
+    Ok(users.iter().any(|user| user.name != name && administers(user)))
+}

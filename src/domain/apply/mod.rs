@@ -1,0 +1,579 @@
+//! Applies a committed command to the state.
+//!
+//! Every node calls [`apply`] for every committed command, in the order of the log. The result depends only on the
+//! state and the commands, so all nodes get the same state and the same answers.
+//!
+//! Invariants:
+//! - A refused command changes nothing, except that its request id is recorded, and that a write which a quota refuses is
+//!   abandoned.
+//! - An entry takes a bounded amount of [`work`]. A change that needs more is reverted.
+//!
+//! [`requests`] keeps answers for repeats, `format` raises the format, and [`state_hash`] finds a node that has applied differently.
+
+mod format;
+mod lease_guard;
+pub mod requests;
+pub mod state_hash;
+pub mod work;
+
+use minfs_leases::Need;
+use minfs_leases::table::{self, By};
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use self::lease_guard::guarded;
+use self::work::{MAX_WORK, Metered, Stop, allowance};
+use crate::domain::access::rights::Access;
+use crate::domain::access::users;
+use crate::domain::blocks::{data_servers, epoch, replicas, replication};
+use crate::domain::command::{
+    Applied, ClientOp, Command, Condition, Group, MountOp, Op, Outcome, Refusal, UpkeepOp,
+};
+use crate::domain::content::{allocations, compose, finalize, inline, write_at};
+use crate::domain::history::past::Cause;
+use crate::domain::history::{expiry, forget};
+use crate::domain::mounts::claims::Leases;
+use crate::domain::mounts::{leases, locks, sessions};
+use crate::domain::names::{links, namespace, restore};
+use crate::domain::objects::{bucket_commands, keys};
+use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::object_lock;
+use crate::domain::tree::quotas::Quotas;
+use crate::domain::tree::walk::{LastLink, allowed, place_of};
+
+/// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
+///
+/// # Errors
+/// Only errors of the tables. The caller must then discard the whole batch.
+pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
+    date_root(tables, command.time_ms)?;
+    object_lock::tick(tables, command.tenure)?;
+    if let Op::Session(group) = &command.op {
+        let perform = |tables: &mut T| perform_bounded(tables, command, spent);
+        return sessions::once(tables, command, group, perform);
+    }
+    let Some(id) = &command.request_id else {
+        return perform_bounded(tables, command, spent);
+    };
+    if let Some(first) = tables.request(id)? {
+        return Ok(first.answer(command.digest));
+    }
+    let applied = perform_bounded(tables, command, spent)?;
+    if !matches!(applied, Ok(Outcome::Postponed | Outcome::Leased { .. })) {
+        requests::record(tables, id, command, &applied)?;
+    }
+    Ok(applied)
+}
+
+fn perform_bounded<T: Tables>(
+    tables: &mut T,
+    command: &Command,
+    spent: &mut u64,
+) -> Result<Applied, T::Error> {
+    let has_limits = tables.counters()?.format >= WITH_LIMITS;
+    let allowed = if has_limits { allowance(*spent) } else { u64::MAX };
+    // Upkeep comes in small commands, and a change of a user reads each user at most once. Neither may fail.
+    let limit = match &command.op {
+        Op::Client(_) | Op::Group(_) | Op::Session(_) => allowed,
+        Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),
+        Op::User(_) | Op::Upkeep(_) => u64::MAX,
+    };
+    let session = command.op.session();
+    let has_leases = tables.counters()?.format >= WITH_LEASES
+        && (session.is_some() || table::any(&Leases(&*tables), Need::Change)?);
+    let mut metered = Metered::new(tables, limit, has_limits);
+    (metered.claims.are_possible, metered.claims.session) = (has_leases, session.unwrap_or_default());
+    let result = match limit {
+        u64::MAX => perform(&mut metered, command),
+        _ => metered.whole(|tables| perform(tables, command)),
+    };
+    *spent = spent.saturating_add(metered.spent());
+    match result {
+        Ok(applied) => Ok(applied),
+        Err(Stop::Exhausted) if limit < MAX_WORK => Ok(Ok(Outcome::Postponed)),
+        Err(Stop::Exhausted) => Ok(Err(refusals::too_much_work().into())),
+        Err(Stop::Tables(error)) => Err(error),
+    }
+}
+
+/// A new state has a root without a time, because no clock is read. The first command sets the time.
+fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
+    if let Some(root) = root_without_time(tables)? {
+        let root = Directory {
+            mtime_ms: now,
+            ..root
+        };
+        tables.put_directory(InodeId::ROOT, &root)?;
+    }
+    Ok(())
+}
+
+/// The root, if no command was applied to the state yet. The next command, of any kind, sets its time.
+///
+/// # Errors
+/// Those of the tables.
+pub fn root_without_time<T: ReadTables>(tables: &T) -> Result<Option<Directory>, T::Error> {
+    if tables.counters()? != Counters::default() {
+        return Ok(None);
+    }
+    let root = tables.directory(InodeId::ROOT)?;
+    Ok(root.filter(|root| root.mtime_ms == 0))
+}
+
+fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<Applied, Stop<T::Error>> {
+    let access = match Access::of(tables, &command.caller.subject, command.time_ms)? {
+        Ok(access) => access,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let (began, now) = (tables.counters()?.last_stamp, command.time_ms);
+    match &command.op {
+        Op::Client(op) => guarded(tables, now, |tables| {
+            perform_with_stamp(tables, command, &access, (began, now, None), op)
+        }),
+        Op::Group(Group { ops, atomic }) => {
+            let time_ms = began.ms_for_group(command.time_ms, ops.len() as u64);
+            let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
+                perform_with_stamp(tables, command, &access, (began, time_ms, None), op)
+            };
+            match atomic {
+                true => {
+                    let deferred = deferred_quotas(tables, command, &access, ops)?;
+                    guarded(tables, now, |tables| perform_all(tables, ops, change, deferred))
+                }
+                false => {
+                    let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
+                    let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
+                    let mut answers =
+                        perform_each(tables, (now, ops.len()), change, |_, answer| is_leased(answer))?;
+                    // That change goes into the next command, with those behind it.
+                    let leased = answers
+                        .pop_if(|last| is_leased(last))
+                        .filter(|_| answers.is_empty());
+                    Ok(leased.unwrap_or(Ok(Outcome::Group(answers))))
+                }
+            }
+        }
+        Op::Session(group) => {
+            let change = |tables: &mut Metered<'_, T>, n: usize| {
+                let step = Some((group.times[n], group.returned.contains(&n)));
+                perform_with_stamp(tables, command, &access, (began, now, step), &group.ops[n])
+            };
+            let is_last = |n, answer: &Applied| {
+                group.returned.contains(&n)
+                    && matches!(
+                        answer,
+                        Err(_) | Ok(Outcome::Leased { .. } | Outcome::LockConflict { .. })
+                    )
+            };
+            Ok(Ok(Outcome::Group(perform_each(
+                tables,
+                (now, group.ops.len()),
+                change,
+                is_last,
+            )?)))
+        }
+        Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
+        Op::User(op) => {
+            let outcome = allowed!(users::change(tables, now, &access, op)?);
+            if let Some(user) = command
+                .op
+                .restricted_user()
+                .filter(|_| tables.claims.are_possible)
+            {
+                leases::recall_of_user(tables, user)?;
+            }
+            Ok(Ok(outcome))
+        }
+    }
+}
+
+/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `step`: the time of a
+/// step of a session, and whether it has returned.
+fn perform_with_stamp<T: Tables>(
+    tables: &mut Metered<'_, T>,
+    command: &Command,
+    access: &Access,
+    (began, time_ms, step): (Stamp, i64, Option<(Time, bool)>),
+    op: &ClientOp,
+) -> Result<Applied, Stop<T::Error>> {
+    tables.begin_change(op.size_hint())?;
+    if access.only_rewrites() && !is_rewrite(op) {
+        return Ok(Err(Refusal::permission_denied(
+            "a DataServer may only replace the content of files that need it",
+        )));
+    }
+    let stamp = tables.counters()?.last_stamp.next(time_ms);
+    let (time, has_returned) = step.unwrap_or((Time::of_ms(command.time_ms), false));
+    if tables.claims.are_possible {
+        tables.claims.counted = leases::counted(op, has_returned);
+    }
+    let cause = Cause {
+        stamp,
+        began,
+        now_ms: command.time_ms,
+        time,
+        session: command.op.session(),
+        inode: None,
+        caller: &command.caller.name,
+        access,
+    };
+    let applied = match has_returned {
+        true => leases::returned(tables, cause, op, |tables, cause| {
+            perform_client_op(tables, cause, op, command)
+        })?,
+        false => perform_client_op(tables, cause, op, command)?,
+    };
+    if applied.is_ok() {
+        let counters = tables.counters()?;
+        tables.put_counters(Counters {
+            last_stamp: stamp,
+            ..counters
+        })?;
+    }
+    Ok(applied)
+}
+
+/// Whether it is a part of what a DataServer does to write a file anew. It replaces the version that it has read, or none.
+fn is_rewrite(op: &ClientOp) -> bool {
+    match op {
+        ClientOp::Allocate { staged, .. } => *staged,
+        ClientOp::Abandon { .. } => true,
+        ClientOp::Finalize { condition, .. } | ClientOp::Put { condition, .. } => {
+            matches!(condition, Condition::Version(_))
+        }
+        _ => false,
+    }
+}
+
+/// Carries out all changes, or none.
+fn perform_all<'t, T: Tables>(
+    tables: &mut Metered<'t, T>,
+    ops: &[ClientOp],
+    change: impl Fn(&mut Metered<'t, T>, &ClientOp) -> Result<Applied, Stop<T::Error>>,
+    deferred: Option<Quotas>,
+) -> Result<Applied, Stop<T::Error>> {
+    tables.begin_part()?;
+    let mut answers = Vec::with_capacity(ops.len());
+    for op in ops {
+        let failure = match change(tables, op) {
+            Ok(Ok(Outcome::Unfinished)) => Err(Stop::Exhausted),
+            Ok(done @ Ok(_)) => {
+                answers.push(done);
+                continue;
+            }
+            failure => failure,
+        };
+        tables.roll_back()?;
+        return failure;
+    }
+    match deferred.map_or(Ok(Ok(())), |before| before.check_since(tables)) {
+        Ok(Ok(())) => tables.keep_part(),
+        failure => {
+            tables.roll_back()?;
+            return failure.map(|refused| refused.map(|()| Outcome::Changed));
+        }
+    }
+    Ok(Ok(Outcome::Group(answers)))
+}
+
+/// Whether a command composes a file and deletes something, all or none: that is how a multipart upload ends. The quotas judge
+/// both together, because the parts and the file have the same blocks.
+fn replaces_parts(command: &Command) -> bool {
+    let is_join = |ops: &[ClientOp]| {
+        matches!(
+            ops,
+            [
+                ClientOp::Compose { .. },
+                ClientOp::Delete { .. } | ClientOp::DeleteForever { .. }
+            ] | [
+                ClientOp::Compose { .. },
+                ClientOp::Delete { .. } | ClientOp::DeleteForever { .. },
+                ClientOp::ChangeVersion(_)
+            ]
+        )
+    };
+    // Only commands of a format with limits have a largest file.
+    command.max_file_size.is_some()
+        && matches!(&command.op, Op::Group(Group { ops, atomic: true }) if is_join(ops))
+}
+
+/// The quotas above the composed file as they are now, if the command [`replaces_parts`].
+fn deferred_quotas<T: ReadTables>(
+    tables: &T,
+    command: &Command,
+    access: &Access,
+    ops: &[ClientOp],
+) -> Result<Option<Quotas>, T::Error> {
+    let Some(ClientOp::Compose { target, .. }) = ops.first().filter(|_| replaces_parts(command)) else {
+        return Ok(None);
+    };
+    let place = place_of(
+        tables,
+        access.to(Right::Write),
+        target,
+        Stamp::PRESENT,
+        LastLink::Follow,
+    )?;
+    place
+        .ok()
+        .map(|place| Quotas::at(tables, place.directory))
+        .transpose()
+}
+
+/// Carries out `count` changes each by itself, as many as the work allows, and none behind one that `is_last`.
+fn perform_each<'t, T: Tables>(
+    tables: &mut Metered<'t, T>,
+    (now, count): (i64, usize),
+    change: impl Fn(&mut Metered<'t, T>, usize) -> Result<Applied, Stop<T::Error>>,
+    is_last: impl Fn(usize, &Applied) -> bool,
+) -> Result<Vec<Applied>, Stop<T::Error>> {
+    let mut answers = Vec::with_capacity(count);
+    for n in 0..count {
+        if tables.should_pause() || answers.last().is_some_and(|last| is_last(n - 1, last)) {
+            break;
+        }
+        match tables.whole(|tables| guarded(tables, now, |tables| change(tables, n))) {
+            Ok(Ok(Outcome::Unfinished)) => break,
+            Ok(answer) => answers.push(answer),
+            Err(Stop::Exhausted) if tables.limit() == MAX_WORK => {
+                // The first change had all the work that a change can get.
+                if answers.is_empty() {
+                    answers.push(Err(refusals::too_much_work().into()));
+                }
+                break;
+            }
+            Err(stop) => return Err(stop),
+        }
+    }
+    Ok(answers)
+}
+
+fn perform_client_op<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    op: &ClientOp,
+    command: &Command,
+) -> Result<Applied, T::Error> {
+    match op {
+        ClientOp::Create {
+            target,
+            kind,
+            attributes,
+        } => namespace::create(tables, cause, target, kind, attributes),
+        ClientOp::Delete { target, recursive } => namespace::delete(tables, cause, target, *recursive),
+        ClientOp::Rename { from, to, replace } => namespace::rename(tables, cause, from, to, *replace),
+        ClientOp::SetAttributes { target, attributes } => {
+            namespace::set_attributes(tables, cause, target, attributes)
+        }
+        ClientOp::SetRules {
+            target,
+            quota,
+            keeps_versions,
+        } => namespace::set_rules(tables, cause, target, *quota, *keeps_versions),
+        ClientOp::SetReplicas { target, replicas } => {
+            finalize::set_replicas(tables, cause, target, *replicas)
+        }
+        ClientOp::Copy {
+            from,
+            at,
+            to,
+            replace,
+        } => restore::copy(tables, cause, from, *at, to, *replace),
+        ClientOp::Restore { from, to } => restore::restore(tables, cause, from, to),
+        ClientOp::CreateSnapshot { name, at } => expiry::create_snapshot(tables, cause, name, *at),
+        ClientOp::DeleteSnapshot { name } => expiry::delete_snapshot(tables, cause, name),
+        ClientOp::Allocate {
+            target,
+            size,
+            before,
+            plan,
+            staged,
+        } => {
+            let request = allocations::Request {
+                size: *size,
+                before: *before,
+                plan: plan.as_ref(),
+                staged: *staged,
+            };
+            allocations::allocate(tables, cause, target, request)
+        }
+        ClientOp::Abandon { inode, first } => allocations::give_up(tables, cause, *inode, *first),
+        ClientOp::Finalize {
+            target,
+            inode,
+            size,
+            checksums,
+            staged,
+            attributes,
+            condition,
+        } => {
+            let content = finalize::Content {
+                inode: *inode,
+                size: *size,
+                checksums,
+                staged: *staged,
+                attributes,
+                condition: *condition,
+            };
+            finalize::finalize(tables, cause, target, content)
+        }
+        ClientOp::Put {
+            target,
+            content,
+            checksums,
+            attributes,
+            condition,
+            plan,
+        } => {
+            let new = inline::NewContent {
+                content,
+                checksums,
+                attributes,
+                condition: *condition,
+                plan: plan.as_ref(),
+            };
+            inline::put(tables, cause, target, new)
+        }
+        ClientOp::Compose {
+            target,
+            parts,
+            checksums,
+            attributes,
+            condition,
+        } => {
+            let composition = compose::Composition {
+                parts,
+                checksums,
+                attributes,
+                condition: *condition,
+                max_size: command.max_file_size,
+                is_judged_later: replaces_parts(command),
+            };
+            compose::compose(tables, cause, target, composition)
+        }
+        ClientOp::DeleteForever { target, recursive } => {
+            namespace::delete_forever(tables, cause, target, *recursive)
+        }
+        ClientOp::Require { target, version } => namespace::require(tables, cause, target, *version),
+        ClientOp::ForgetChange { target, change } => forget::forget_change(tables, cause, target, *change),
+        ClientOp::MoveInside { target } => keys::move_inside(tables, cause, target),
+        ClientOp::DeleteObject {
+            bucket,
+            key,
+            condition,
+        } => keys::delete_object(tables, cause, (bucket, key), *condition),
+        ClientOp::DeleteVersion {
+            bucket,
+            key,
+            id,
+            expired,
+            bypass_governance,
+        } => keys::delete_version(tables, cause, (bucket, key), id, (*expired, *bypass_governance)),
+        ClientOp::ConfigureBucket {
+            bucket,
+            access,
+            object_lock,
+        } => bucket_commands::configure(
+            tables,
+            (cause, command.tenure),
+            bucket,
+            access.as_deref(),
+            *object_lock,
+        ),
+        ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, cause, change),
+        ClientOp::Stage {
+            file,
+            ahead,
+            size,
+            plan,
+        } => write_at::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
+        ClientOp::Write(write) => write_at::write(tables, cause, write, command.max_file_size),
+        ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
+    }
+}
+
+fn perform_mount_op<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    op: &MountOp,
+    command: &Command,
+) -> Result<Applied, T::Error> {
+    match op {
+        MountOp::OpenSession => sessions::open(tables, &command.caller.subject),
+        MountOp::CloseSession => {
+            let session = allowed!(locks::session_of(tables, cause)?);
+            sessions::end(tables, session.id).map(|()| Ok(Outcome::Changed))
+        }
+        MountOp::Link { file, to } => links::link(tables, cause, file, to),
+        MountOp::SetInode {
+            file,
+            attributes,
+            mtime,
+            atime,
+        } => links::set_inode(tables, cause, file, attributes, (*mtime, *atime)),
+        MountOp::Lease(op) => leases::change(tables, cause, op),
+        MountOp::Pin(file) => locks::pin(tables, cause, file),
+        MountOp::Unpin(inode) => {
+            let session = allowed!(locks::session_of(tables, cause)?);
+            locks::release_hold(tables, session.id, *inode).map(|()| Ok(Outcome::Changed))
+        }
+        MountOp::Lock { file, lock, action } => locks::lock(tables, cause, file, *lock, *action),
+    }
+}
+
+fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Result<Applied, T::Error> {
+    match op {
+        UpkeepOp::AbandonWrites { runs } => allocations::abandon(tables, now, runs),
+        UpkeepOp::ReviewWrites { runs } => allocations::review(tables, now, runs),
+        UpkeepOp::ExpireEarly { entries } => expiry::expire_early(tables, now, entries),
+        UpkeepOp::RecordDelivery { delivered, dropped } => {
+            inline::record_delivery(tables, now, delivered, dropped)
+        }
+        UpkeepOp::MoveReplica { block, from, to } => replicas::move_replica(tables, *block, *from, *to),
+        UpkeepOp::AddReplica { block, to } => replicas::add_replica(tables, *block, *to),
+        UpkeepOp::SetReplication { runs, replicas } => replication::set_of_pieces(tables, runs, *replicas),
+        UpkeepOp::PlaceBlocks { runs } => replicas::place_blocks(tables, runs),
+        UpkeepOp::RegisterDataServer { id, addr, own_from } => {
+            data_servers::register(tables, id, addr, *own_from)
+        }
+        UpkeepOp::AdmitDataServer {
+            server,
+            own_from,
+            next_block,
+        } => data_servers::admit(tables, *server, *own_from, *next_block),
+        UpkeepOp::SetDataServerStatus { server, status } => {
+            data_servers::set_status(tables, *server, *status)
+        }
+        UpkeepOp::SetDataServerZone { server, zone } => data_servers::set_zone(tables, *server, zone),
+        UpkeepOp::SetDataServerAssembles { server, assembles } => {
+            data_servers::set_assembles(tables, *server, *assembles)
+        }
+        UpkeepOp::SetDataServerMode { server, mode } => data_servers::set_mode(tables, *server, *mode),
+        UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
+        UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
+        UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
+        UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
+        UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
+        UpkeepOp::RecallLeases { directories, need } => {
+            let needs = directories.iter().map(|directory| (directory.0, *need));
+            leases::recall(
+                tables,
+                By {
+                    session: 0,
+                    now_ms: now,
+                },
+                needs,
+            )
+            .map(|()| Ok(Outcome::Changed))
+        }
+        UpkeepOp::RevokeLeases(revocation) => leases::revoke(tables, now, *revocation),
+        UpkeepOp::AddServedTime { ms } => expiry::add_served_time(tables, *ms),
+        UpkeepOp::BeginEpoch { skip } => {
+            allowed!(epoch::begin(tables, *skip)?);
+            sessions::end_all(tables)?;
+            Ok(Ok(Outcome::Changed))
+        }
+        UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),
+    }
+}

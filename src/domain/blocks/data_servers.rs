@@ -1,0 +1,167 @@
+//! The rules of the DataServers' records: registration, health, admission. `apply` calls them.
+
+use minfs_proto::ids::{BlockId, ID_LIMIT, ServerId};
+
+use crate::domain::command::{Applied, Outcome, Refusal};
+use crate::domain::state::{DataServer, ServerMode, ServerStatus};
+use crate::domain::tables::Tables;
+
+/// The highest next block number that an admission may set: half of all numbers. An admission that skips more is
+/// refused.
+const ADMISSION_LIMIT: u64 = ID_LIMIT / 2;
+
+/// Registers a DataServer, or its new address, and records it as healthy. `own_from` applies only to a new DataServer.
+pub(crate) fn register<T: Tables>(
+    tables: &mut T,
+    id: &str,
+    addr: &str,
+    own_from: Option<BlockId>,
+) -> Result<Applied, T::Error> {
+    if id.is_empty() || addr.is_empty() {
+        return Ok(Err(Refusal::invalid_argument(
+            "a DataServer needs an id and an address",
+        )));
+    }
+    let mut known = None;
+    for mut other in tables.servers()? {
+        if other.id == id {
+            known = Some(other);
+        } else if other.addr == addr && other.status != ServerStatus::Down {
+            // Two servers cannot listen on one address, so the other one is no longer there.
+            other.status = ServerStatus::Down;
+            tables.put_server(&other)?;
+        }
+    }
+    let record = match known {
+        Some(known) => DataServer {
+            addr: addr.to_owned(),
+            status: ServerStatus::Healthy,
+            // One that was given up is back, with all its blocks.
+            mode: match known.mode {
+                ServerMode::Forgotten => ServerMode::Normal,
+                mode => mode,
+            },
+            ..known
+        },
+        None => {
+            let mut counters = tables.counters()?;
+            let server = ServerId(counters.next_server);
+            counters.next_server += 1;
+            tables.put_counters(counters)?;
+            DataServer {
+                server,
+                id: id.to_owned(),
+                addr: addr.to_owned(),
+                status: ServerStatus::Healthy,
+                own_from,
+                zone: String::new(),
+                mode: ServerMode::Normal,
+                assembles: false,
+            }
+        }
+    };
+    tables.put_server(&record)?;
+    Ok(Ok(Outcome::DataServerRegistered {
+        server: record.server,
+    }))
+}
+
+/// Records the health of a DataServer.
+pub(crate) fn set_status<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    status: ServerStatus,
+) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        record.status = status;
+        Ok(())
+    })
+}
+
+/// Records the zone of a DataServer.
+pub(crate) fn set_zone<T: Tables>(tables: &mut T, server: ServerId, zone: &str) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        zone.clone_into(&mut record.zone);
+        Ok(())
+    })
+}
+
+/// Records whether a DataServer assembles patched blocks.
+pub(crate) fn set_assembles<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    assembles: bool,
+) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        record.assembles = assembles;
+        Ok(())
+    })
+}
+
+/// Records what an operator has decided about a DataServer. Only one that is down can be forgotten.
+pub(crate) fn set_mode<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    mode: ServerMode,
+) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        if mode == ServerMode::Forgotten && record.status != ServerStatus::Down {
+            return Err(Refusal::about_servers(format!(
+                "DataServer {} is not down",
+                record.id
+            )));
+        }
+        record.mode = mode;
+        Ok(())
+    })
+}
+
+/// Changes the record of a DataServer, unless `edit` refuses.
+fn change<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    edit: impl FnOnce(&mut DataServer) -> Result<(), Refusal>,
+) -> Result<Applied, T::Error> {
+    let Some(mut record) = tables.server(server)? else {
+        return Ok(Err(Refusal::not_found(format!(
+            "no DataServer has number {server}"
+        ))));
+    };
+    if let Err(refusal) = edit(&mut record) {
+        return Ok(Err(refusal));
+    }
+    tables.put_server(&record)?;
+    Ok(Ok(Outcome::StatusSet))
+}
+
+/// Lets a DataServer take blocks although it holds blocks of another cluster. The numbers of those blocks are skipped:
+/// this cluster never allocates them.
+pub(crate) fn admit<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    own_from: BlockId,
+    next_block: BlockId,
+) -> Result<Applied, T::Error> {
+    let Some(mut record) = tables.server(server)? else {
+        return Ok(Err(Refusal::not_found(format!(
+            "no DataServer has number {server}"
+        ))));
+    };
+    if record.own_from.is_some() {
+        return Ok(Err(Refusal::about_servers(format!(
+            "DataServer {} takes blocks already",
+            record.id
+        ))));
+    }
+    if own_from > next_block || next_block.0 > ADMISSION_LIMIT {
+        return Ok(Err(Refusal::invalid_argument(format!(
+            "block numbers cannot go on at {next_block}"
+        ))));
+    }
+    let mut counters = tables.counters()?;
+    counters.next_block = counters.next_block.max(next_block.0);
+    tables.put_counters(counters)?;
+    record.own_from = Some(own_from);
+    tables.put_server(&record)?;
+    Ok(Ok(Outcome::StatusSet))
+}

@@ -1,0 +1,250 @@
+//! Makes a file of content that exists already: blocks of files, at present or earlier, and writes that are not finalized.
+//!
+//! Appending, truncating, replacing some blocks and joining files are uses of it. It changes only records, so it costs what
+//! changes, not the size of the file.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::limits::MAX_PIECES;
+use minfs_proto::object_keys::VERSION_MOMENTS;
+use minfs_proto::refusals;
+
+use super::allocations::{abandon_refused, place_to_write};
+use super::finalize::{
+    Successor, check_condition, check_growth, check_room, close_run, next_version, put_version, staged_run,
+};
+use crate::domain::blocks::pieces::{add_references_in, split_before};
+use crate::domain::blocks::placement::blocks_in;
+use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
+use crate::domain::history::past::{Cause, has_versions};
+use crate::domain::history::read_versions::place_at;
+use crate::domain::names::inodes::check_other_names;
+use crate::domain::state::{Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::quotas::Claim;
+use crate::domain::tree::walk::{LastLink, allowed, assign_inode};
+
+/// The most runs in a composed file before the format [`MANY_RUNS`] of the state. Each new version and each copy changes the
+/// records of all of them.
+const FEW_RUNS: usize = 1024;
+const MANY_RUNS: u32 = 7;
+
+/// What the client says about the new version, beside its content.
+pub(crate) struct Composition<'a> {
+    pub(crate) parts: &'a [Part],
+    pub(crate) checksums: &'a Checksums,
+    pub(crate) attributes: &'a AttributeChange,
+    pub(crate) condition: Condition,
+    /// The largest file, in bytes.
+    pub(crate) max_size: Option<u64>,
+    /// The caller checks the quotas, at the end of the command.
+    pub(crate) is_judged_later: bool,
+}
+
+/// What a composition takes from one run.
+struct Slice {
+    /// As it is recorded.
+    used: UsedRun,
+    blocks: Range<u64>,
+    bytes: u64,
+}
+
+impl Slice {
+    fn count(&self) -> u64 {
+        self.blocks.end - self.blocks.start
+    }
+
+    /// Whether all its blocks, except for the last one, have `size` bytes.
+    fn has_blocks_of(&self, size: u64) -> bool {
+        self.count() == 1 || self.used.run.block_size == size
+    }
+}
+
+/// Whether a block before the last one is shorter or longer than the first one could be.
+fn is_uneven(slices: &[Slice]) -> bool {
+    let Some((last, before)) = slices.split_last() else {
+        return false;
+    };
+    let size = slices[0].used.run.block_size;
+    let room = |slice: &Slice| slice.count().saturating_mul(size);
+    let is_full = |slice: &Slice| slice.has_blocks_of(size) && slice.bytes == room(slice);
+    !(before.iter().all(is_full) && last.has_blocks_of(size) && last.bytes <= room(last))
+}
+
+/// Blocks that follow each other are one piece.
+fn pieces_of(slices: &[Slice]) -> Vec<Piece> {
+    let mut pieces: Vec<Piece> = Vec::new();
+    for slice in slices {
+        match pieces.last_mut() {
+            Some(last) if last.blocks().end == slice.blocks.start => last.count += slice.count(),
+            _ => pieces.push(Piece {
+                first: BlockId(slice.blocks.start),
+                count: slice.count(),
+            }),
+        }
+    }
+    pieces
+}
+
+/// Gives the file at `target` the content of all parts. A missing file is created; an existing one keeps its inode.
+pub(crate) fn compose<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    composition: Composition<'_>,
+) -> Result<Applied, T::Error> {
+    let Composition {
+        parts,
+        checksums,
+        attributes,
+        condition,
+        max_size,
+        is_judged_later,
+    } = composition;
+    let place = allowed!(place_to_write(tables, cause, target)?);
+    allowed!(check_condition(target, &place, condition));
+    let most = match tables.counters()?.format >= MANY_RUNS {
+        true => MAX_PIECES,
+        false => FEW_RUNS,
+    };
+    let mut slices = Vec::new();
+    let mut writes = BTreeSet::new();
+    for part in parts {
+        match part {
+            Part::File { file, at, blocks } => {
+                let file = allowed!(file_at(tables, cause, file, *at)?);
+                slices.extend(slices_of(tables, &file, blocks)?);
+            }
+            Part::Write { inode, first, size } => {
+                let used = allowed!(staged_run(tables, cause, target, &place, *inode, *first)?);
+                allowed!(check_room(target, *size, &used.run));
+                if !writes.insert(*first) {
+                    let why = format!("two parts are the write that begins with block {first}: {target}");
+                    return Ok(Err(Refusal::invalid_argument(why)));
+                }
+                let blocks = first.0..first.0 + blocks_in(*size, used.run.block_size);
+                let bytes = *size;
+                slices.push(Slice { used, blocks, bytes });
+            }
+        }
+        if slices.len() > most {
+            return Ok(Err(refusals::too_many_pieces(most, target).into()));
+        }
+    }
+    let sizes = slices.iter().map(|slice| slice.bytes);
+    let size = sizes.fold(0, u64::saturating_add);
+    if size > i64::MAX as u64 {
+        return Ok(Err(refusals::file_too_large(target).into()));
+    }
+    let successor = Successor::of(
+        cause,
+        place.entry.as_ref(),
+        size,
+        checksums,
+        attributes,
+        condition,
+    );
+    // A file that is too large already may be cut, and rewritten.
+    if let Some(most) =
+        max_size.filter(|most| size > place.entry.as_ref().map_or(0, |old| old.size).max(*most))
+    {
+        return Ok(Err(refusals::beyond_largest_file(size, most, target).into()));
+    }
+    let claim = match is_judged_later {
+        true => Claim::Deferred,
+        false => Claim::of(slices.iter().map(|slice| &slice.used)),
+    };
+    if let Err(refusal) = check_growth(tables, &place, size, successor, claim)? {
+        abandon_refused(tables, cause.now_ms, &Vec::from_iter(writes))?;
+        return Ok(Err(refusal));
+    }
+    let old = place.entry.as_ref();
+    if let Some(old) = old {
+        allowed!(check_other_names(
+            tables,
+            (place.directory, &place.name),
+            old,
+            size
+        )?);
+    }
+    let inode = old.map_or(InodeId::NONE, |old| old.inode);
+    let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
+    // An inode never changes its kind.
+    if old.is_none_or(|old| old.attributes.special.is_some()) {
+        entry.inode = allowed!(assign_inode(tables)?);
+    }
+    take_over(tables, cause.now_ms, &slices)?;
+    slices.retain(|slice| slice.bytes > 0);
+    entry.set_content(pieces_of(&slices), is_uneven(&slices));
+    put_version(tables, cause, place, entry, None, successor)?;
+    Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+}
+
+/// Gives the new version its references on the runs.
+fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<(), T::Error> {
+    for slice in slices {
+        match slice.used.write {
+            WriteState::Open(_) => drop(close_run(tables, now, slice.used.clone(), slice.bytes)?),
+            WriteState::Written { .. } => {
+                let run = slice.used.run.first.0..slice.used.run.first.0 + slice.used.run.count;
+                for border in [slice.blocks.start, slice.blocks.end] {
+                    if run.start < border && border < run.end {
+                        split_before(tables, border)?;
+                    }
+                }
+                add_references_in(tables, slice.blocks.clone(), 1)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The file at `target` as it was at a moment.
+fn file_at<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    target: &Target,
+    at: Stamp,
+) -> Result<Result<Entry, Refusal>, T::Error> {
+    // In older formats every moment is a time, and these are in the future.
+    let at = match VERSION_MOMENTS.contains(&at.0) && !has_versions(tables)? {
+        true => Stamp(VERSION_MOMENTS.end),
+        false => at,
+    };
+    let place = allowed!(place_at(
+        tables,
+        cause.access.to(Right::Read),
+        target,
+        at,
+        LastLink::Follow
+    )?);
+    Ok(match place.entry {
+        Some(entry) if entry.is_directory() => Err(refusals::is_a_directory(target).into()),
+        Some(entry) => Ok(entry),
+        None => Err(Refusal::not_found(format!("not found: {target}"))),
+    })
+}
+
+/// The blocks `wanted` of a file, counted from 0. What is behind its end does not count.
+fn slices_of<T: ReadTables>(tables: &T, file: &Entry, wanted: &Range<u64>) -> Result<Vec<Slice>, T::Error> {
+    let mut slices = Vec::new();
+    let mut index = 0;
+    for piece in file.pieces() {
+        let [start, end] =
+            [wanted.start, wanted.end].map(|border| border.saturating_sub(index).min(piece.count));
+        index += piece.count;
+        let mut next = piece.first.0 + start;
+        while next < piece.first.0 + end {
+            let Some(used) = tables.run_of(BlockId(next))? else {
+                break;
+            };
+            let until = (used.run.first.0 + used.run.count).min(piece.first.0 + end);
+            let blocks = std::mem::replace(&mut next, until)..until;
+            let bytes = used.bytes_in(blocks.clone());
+            slices.push(Slice { used, blocks, bytes });
+        }
+    }
+    Ok(slices)
+}

@@ -1,0 +1,498 @@
+//! The rules of a file's content. A client allocates blocks, writes them to DataServers and finalizes the write.
+//!
+//! `apply` calls these rules. When a write is finalized, its blocks replace the old ones in one step. FinalizeWrite names
+//! the first block of a staged [allocation](super::allocations). It does not name a plain one: [`plain_run`] finds that.
+//!
+//! Invariant: the content of a file is [`WriteState::Written`].
+
+use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::refusals;
+
+use super::allocations::{abandon_refused, open_runs, requested_size};
+use crate::domain::blocks::extents::stored_runs;
+use crate::domain::blocks::pieces::runs_of_file;
+use crate::domain::blocks::placement::blocks_in;
+use crate::domain::blocks::replicas::{discard_open_writes, discard_run};
+use crate::domain::blocks::replication;
+use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
+use crate::domain::history::change_versions::{store, what_stays};
+use crate::domain::history::inode_names::unlinked;
+use crate::domain::history::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
+use crate::domain::history::thinning::is_unseen;
+use crate::domain::names::inodes::{Revision, check_other_names, spread};
+use crate::domain::names::namespace::set_attributes_of;
+use crate::domain::state::{
+    Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, ObjectLock, Origin,
+    Piece, Right, Role, Stamp, Storage, Time, UsedRun, WITH_LIMITS, WITH_MOUNTS, WriteState,
+};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::versioning_at;
+use crate::domain::tree::object_lock::{has_same_metadata, is_locked};
+use crate::domain::tree::quotas::{Claim, check_claim, release};
+use crate::domain::tree::totals::{Growth, add_totals};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, continued, place_of};
+
+/// The content that a client reports at the end of a write.
+pub(crate) struct Content<'a> {
+    pub(crate) inode: InodeId,
+    pub(crate) size: u64,
+    pub(crate) checksums: &'a Checksums,
+    /// The first block of a staged allocation; `None`: a plain write.
+    pub(crate) staged: Option<BlockId>,
+    pub(crate) attributes: &'a AttributeChange,
+    pub(crate) condition: Condition,
+}
+
+fn is_directory(target: &Target) -> Applied {
+    Err(refusals::is_a_directory(target).into())
+}
+
+/// Ends a write: the file at `target` gets this content. Of a staged write, the new inode replaces the file.
+pub(crate) fn finalize<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    content: Content<'_>,
+) -> Result<Applied, T::Error> {
+    let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Follow)?;
+    let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    if place.entry.as_ref().is_some_and(Entry::is_directory) {
+        return Ok(is_directory(target));
+    }
+    allowed!(check_condition(target, &place, content.condition));
+    let ended = match content.staged {
+        Some(first) => Some(allowed!(staged_run(
+            tables,
+            cause,
+            target,
+            &place,
+            content.inode,
+            first
+        )?)),
+        None => allowed!(plain_run(tables, target, &place, &content)?),
+    };
+    let Content {
+        inode,
+        size,
+        checksums,
+        attributes,
+        ..
+    } = content;
+    let old = place.entry.as_ref();
+    allowed!(match &ended {
+        Some(used) => check_room(target, size, &used.run),
+        None => check_unchanged(target, size, old),
+    });
+    let successor = match ended {
+        Some(_) => Successor::of(cause, old, size, checksums, attributes, content.condition),
+        None => Successor::Modified,
+    };
+    if let Err(refusal) = check_growth(tables, &place, size, successor, Claim::of(ended.iter()))? {
+        abandon_refused(tables, cause.now_ms, ended.map(|used| used.run.first).as_slice())?;
+        return Ok(Err(refusal));
+    }
+    if let Some(old) = old.filter(|old| old.inode == inode) {
+        allowed!(check_other_names(
+            tables,
+            (place.directory, &place.name),
+            old,
+            size
+        )?);
+    }
+    let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
+    if let Some(old) = old.filter(|_| ended.is_none())
+        && is_locked(tables, cause.now_ms, old)?
+        && (old.kind != entry.kind || !has_same_metadata(&old.attributes, &entry.attributes))
+    {
+        return Ok(Err(refusals::locked(target).into()));
+    }
+    let first = match ended {
+        Some(used) => {
+            let first = used.run.first;
+            let pieces = close_run(tables, cause.now_ms, used, size)?;
+            entry.set_content(pieces.into_iter().collect(), false);
+            Some(first)
+        }
+        None => None,
+    };
+    put_version(tables, cause, place, entry, first, successor)?;
+    Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+}
+
+/// What a write is to the file that was there.
+#[derive(Clone, Copy)]
+pub(crate) enum Successor<'a> {
+    /// New content, with these attributes.
+    New(&'a AttributeChange),
+    /// The same content in other blocks: the file needed a rewrite.
+    Rewritten,
+    /// The same blocks.
+    Modified,
+}
+
+impl<'a> Successor<'a> {
+    /// That of a write with blocks of its own.
+    pub(crate) fn of(
+        cause: Cause<'_>,
+        old: Option<&Entry>,
+        size: u64,
+        checksums: &Checksums,
+        change: &'a AttributeChange,
+        condition: Condition,
+    ) -> Self {
+        let is_rewrite = old.is_some_and(|old| {
+            let EntryKind::File { checksums: had, .. } = &old.kind else {
+                return false;
+            };
+            let is_same = old.size == size
+                && (had.md5.is_empty() || had.md5 == checksums.md5)
+                && had.crc32c.is_none_or(|had| checksums.crc32c == Some(had));
+            let keeps_the_rest = change.mtime_ms == Some(old.mtime_ms) && change.extended.is_empty();
+            // Nobody can check that the bytes are the same. So no user rewrites a version with a lock.
+            let is_trusted = old.origin.lock == ObjectLock::default() || !cause.access.is_of_user();
+            old.needs_rewrite()
+                && condition == Condition::Version(old.since)
+                && is_same
+                && keeps_the_rest
+                && is_trusted
+        });
+        match is_rewrite {
+            true => Successor::Rewritten,
+            false => Successor::New(change),
+        }
+    }
+}
+
+/// Checks that the directories of a file may grow as they do when the file gets `size` bytes.
+pub(crate) fn check_growth<T: ReadTables>(
+    tables: &T,
+    place: &Dentry,
+    size: u64,
+    successor: Successor<'_>,
+    claim: Claim,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let old = place.entry.as_ref();
+    let stays = match successor {
+        Successor::New(_) => what_stays(tables, place.directory, &place.name, old)?,
+        Successor::Rewritten | Successor::Modified => Growth::default(),
+    };
+    check_claim(tables, place.directory, growth(old, size).plus(stays), &[], claim)
+}
+
+/// What the directory of a file has more when `size` bytes replace its version `old`.
+fn growth(old: Option<&Entry>, size: u64) -> Growth {
+    Growth::new(
+        size as i64 - old.map_or(0, |old| old.size) as i64,
+        i64::from(old.is_none()),
+    )
+}
+
+/// The entry of a new version. It has the content of the version before.
+pub(crate) fn next_version(
+    cause: Cause<'_>,
+    old: Option<&Entry>,
+    inode: InodeId,
+    size: u64,
+    checksums: &Checksums,
+    change: &AttributeChange,
+) -> Result<Entry, Refusal> {
+    let mut kind = old.map_or_else(EntryKind::empty_file, |old| old.kind.clone());
+    if let EntryKind::File {
+        checksums: of_entry, ..
+    } = &mut kind
+    {
+        of_entry.clone_from(checksums);
+    }
+    let mut entry = Entry {
+        inode,
+        since: cause.stamp,
+        mtime_ms: 0,
+        size,
+        attributes: match old {
+            Some(old) => Attributes {
+                special: None,
+                ..old.attributes.clone()
+            },
+            None => Attributes::new_for(&kind).owned_by(cause.access.owner()),
+        },
+        kind,
+        origin: Origin::default(),
+    };
+    entry.set_mtime(change.mtime_ms.map_or(cause.time, Time::of_ms));
+    set_attributes_of(&mut entry, change)?;
+    Ok(entry)
+}
+
+pub(crate) fn check_condition(target: &Target, place: &Dentry, condition: Condition) -> Result<(), Refusal> {
+    match (condition, &place.entry) {
+        (Condition::Any, _) | (Condition::Missing, None) => Ok(()),
+        (Condition::Missing, Some(_)) => Err(Refusal::already_exists(format!("already exists: {target}"))),
+        (Condition::Version(wanted), Some(file)) if file.since == wanted => Ok(()),
+        (Condition::Version(_), _) => Err(refusals::other_version_written(target).into()),
+    }
+}
+
+/// Changes how many replicas the blocks of a file should have. FSCK then finds what is missing, or more than needed.
+pub(crate) fn set_replicas<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    replicas: u32,
+) -> Result<Applied, T::Error> {
+    allowed!(replication::check_factor(replicas, target));
+    let demand = cause.access.to(Right::Administer);
+    let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Follow)?;
+    let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    let Some(entry) = place.entry else {
+        return Ok(Err(Refusal::not_found(format!("not found: {target}"))));
+    };
+    if entry.is_directory() {
+        return Ok(is_directory(target));
+    }
+    let mut runs = runs_of_file(tables, &entry)?;
+    for patched in runs
+        .clone()
+        .into_iter()
+        .filter(|used| used.storage() == Storage::Patched)
+    {
+        for stored in stored_runs(tables, patched) {
+            runs.push(stored?.1);
+        }
+    }
+    replication::set(tables, runs, replicas)?;
+    Ok(Ok(Outcome::Changed))
+}
+
+/// The open allocation that a plain FinalizeWrite ends. `None`: the file keeps its content.
+///
+/// The first rule that matches decides:
+/// 1. The open allocation of exactly this size. So a client that writes as much as it asked for always finds its own
+///    allocation, also if other clients allocated other sizes. (A client that only reads also allocates, and nobody
+///    writes those blocks.)
+/// 2. None, if the file has blocks and already this size. They were written in place, or the request is a repeat.
+/// 3. The newest open allocation that is large enough: the client wrote less than it asked for.
+/// 4. The newest open allocation. [`check_room`] decides whether the content fits.
+fn plain_run<T: Tables>(
+    tables: &T,
+    target: &Target,
+    place: &Dentry,
+    content: &Content<'_>,
+) -> Result<Result<Option<UsedRun>, Refusal>, T::Error> {
+    let Some(file) = &place.entry else {
+        return Ok(Err(Refusal::not_found(format!("not found: {target}"))));
+    };
+    if file.inode != content.inode {
+        return Ok(Err(
+            refusals::other_inode(target, file.inode, content.inode).into()
+        ));
+    }
+    let size = content.size;
+    // `max_by_key` returns the last of equal elements, which is the newest.
+    let best = open_runs(tables, file)?
+        .into_iter()
+        .max_by_key(|run| (requested_size(run) == size, requested_size(run) >= size));
+    let stays = !file.pieces().is_empty() && file.size == size;
+    Ok(Ok(best.filter(|best| !stays || requested_size(best) == size)))
+}
+
+/// The staged allocation whose first block is `first`, if it has this inode and is for this place.
+pub(crate) fn staged_run<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    target: &Target,
+    place: &Dentry,
+    inode: InodeId,
+    first: BlockId,
+) -> Result<Result<UsedRun, Refusal>, T::Error> {
+    let used = tables.run(first)?;
+    let found = used.as_ref().and_then(|used| match &used.write {
+        WriteState::Open(open) if open.inode == inode && open.staged && !open.for_write => Some((used, open)),
+        WriteState::Open(_) | WriteState::Written { .. } => None,
+    });
+    let Some((used, open)) = found else {
+        return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
+    };
+    if (open.parent, &open.name) != (place.directory, &place.name) {
+        let to_read = cause.access.to(Right::Read);
+        if tables.counters()?.format >= WITH_LIMITS
+            && !to_read.is_met(tables, open.parent, &open.name, None)?
+        {
+            return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
+        }
+        let staged_for = format!("{} in directory {}", open.name, open.parent);
+        return Ok(Err(refusals::staged_for_other_file(
+            first,
+            staged_for,
+            target,
+            place.directory,
+        )
+        .into()));
+    }
+    Ok(Ok(used.clone()))
+}
+
+/// Checks that `size` bytes fit into the allocated blocks.
+pub(crate) fn check_room(target: &Target, size: u64, run: &BlockRun) -> Result<(), Refusal> {
+    let room = run.count.saturating_mul(run.block_size);
+    match size <= room {
+        true => Ok(()),
+        false => Err(refusals::beyond_allocation(size, room, target).into()),
+    }
+}
+
+/// Checks the size that a client reports when no write of the file is open: the write was abandoned, or there was none.
+fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(), Refusal> {
+    let has = file.map_or(0, |file| file.size);
+    match size == has {
+        // The client has written in place, and DataServers take no patched block.
+        true if file.is_some_and(Entry::is_patched) => Err(refusals::patched_in_place(target).into()),
+        true => Ok(()),
+        false => Err(refusals::no_open_write(has, size, target).into()),
+    }
+}
+
+/// Files `entry`, the new version at `place`. The old one, if there is one, moves to the past. `ended` is
+/// the first block of the write that ends with this.
+pub(crate) fn put_version<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: Dentry,
+    mut entry: Entry,
+    ended: Option<BlockId>,
+    successor: Successor<'_>,
+) -> Result<(), T::Error> {
+    let Dentry {
+        directory,
+        name,
+        entry: old,
+    } = place;
+    let growth = growth(old.as_ref(), entry.size);
+    let mut still_open = Vec::new();
+    if let Some(mut old) = old {
+        let has_mounts = tables.counters()?.format >= WITH_MOUNTS;
+        let revision = match successor {
+            Successor::New(_) => Revision::Content { amends: false },
+            Successor::Rewritten => Revision::Rewrite,
+            Successor::Modified => Revision::Attributes,
+        };
+        // A program that has the file open must not notice a rewrite.
+        let ctime = (has_mounts && revision == Revision::Rewrite).then(|| old.ctime());
+        if ctime.is_some() {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            old = old.without_open_writes();
+            entry.inode = old.inode;
+            entry.set_mtime(old.mtime());
+        }
+        match old.inode == entry.inode {
+            true => spread(tables, cause, (directory, &name), &entry, revision)?,
+            false => unlinked(tables, cause, (directory, &name), &old)?,
+        }
+        if old.inode == entry.inode
+            && let EntryKind::File { open, .. } = &mut old.kind
+        {
+            // Other clients may still write these.
+            still_open = std::mem::take(open);
+            still_open.retain(|open| Some(*open) != ended);
+        }
+        entry.origin = give_way(tables, cause, (directory, &name), old, successor)?;
+        entry.origin.ctime = ctime;
+    }
+    if let EntryKind::File { open, .. } = &mut entry.kind {
+        *open = still_open;
+    }
+    match successor {
+        Successor::New(change) => store(tables, cause, (directory, &name), &mut entry, change)?,
+        Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
+    }
+    add_totals(tables, directory, growth, Some(cause.time))
+}
+
+/// Moves the old version of a file to the past. Returns the origin of the new one.
+fn give_way<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    old: Entry,
+    successor: Successor<'_>,
+) -> Result<Origin, T::Error> {
+    let (directory, name) = place;
+    let same = continued(tables, &old)?;
+    match successor {
+        Successor::Modified => {
+            keep_as_it_was(tables, cause, place, &old, (Change::Modified, Role::default()))?;
+            return Ok(same);
+        }
+        _ if !has_versions(tables)? => {}
+        Successor::Rewritten => {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            retire_as(
+                tables,
+                cause.now_ms,
+                directory,
+                name,
+                cause.past(old, Change::Replaced, Role::NONE),
+            )?;
+            return Ok(same);
+        }
+        Successor::New(_) if is_placeholder(tables, cause, place, &old)? => {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            return Ok(Origin {
+                stands_in_from: Some(old.first()),
+                ..Origin::default()
+            });
+        }
+        Successor::New(_) => {}
+    }
+    replace(tables, cause, directory, name, old)?;
+    Ok(Origin::default())
+}
+
+/// Whether `old` is an empty file that needs no past entry now that it gets content. Old clients create a file before they write
+/// it. So does a request that must not replace anything, directly before: in a bucket with versioning only that is no version.
+fn is_placeholder<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    old: &Entry,
+) -> Result<bool, T::Error> {
+    let was_only_created = old.kind == EntryKind::empty_file()
+        && old.attributes.extended.is_empty()
+        && old.stored() == cause.stamp.before();
+    Ok(old.pieces().is_empty()
+        && old.origin.lock == ObjectLock::default()
+        && (is_unseen(tables, place, old.first(), cause.stamp)?
+            || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
+}
+
+/// Frees the blocks of a run beyond `size` bytes and records that the others are written. Returns these.
+pub(crate) fn close_run<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    mut used: UsedRun,
+    size: u64,
+) -> Result<Option<Piece>, T::Error> {
+    let first = used.run.first;
+    let needed = blocks_in(size, used.run.block_size);
+    if needed == 0 {
+        discard_run(tables, now, first, GarbageReason::Truncated)?;
+        return Ok(None);
+    }
+    release(tables, &used)?;
+    tables.remove_run(first)?;
+    if needed < used.run.count {
+        let rest = used.run.split_off(needed);
+        tables.put_garbage(&Garbage {
+            run: rest,
+            reason: GarbageReason::Truncated,
+            since_ms: now,
+        })?;
+    }
+    used.write = WriteState::Written {
+        at_ms: now,
+        size,
+        references: 1,
+    };
+    tables.put_run(&used)?;
+    let count = needed;
+    Ok(Some(Piece { first, count }))
+}

@@ -1,0 +1,387 @@
+//! The rules of `Stage` and `Write`, with which mounts change bytes of a file. `apply` calls them.
+//!
+//! `layout` computes the new blocks, and `store_layout` writes their records. Stored blocks never change.
+//!
+//! Invariant: a Write names no blocks but those that were staged for its file, and those of files that the caller may read.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry as Slot;
+use std::ops::Range;
+
+use minfs_proto::ids::BlockId;
+use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
+use minfs_proto::object_keys::ATTRIBUTES;
+use minfs_proto::refusals;
+use serde_json::value::RawValue;
+
+use super::allocations::{next_run, requested_size, take_numbers};
+use super::finalize::close_run;
+use super::layout::{Layout, Stored, block_size_of};
+use super::{inline, store_layout};
+use crate::domain::access::rights::Demand;
+use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
+use crate::domain::history::past::Cause;
+use crate::domain::names::inodes::{Found, Revision, resolve, revise};
+use crate::domain::state::{
+    Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
+};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::versioning_at;
+use crate::domain::tree::quotas::Quotas;
+use crate::domain::tree::walk::{LastLink, allowed, place_of};
+
+/// The work of each staged block. The answer lists them all, so a command must not have many more than one allocation can.
+const BLOCK_WORK: u64 = 4;
+
+/// What S3 gateways store about one content: two keys in the attribute [`ATTRIBUTES`], and the attribute with the sizes of parts.
+const OF_CONTENT: [&str; 2] = ["content", "version"];
+const PART_SIZES: &str = "s3.parts";
+
+/// Allocates blocks for `size` bytes of a file. They have the size of the file's blocks, so that they can replace these.
+pub(crate) fn stage<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (file, ahead): (&Handle, bool),
+    size: u64,
+    plan: Option<&AllocationPlan>,
+) -> Result<Applied, T::Error> {
+    let target = &file.target;
+    let Some(mut plan) = plan.filter(|plan| plan.is_sound() && size > 0).cloned() else {
+        let why = format!("allocation of {size} bytes without a sound plan: {target}");
+        return Ok(Err(Refusal::invalid_argument(why)));
+    };
+    let (place, found) = match ahead {
+        true => (
+            allowed!(place_of(
+                tables,
+                cause.to_write(),
+                target,
+                Stamp::PRESENT,
+                LastLink::Keep
+            )?),
+            None,
+        ),
+        false => {
+            let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
+            plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
+            (found.clone().into(), Some(found))
+        }
+    };
+    let run = allowed!(next_run(tables, size, &plan)?);
+    if run.count > MAX_ALLOCATED_BLOCKS {
+        let why = format!(
+            "an allocation can have {MAX_ALLOCATED_BLOCKS} blocks, not {}: {target}",
+            run.count
+        );
+        return Ok(Err(Refusal::invalid_argument(why)));
+    }
+    tables.count_work(run.count * BLOCK_WORK)?;
+    // Only the Write knows whether the file grows. So an overwrite is possible in a full quota.
+    let quotas = found.map_or_else(
+        || Quotas::at(tables, place.directory),
+        |found| found.quotas(tables),
+    )?;
+    allowed!(quotas.check_open(tables, size)?);
+    take_numbers(tables, &run)?;
+    let mut write = OpenWrite {
+        inode: file.inode,
+        since_ms: cause.now_ms,
+        size,
+        parent: place.directory,
+        name: place.name,
+        staged: true,
+        for_write: true,
+        reservation: None,
+    };
+    quotas.reserve(tables, &mut write, Totals::default())?;
+    let (inode, blocks, write) = (file.inode, run.clone(), WriteState::Open(write));
+    tables.put_run(&UsedRun { run, write })?;
+    Ok(Ok(Outcome::Allocated { inode, blocks }))
+}
+
+/// Changes bytes of a file. It may grow up to `max_size` bytes. After a refusal its allocations are still open.
+pub(crate) fn write<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    write: &Write,
+    max_size: Option<u64>,
+) -> Result<Applied, T::Error> {
+    tables.begin_part()?;
+    let applied = write_or_refuse(tables, cause, write, max_size);
+    match applied {
+        Ok(Err(_)) => tables.roll_back()?,
+        // Who stops a rule reverts more than this part.
+        Ok(Ok(_)) | Err(_) => tables.keep_part(),
+    }
+    applied
+}
+
+fn write_or_refuse<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    write: &Write,
+    max_size: Option<u64>,
+) -> Result<Applied, T::Error> {
+    let target = &write.file.target;
+    let Some(plan) = write.plan.as_ref().filter(|plan| plan.block_size > 0) else {
+        return Ok(Err(Refusal::invalid_argument(format!(
+            "a write without a plan: {target}"
+        ))));
+    };
+    let found = allowed!(regular_file(
+        tables,
+        cause.to_write(),
+        &write.file,
+        Stamp::PRESENT
+    )?);
+    let (old, now) = (&found.entry, cause.now_ms);
+    let staged = allowed!(allocations_of(tables, write)?);
+    let block_size = staged
+        .values()
+        .next()
+        .map_or(plan.block_size, |used| used.run.block_size);
+    let mut layout = Layout::of(tables, old, block_size)?;
+    if !(write.expected.iter()).all(|&(offset, block)| layout.block_at(offset) == Some(block)) {
+        return Ok(Err(refusals::other_version_required(target).into()));
+    }
+    let mut change = Change {
+        cause,
+        write,
+        // A file that is too large already may be changed, and cut.
+        max_size: max_size.unwrap_or(u64::MAX).min(i64::MAX as u64).max(old.size),
+        inline: allowed!(store_inline(tables, write, plan, layout.block_size())?),
+        staged: &staged,
+    };
+    let mut stored = Vec::from_iter(
+        change
+            .inline
+            .map(|Stored { first, .. }| Piece { first, count: 1 }),
+    );
+    for used in staged.values() {
+        stored.extend(close_run(tables, now, used.clone(), requested_size(used))?);
+    }
+    allowed!(change.apply_to(tables, &mut layout)?);
+    let size = layout.size();
+    if write.compacts && size != old.size {
+        let why = format!("a write that compacts cannot change the size: {target}");
+        return Ok(Err(Refusal::invalid_argument(why)));
+    }
+    let mut patched = allowed!(store_layout::record(
+        tables,
+        now,
+        layout,
+        plan.replication,
+        target
+    )?);
+    patched.split_runs(tables, old.pieces())?;
+    let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
+    if revision != Revision::Rewrite && patched.pieces != old.pieces() {
+        forget_checksums(&mut entry);
+    }
+    entry.size = size;
+    entry.set_content(std::mem::take(&mut patched.pieces), patched.is_uneven);
+    allowed!(revise(tables, cause, found, entry, revision)?);
+    patched.settle(tables, now, stored)?;
+    let since = cause.stamp;
+    Ok(Ok(Outcome::Written {
+        since,
+        size,
+        replaced,
+    }))
+}
+
+/// What a handle stands for, if it can have content.
+fn regular_file<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    file: &Handle,
+    at: Stamp,
+) -> Result<Result<Found, Refusal>, T::Error> {
+    let found = allowed!(resolve(tables, demand, file, at)?);
+    Ok(match found.entry.kind {
+        EntryKind::File { .. } if found.entry.attributes.special.is_none() => Ok(found),
+        EntryKind::Directory => Err(refusals::is_a_directory(&file.target).into()),
+        EntryKind::File { .. } | EntryKind::Symlink { .. } => {
+            Err(refusals::has_no_content(&file.target).into())
+        }
+    })
+}
+
+/// Nobody can check that a Write which compacts has the same bytes. So it may not change a version of an object in secret, unless
+/// a mount has written that version, or it needs a rewrite.
+fn revision_of<T: ReadTables>(tables: &T, write: &Write, found: &Found) -> Result<Revision, T::Error> {
+    let file = &found.entry;
+    let is_rewrite = write.compacts
+        && (file.is_patched()
+            || file.needs_rewrite()
+            || versioning_at(tables, found.directory, &found.name)?.is_none());
+    let amends = write.amends;
+    Ok(match is_rewrite {
+        true => Revision::Rewrite,
+        false => Revision::Content { amends },
+    })
+}
+
+/// The allocations that a Write ends, by their first blocks.
+fn allocations_of<T: ReadTables>(
+    tables: &T,
+    write: &Write,
+) -> Result<Result<BTreeMap<BlockId, UsedRun>, Refusal>, T::Error> {
+    let Handle { target, inode } = &write.file;
+    let mut parts = Vec::new();
+    for range in &write.ranges {
+        if let Source::Staged {
+            first,
+            offset,
+            length,
+        } = range.source
+        {
+            parts.push((first, offset, length));
+        }
+    }
+    parts.sort_unstable();
+    let mut allocations = BTreeMap::new();
+    for parts in parts.chunk_by(|one, other| one.0 == other.0) {
+        let first = parts[0].0;
+        let is_own = |used: &UsedRun| matches!(&used.write, WriteState::Open(open) if open.for_write && open.inode == *inode);
+        let Some(used) = tables.run(first)?.filter(is_own) else {
+            return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
+        };
+        let next = |end: u64, &(_, offset, length): &(BlockId, u64, u64)| {
+            end.checked_add(length).filter(|_| offset == end)
+        };
+        if parts.iter().try_fold(0, next) != Some(requested_size(&used)) {
+            let why =
+                format!("the ranges must have each byte of the allocation at block {first} once: {target}");
+            return Ok(Err(Refusal::invalid_argument(why)));
+        }
+        allocations.insert(first, used);
+    }
+    Ok(Ok(allocations))
+}
+
+/// Makes one stored block of all content in the command.
+fn store_inline<T: Tables>(
+    tables: &mut T,
+    write: &Write,
+    plan: &AllocationPlan,
+    block_size: u64,
+) -> Result<Result<Option<Stored>, Refusal>, T::Error> {
+    let mut content = Vec::with_capacity(write.inline_bytes());
+    for range in &write.ranges {
+        if let Source::Content(bytes) = &range.source {
+            content.extend_from_slice(bytes);
+        }
+    }
+    if content.is_empty() {
+        return Ok(Ok(None));
+    }
+    if !plan.is_sound() {
+        return Ok(Err(refusals::no_inline_write().into()));
+    }
+    let block_size = block_size.max(content.len() as u64);
+    let plan = AllocationPlan {
+        block_size,
+        ..plan.clone()
+    };
+    allowed!(next_run(tables, 1, &plan)?);
+    let first = inline::store(tables, &plan, &content)?.first;
+    Ok(Ok(Some(Stored {
+        first,
+        block_size,
+        offset: 0,
+    })))
+}
+
+/// A Write whose new bytes are in stored blocks.
+struct Change<'w> {
+    cause: Cause<'w>,
+    write: &'w Write,
+    max_size: u64,
+    /// Where the content of the next range is.
+    inline: Option<Stored>,
+    staged: &'w BTreeMap<BlockId, UsedRun>,
+}
+
+impl Change<'_> {
+    fn apply_to<T: ReadTables>(
+        &mut self,
+        tables: &T,
+        layout: &mut Layout,
+    ) -> Result<Result<(), Refusal>, T::Error> {
+        if let Some(size) = self.write.truncate {
+            layout.resize(tables, allowed!(self.range(0, size)).end)?;
+        }
+        for range in &self.write.ranges {
+            let start = range.offset.unwrap_or(layout.size());
+            match range.source {
+                Source::Content(ref content) => {
+                    let range = allowed!(self.range(start, content.len() as u64));
+                    if let Some(inline) = &mut self.inline {
+                        layout.write(tables, range, *inline)?;
+                        inline.offset += content.len() as u64;
+                    }
+                }
+                Source::Staged {
+                    first,
+                    offset,
+                    length,
+                } => {
+                    let block_size = self.staged[&first].run.block_size;
+                    let stored = Stored {
+                        first,
+                        block_size,
+                        offset,
+                    };
+                    layout.write(tables, allowed!(self.range(start, length)), stored)?;
+                }
+                Source::Zeros(length) => layout.punch(tables, start..start.saturating_add(length))?,
+                Source::Shared {
+                    ref file,
+                    at,
+                    offset,
+                    length,
+                } => {
+                    allowed!(self.range(start, length));
+                    let to_read = self.cause.access.to(Right::Read);
+                    let other = allowed!(regular_file(tables, to_read, file, at)?).entry;
+                    let other = Layout::of(tables, &other, layout.block_size())?;
+                    if !layout.share(tables, start, other, offset..offset.saturating_add(length))? {
+                        return Ok(Err(refusals::not_whole_blocks(&self.write.file.target).into()));
+                    }
+                }
+            }
+        }
+        let size = allowed!(self.range(0, self.write.extend_to)).end;
+        layout.grow_to(tables, size).map(Ok)
+    }
+
+    /// These bytes, if the file may have them.
+    fn range(&self, start: u64, length: u64) -> Result<Range<u64>, Refusal> {
+        match start.saturating_add(length) {
+            end if end <= self.max_size => Ok(start..end),
+            end => Err(refusals::beyond_largest_file(end, self.max_size, &self.write.file.target).into()),
+        }
+    }
+}
+
+/// Removes what was computed from the content of a file, or names it.
+fn forget_checksums(file: &mut Entry) {
+    if let EntryKind::File { checksums, .. } = &mut file.kind {
+        *checksums = Checksums::default();
+    }
+    file.attributes.extended.remove(PART_SIZES);
+    let Slot::Occupied(mut json) = file.attributes.extended.entry(ATTRIBUTES.to_owned()) else {
+        return;
+    };
+    // The other values keep their bytes, so every release writes the same. Gateways ignore what is no object.
+    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(json.get()).unwrap_or_default();
+    let had = fields.len();
+    fields.retain(|key, _| !OF_CONTENT.contains(&key.as_str()));
+    if fields.len() < had {
+        match serde_json::to_vec(&fields) {
+            Ok(rest) if !fields.is_empty() => drop(json.insert(rest)),
+            Ok(_) | Err(_) => drop(json.remove()),
+        }
+    }
+}

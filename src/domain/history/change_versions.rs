@@ -1,0 +1,359 @@
+//! What versioning adds to the rules of names and writes: ids for new objects, the version `null`, and the deletion of single
+//! versions and delete markers.
+//!
+//! Invariants:
+//! - Whatever a name gets as new content is a new version, whoever writes it. Other attributes and a rewrite make none.
+//! - While versioning is suspended, a new object or delete marker takes the place of the version `null`.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
+
+use super::expiry::{expire_if_passed, strip};
+use super::inode_names::forgotten;
+use super::past::{Cause, file_past, keep_as_it_was, release, remove_past};
+use super::read_versions::{Record, RecordKind, Records, Version, Versions, View};
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::AttributeChange;
+use crate::domain::state::{
+    Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp, WITH_VERSIONS,
+};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::{
+    Bucket, Versioning, bucket_of, has_objects, id_of_gateway, is_folder, is_null, versioning_at,
+};
+use crate::domain::tree::object_lock::{default_lock, note_lock, now};
+use crate::domain::tree::totals::{Growth, add_totals, weight};
+use crate::domain::tree::walk::is_in_tree;
+
+/// The most entries that one change reads to find the version `null`. An older one stays, and has its stamp as its id.
+const MAX_SEARCHED: usize = 20_000;
+
+/// Files `entry` as the new object at a name. What was there has ended. `change`: what the client says about the object.
+pub(crate) fn store<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (directory, name): (InodeId, &str),
+    entry: &mut Entry,
+    change: &AttributeChange,
+) -> Result<(), T::Error> {
+    let mut bucket = bucket_of(tables, directory, name)?;
+    entry.since = cause.stamp;
+    entry.origin.stored = None;
+    entry.origin.ctime = cause.ctime();
+    entry.origin.has_id = bucket.as_ref().is_some_and(|bucket| match id_of_gateway(entry) {
+        // An id that comes with the old attributes of the file belongs to another version.
+        Some(_) => !change.extended.contains_key(ATTRIBUTES),
+        None => bucket.versioning == Versioning::Enabled,
+    });
+    entry.origin.lock = ObjectLock::default();
+    if let Some(settings) = bucket.as_ref().and_then(|bucket| bucket.object_lock)
+        && entry.is_file()
+    {
+        // No attribute that a writer has left at this name may take the version's id or its role.
+        entry.origin.has_id = true;
+        entry.attributes.extended.remove(MARKED);
+        entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
+        note_lock(tables, directory, entry)?;
+    }
+    note_versioning(tables, entry)?;
+    tables.put_entry(directory, name, entry)?;
+    if let Some(bucket) = bucket.as_mut().filter(|_| is_folder(entry)) {
+        bucket.names.push(FOLDER.to_owned());
+    }
+    match bucket.filter(|_| (entry.is_file() || is_folder(entry)) && is_null(entry)) {
+        Some(bucket) => drop_older_null(tables, cause, bucket),
+        None => Ok(()),
+    }
+}
+
+/// Changes look for their bucket only if the counters say that some directory keeps versions.
+pub(crate) fn note_versioning<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
+    let mut counters = tables.counters()?;
+    if counters.format < WITH_VERSIONS || counters.keeps_versions || Versioning::of(entry).is_none() {
+        return Ok(());
+    }
+    counters.keeps_versions = true;
+    tables.put_counters(counters)
+}
+
+/// A name stands for nothing any more, so its key has a new delete marker.
+pub(crate) fn deleted<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+    name: &str,
+) -> Result<(), T::Error> {
+    match bucket_of(tables, directory, name)? {
+        Some(bucket) => drop_older_null(tables, cause, bucket),
+        None => Ok(()),
+    }
+}
+
+/// What stays as a version when `old` ends.
+pub(crate) fn what_stays<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    name: &str,
+    old: Option<&Entry>,
+) -> Result<Growth, T::Error> {
+    let Some(old) = old.filter(|old| old.is_file()) else {
+        return Ok(Growth::default());
+    };
+    Ok(match versioning_at(tables, directory, name)? {
+        Some(Versioning::Suspended) if is_null(old) => Growth::default(),
+        Some(Versioning::Enabled | Versioning::Suspended) => weight(tables, old)?.as_versions(),
+        None => Growth::default(),
+    })
+}
+
+/// If the newest version of a key is a new `null`, deletes the one before. The past keeps it for its usual time.
+fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) -> Result<(), T::Error> {
+    let Bucket {
+        inode,
+        versioning: Versioning::Suspended,
+        mut names,
+        ..
+    } = bucket
+    else {
+        return Ok(());
+    };
+    names.pop_if(|last| last == ITSELF);
+    let mut versions = Versions::new(inode, names, View::KEPT);
+    if versions
+        .next(tables)?
+        .is_none_or(|new| new.id != NULL || new.stored != cause.stamp)
+    {
+        return Ok(());
+    }
+    while versions.read() < MAX_SEARCHED
+        && !tables.has_done_enough()
+        && let Some(older) = versions.next(tables)?
+    {
+        let is_null = match (&older.record.kind, older.entry()) {
+            (_, Some(entry)) => is_null(entry),
+            (RecordKind::Past(past), None) => past.role.null_marker,
+            (RecordKind::File(_) | RecordKind::Folder(_), None) => false,
+        };
+        if is_null {
+            return unlist(tables, cause, View::KEPT, &older);
+        }
+    }
+    Ok(())
+}
+
+/// Takes a version or a delete marker out of the versions of its key. It is ordinary past from then on.
+pub(crate) fn unlist<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    view: View,
+    version: &Version,
+) -> Result<(), T::Error> {
+    let Record { directory, name, .. } = &version.record;
+    let old = as_past(tables, cause, view, &version.record)?;
+    let mut past = old.clone();
+    match version.is_marker {
+        true => past.role.no_marker = true,
+        false => past.role.no_version = true,
+    }
+    past.role.kept &= past.is_version() || past.is_marker();
+    file_past(tables, *directory, name, Some(&old), &past)?;
+    expire_if_passed(tables, cause.now_ms, *directory, name, past)?;
+    match version.record.deleted.filter(|_| view.only_kept) {
+        Some(deleted) => release_empty(tables, cause, *directory, deleted),
+        None => Ok(()),
+    }
+}
+
+/// Removes the content of a deleted version from the past, also under snapshots. It has several entries if its attributes
+/// were changed.
+pub(crate) fn erase<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    bucket: InodeId,
+    names: Vec<String>,
+    stored: Stamp,
+) -> Result<(), T::Error> {
+    let mut records = Records::new(bucket, names, View::default());
+    while let Some(Record {
+        directory,
+        name,
+        kind,
+        ..
+    }) = records.next(tables)?
+    {
+        match kind {
+            RecordKind::Past(past) if past.until < stored => break,
+            RecordKind::Past(past) if past.entry.stored() == stored && !past.is_version() => {
+                match past.is_marker() {
+                    true => strip(tables, cause.now_ms, directory, &name, &past)?,
+                    false => remove_past(tables, cause.now_ms, directory, &name, &past)?,
+                }
+            }
+            RecordKind::Past(_) | RecordKind::File(_) | RecordKind::Folder(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// The past entry of a record. A present object ends now. One below a deleted directory gets the entry that it would have if it
+/// had been deleted by itself.
+fn as_past<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    view: View,
+    record: &Record,
+) -> Result<PastEntry, T::Error> {
+    let Record { directory, name, .. } = record;
+    let until = record.deleted.unwrap_or(cause.stamp);
+    let entry = match &record.kind {
+        RecordKind::Past(past) => return Ok(past.clone()),
+        RecordKind::File(entry) => {
+            discard_open_writes(tables, cause.now_ms, entry)?;
+            forgotten(tables, (*directory, name), entry)?;
+            tables.remove_entry(*directory, name)?;
+            let touched = record.deleted.is_none().then_some(cause.time);
+            add_totals(tables, *directory, Growth::new(-(entry.size as i64), -1), touched)?;
+            entry.clone().without_open_writes()
+        }
+        RecordKind::Folder(entry) => {
+            make_implicit(tables, cause, entry.inode)?;
+            file_of_folder(entry, until)
+        }
+    };
+    // A request may name any directory as the bucket, also one without versioning.
+    let kept = view.only_kept || entry.origin.lock != ObjectLock::default();
+    let past = PastEntry {
+        entry,
+        until,
+        ended_by: Change::Deleted,
+        caller: cause.caller.to_owned(),
+        role: Role {
+            kept,
+            no_marker: record.deleted.is_none(),
+            ..Role::default()
+        },
+    };
+    file_past(tables, *directory, name, None, &past)?;
+    Ok(past)
+}
+
+/// The empty file that is the same object as this directory, from `since` on. It has no inode yet.
+pub(crate) fn file_of_folder(folder: &Entry, since: Stamp) -> Entry {
+    let mut file = Entry {
+        inode: InodeId::NONE,
+        since,
+        kind: EntryKind::empty_file(),
+        origin: folder.continued(),
+        ..folder.clone()
+    };
+    file.attributes.mode &= 0o666;
+    file.attributes.access.clear();
+    file.attributes.extended.retain(|name, _| name == ATTRIBUTES);
+    file
+}
+
+/// The entry of a directory, which is a past one if the directory was deleted itself.
+fn entry_of<T: ReadTables>(tables: &T, record: &Directory) -> Result<Option<Entry>, T::Error> {
+    Ok(match record.deleted {
+        Some(deleted) => tables
+            .past_before(record.parent, &record.name, deleted)?
+            .map(|past| past.entry),
+        None => tables.entry(record.parent, &record.name)?,
+    })
+}
+
+/// A directory is no object any more.
+pub(crate) fn make_implicit<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+) -> Result<(), T::Error> {
+    let Some(record) = tables.directory(directory)? else {
+        return Ok(());
+    };
+    let Some(old) = entry_of(tables, &record)? else {
+        return Ok(());
+    };
+    let Directory { parent, name, .. } = &record;
+    let mut entry = old.clone();
+    entry.attributes.extended.remove(ATTRIBUTES);
+    entry.attributes.extended.insert(IMPLICIT.to_owned(), Vec::new());
+    if let Some(deleted) = record.deleted {
+        let past = tables.past_before(*parent, name, deleted)?;
+        return past.map_or(Ok(()), |past| {
+            tables.put_past(*parent, name, &PastEntry { entry, ..past })
+        });
+    }
+    // Below a deleted directory nothing has a later time than that deletion.
+    if is_in_tree(tables, directory)? {
+        keep_as_it_was(
+            tables,
+            cause,
+            (*parent, name),
+            &old,
+            (Change::Modified, Role::default()),
+        )?;
+        (entry.since, entry.origin) = (cause.stamp, Origin::default());
+    }
+    tables.put_entry(*parent, name, &entry)
+}
+
+/// Lets `directory` and those above it expire, as far as they are deleted and have no versions left. The nearest deletion was
+/// at `deleted`.
+fn release_empty<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    mut directory: InodeId,
+    deleted: Stamp,
+) -> Result<(), T::Error> {
+    let mut deleted = Some(deleted);
+    while let Some(until) = deleted
+        && let Some(record) = tables.directory(directory)?
+        && let Some(entry) = entry_of(tables, &record)?
+        && !has_objects(tables, &entry, &record)?
+    {
+        let Directory { parent, name, .. } = record.clone();
+        if record.deleted.is_some() {
+            release(tables, directory)?;
+            deleted = deletion_above(tables, parent)?;
+        } else if name == FOLDER && is_object(tables, parent)? {
+            // The past entry of that object will need this name.
+            break;
+        } else {
+            tables.remove_entry(parent, &name)?;
+            add_totals(tables, parent, Growth::of_directory(&record).reversed(), None)?;
+            tables.put_directory(directory, &Directory { deleted, ..record })?;
+            let past = PastEntry {
+                entry,
+                until,
+                ended_by: Change::Deleted,
+                caller: cause.caller.to_owned(),
+                role: Role::default(),
+            };
+            file_past(tables, parent, &name, None, &past)?;
+        }
+        if let Some(past) = tables.past_before(parent, &name, until)? {
+            expire_if_passed(tables, cause.now_ms, parent, &name, past)?;
+        }
+        directory = parent;
+    }
+    Ok(())
+}
+
+fn is_object<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Error> {
+    Ok(match tables.directory(directory)? {
+        Some(record) => entry_of(tables, &record)?.as_ref().is_some_and(is_folder),
+        None => false,
+    })
+}
+
+/// When a directory, or the nearest one above it, was deleted.
+fn deletion_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Option<Stamp>, T::Error> {
+    while let Some(record) = tables.directory(directory)? {
+        if record.deleted.is_some() {
+            return Ok(record.deleted);
+        }
+        directory = record.parent;
+    }
+    Ok(None)
+}

@@ -1,0 +1,425 @@
+//! How the past ends: past entries expire, and what was below deleted directories goes with them. Snapshots keep their
+//! moment. The versions of objects in a bucket with versioning do not expire, unless the bucket does.
+//!
+//! Expiring happens in small commands, in the order in which entries ended. [`Counters::horizon`] says how far the past
+//! is no longer promised; the work follows it.
+//!
+//! Age is not wall-clock time. Leaders record how long they have served, and a mark says which stamp was the last one
+//! after so much service. So neither a clock that jumps nor an outage makes anything expire early.
+//!
+//! [`Counters::horizon`]: crate::domain::state::Counters::horizon
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use super::adoption;
+use super::inode_names::{forget_deleted, forgotten};
+use super::past::{Cause, check_readable, file_past, release, remove_past};
+use crate::domain::blocks::pieces::{release_more, remove_references};
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::{Applied, Outcome, Refusal};
+use crate::domain::state::{Change, Entry, PastEntry, Right, Role, Snapshot, Stamp};
+use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
+use crate::domain::tree::quotas::count_older;
+use crate::domain::tree::walk::allowed;
+
+/// The most snapshots.
+const MAX_SNAPSHOTS: usize = 10_000;
+
+/// Everything that ended at this stamp or before is older than `keep_ms` of service, if leaders have served for
+/// `served_ms`.
+///
+/// # Errors
+/// Those of the tables.
+pub fn horizon_for<T: ReadTables>(tables: &T, served_ms: u64, keep_ms: u64) -> Result<Stamp, T::Error> {
+    if keep_ms == 0 {
+        return Ok(Stamp::PRESENT);
+    }
+    let Some(before) = served_ms.checked_sub(keep_ms) else {
+        return Ok(Stamp::default());
+    };
+    Ok(tables.mark_before(before)?.unwrap_or_default())
+}
+
+/// Which share of the past must expire early, so that the share `min_free` of the DataServers' `capacity` is free. 0: there
+/// is enough. 1: nothing is free, so everything must go.
+pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
+    let wanted = capacity as f64 * min_free;
+    match wanted > 0.0 {
+        true => (1.0 - free as f64 / wanted).clamp(0.0, 1.0),
+        false => 0.0,
+    }
+}
+
+/// The oldest `share` of the past, in time, ended at this stamp or before. With a share of more than 0, that is at least one
+/// entry, if there is any that no snapshot keeps.
+///
+/// # Errors
+/// Those of the tables.
+pub fn horizon_for_share<T: ReadTables>(tables: &T, share: f64) -> Result<Stamp, T::Error> {
+    if share == 0.0 {
+        return Ok(Stamp::default());
+    }
+    let Some(oldest) = tables.next_to_expire(&tables.expiry_position()?)? else {
+        return Ok(Stamp::default());
+    };
+    let span = tables.counters()?.last_stamp.0.saturating_sub(oldest.until.0);
+    Ok(Stamp(oldest.until.0 + (span as f64 * share) as u64))
+}
+
+/// Whether `reclaim` has something to do if everything up to `horizon` expires.
+///
+/// # Errors
+/// Those of the tables.
+pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Error> {
+    let counters = tables.counters()?;
+    if counters.adoption.is_pending()
+        || counters.uncounted_from.is_some()
+        || tables.last_unreleased()?.is_some()
+    {
+        return Ok(true);
+    }
+    let horizon = horizon.max(counters.horizon);
+    let next = tables.next_to_expire(&tables.expiry_position()?)?;
+    Ok(next.is_some_and(|next| next.until <= horizon) || tables.first_expired_directory()?.is_some())
+}
+
+/// Records that leaders have served for `ms` more.
+pub(crate) fn add_served_time<T: Tables>(tables: &mut T, ms: u64) -> Result<Applied, T::Error> {
+    let mut counters = tables.counters()?;
+    counters.served_ms = counters.served_ms.saturating_add(ms);
+    tables.put_counters(counters)?;
+    tables.put_mark(counters.served_ms, counters.last_stamp, counters.horizon)?;
+    Ok(Ok(Outcome::ServedTimeAdded))
+}
+
+/// Lets everything up to `horizon` expire, and removes up to `limit` records that have expired.
+pub(crate) fn reclaim<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    limit: u32,
+    horizon: Stamp,
+) -> Result<Applied, T::Error> {
+    let mut counters = tables.counters()?;
+    counters.horizon = counters.horizon.max(horizon.min(counters.last_stamp));
+    tables.put_counters(counters)?;
+    let mut records = 0;
+    while records < limit && !tables.has_done_enough() && reclaim_next(tables, now)? {
+        records += 1;
+    }
+    let more = is_due(tables, counters.horizon)?;
+    Ok(Ok(Outcome::Reclaimed { records, more }))
+}
+
+/// Does the next step of `reclaim`. Returns whether there was one.
+fn reclaim_next<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
+    let counters = tables.counters()?;
+    if counters.adoption.is_pending() {
+        adoption::step(tables)?;
+    } else if let Some(from) = counters.uncounted_from {
+        count_older(tables, from)?;
+    } else if let Some((directory, deleted)) = tables.first_expired_directory()? {
+        remove_child(tables, now, directory, deleted)?;
+    } else {
+        return Ok(release_more(tables, now)? || expire_next(tables, now, counters.horizon)?);
+    }
+    Ok(true)
+}
+
+/// The past entry with this key, unless a snapshot or versioning keeps it.
+pub(crate) fn can_expire_early<T: ReadTables>(
+    tables: &T,
+    key: &ExpiryKey,
+) -> Result<Option<PastEntry>, T::Error> {
+    let past = tables.past_before(key.directory, &key.name, key.until)?;
+    let Some(past) = past.filter(|past| past.until == key.until && !past.role.kept) else {
+        return Ok(None);
+    };
+    let is_kept = tables.snapshot_in(past.entry.first(), past.until)?
+        || past.entry.is_directory()
+            && tables
+                .directory(past.entry.inode)?
+                .is_some_and(|record| record.retained);
+    Ok((!is_kept).then_some(past))
+}
+
+/// Lets these past entries expire, or as many as the work allows. The directory of each says from when on its past is whole.
+pub(crate) fn expire_early<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    entries: &[ExpiryKey],
+) -> Result<Applied, T::Error> {
+    let mut records = 0;
+    for key in entries {
+        if tables.has_done_enough() {
+            break;
+        }
+        records += 1;
+        let mut counters = tables.counters()?;
+        if !counters.adoption.is_pending()
+            && let Some(past) = can_expire_early(tables, key)?
+            && let Some(mut record) = tables.directory(key.directory)?
+        {
+            record.horizon = record.horizon.max(key.until);
+            tables.put_directory(key.directory, &record)?;
+            counters.latest_horizon = counters.latest_horizon.max(key.until);
+            tables.put_counters(counters)?;
+            expire(tables, now, key, &past, false)?;
+        }
+    }
+    let more = (records as usize) < entries.len();
+    Ok(Ok(Outcome::Reclaimed { records, more }))
+}
+
+/// The mark of a directory that was deleted forever: all that the past has of its content goes, too.
+const FOREVER: Stamp = Stamp(0);
+
+/// How much of the past of a name was removed.
+pub(crate) enum Forgotten {
+    /// There was none.
+    Nothing,
+    /// There is more than one command can remove.
+    Part,
+    /// All of it.
+    All,
+}
+
+/// Removes everything that the past has of a name, also under snapshots. What was below directories is removed by `reclaim`.
+pub(crate) fn forget_name<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+) -> Result<Forgotten, T::Error> {
+    let mut forgotten = Forgotten::Nothing;
+    while let Some(past) = tables.past_before(directory, name, Stamp::PRESENT)? {
+        if matches!(forgotten, Forgotten::All) && tables.has_done_enough() {
+            return Ok(Forgotten::Part);
+        }
+        forget(tables, now, directory, name, &past)?;
+        forgotten = Forgotten::All;
+    }
+    Ok(forgotten)
+}
+
+/// Removes a past entry. If it is a directory that was deleted there, everything that it ever had goes, too.
+fn forget<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: &PastEntry,
+) -> Result<(), T::Error> {
+    remove_past(tables, now, directory, name, past)?;
+    if !past.entry.is_directory() {
+        // Under a later name it may be another user's file.
+        return match past.ended_by {
+            Change::Deleted | Change::Replaced => forget_deleted(tables, now, &past.entry),
+            Change::Renamed | Change::Modified => Ok(()),
+        };
+    }
+    let was_deleted_here = match tables.directory(past.entry.inode)? {
+        Some(record) => record.deleted == Some(past.until),
+        None => past.ended_by == Change::Deleted, // only snapshots keep its content
+    };
+    match was_deleted_here {
+        true => expire_directory(tables, past.entry.inode, FOREVER),
+        false => Ok(()), // it lives elsewhere, or was deleted there
+    }
+}
+
+/// Removes one child of an expired directory, or the mark of the directory if no child is left.
+fn remove_child<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    deleted: Stamp,
+) -> Result<(), T::Error> {
+    let Some((name, entry)) = tables.children(directory, "", 1)?.pop() else {
+        return match tables.next_past(directory, "", Stamp::default())? {
+            Some((name, past)) if deleted == FOREVER => forget(tables, now, directory, &name, &past),
+            Some(_) | None => tables.remove_expired_directory(directory),
+        };
+    };
+    forgotten(tables, (directory, &name), &entry)?;
+    tables.remove_entry(directory, &name)?;
+    discard_open_writes(tables, now, &entry)?;
+    if entry.is_directory() {
+        expire_directory(tables, entry.inode, deleted)?;
+    }
+    if !tables.snapshot_in(entry.first(), deleted)? {
+        return remove_references(tables, now, &entry);
+    }
+    let past = PastEntry {
+        entry: entry.without_open_writes(),
+        until: deleted,
+        ended_by: Change::Deleted,
+        caller: String::new(),
+        role: Role::default(),
+    };
+    tables.put_past(directory, &name, &past)
+}
+
+/// Removes the next past entry, if it has expired and no snapshot keeps it. Returns whether there was one.
+fn expire_next<T: Tables>(tables: &mut T, now: i64, horizon: Stamp) -> Result<bool, T::Error> {
+    let next = tables.next_to_expire(&tables.expiry_position()?)?;
+    let Some(key) = next.filter(|next| next.until <= horizon) else {
+        return Ok(false);
+    };
+    let past = tables.past_before(key.directory, &key.name, key.until)?;
+    let Some(past) = past.filter(|past| past.until == key.until) else {
+        tables.set_expiry_position(&key)?;
+        return Ok(true);
+    };
+    expire(tables, now, &key, &past, true)?;
+    Ok(true)
+}
+
+/// Expiring does not come back to an entry that it has passed. So whoever stops keeping one calls this.
+pub(crate) fn expire_if_passed<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: PastEntry,
+) -> Result<(), T::Error> {
+    let key = ExpiryKey {
+        until: past.until,
+        directory,
+        name: name.to_owned(),
+    };
+    match key <= tables.expiry_position()? {
+        true => expire(tables, now, &key, &past, false),
+        false => Ok(()),
+    }
+}
+
+/// Removes what nobody keeps of a past entry that has expired. `is_next`: expiring goes on behind it.
+fn expire<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    key: &ExpiryKey,
+    past: &PastEntry,
+    is_next: bool,
+) -> Result<(), T::Error> {
+    // It may have been restored, and deleted again later.
+    let deleted = match past.entry.is_directory() {
+        true => tables
+            .directory(past.entry.inode)?
+            .filter(|record| record.deleted == Some(key.until)),
+        false => None,
+    };
+    let is_kept = (past.role.kept || deleted.as_ref().is_some_and(|record| record.retained))
+        && tables.directory(key.directory)?.is_some();
+    let is_in_snapshot = past.stood() && tables.snapshot_in(past.entry.first(), past.until)?;
+    if !is_kept && !is_in_snapshot {
+        remove_past(tables, now, key.directory, &key.name, past)?;
+    } else if is_next {
+        tables.set_expiry_position(key)?;
+    }
+    if is_kept && !is_in_snapshot && past.is_marker() && !past.is_version() {
+        strip(tables, now, key.directory, &key.name, past)?;
+    }
+    if let Some(record) = deleted.filter(|_| !is_kept) {
+        expire_directory(tables, past.entry.inode, key.until)?;
+        // Its versions have been passed, and nothing keeps them any more.
+        if record.versions.files > 0 {
+            tables.set_expiry_position(&ExpiryKey::default())?;
+        }
+    }
+    Ok(())
+}
+
+/// Leaves only the delete marker of a past entry.
+pub(crate) fn strip<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    directory: InodeId,
+    name: &str,
+    past: &PastEntry,
+) -> Result<(), T::Error> {
+    let mut marker = past.clone();
+    (marker.entry, marker.role.no_version) = (Entry::nothing(past.until), true);
+    remove_references(tables, now, &past.entry)?;
+    file_past(tables, directory, name, Some(past), &marker)
+}
+
+/// Removes the record of a directory, and marks it so that its children are removed, too.
+fn expire_directory<T: Tables>(tables: &mut T, directory: InodeId, deleted: Stamp) -> Result<(), T::Error> {
+    release(tables, directory)?;
+    tables.remove_directory(directory)?;
+    tables.put_expired_directory(directory, deleted)
+}
+
+/// Names a moment.
+pub(crate) fn create_snapshot<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    name: &str,
+    at: Stamp,
+) -> Result<Applied, T::Error> {
+    // A snapshot keeps the past of the whole tree.
+    allowed!(cause.access.check_path(Right::Administer, "/"));
+    let at = at.min(cause.stamp);
+    allowed!(check_readable(tables, at)?);
+    let latest = tables.counters()?.latest_horizon;
+    if at < latest && !tables.snapshot_in(at, Stamp(at.0 + 1))? {
+        return Ok(Err(refusals::past_expired(latest, at).into()));
+    }
+    let snapshots = tables.snapshots()?;
+    if snapshots.iter().any(|snapshot| snapshot.name == name) {
+        return Ok(Err(Refusal::already_exists(format!(
+            "snapshot already exists: {name}"
+        ))));
+    }
+    if snapshots.len() >= MAX_SNAPSHOTS {
+        return Ok(Err(refusals::too_many_snapshots(MAX_SNAPSHOTS, name).into()));
+    }
+    tables.put_snapshot(&Snapshot {
+        name: name.to_owned(),
+        at,
+    })?;
+    Ok(Ok(Outcome::SnapshotCreated { at }))
+}
+
+/// Deletes a snapshot. What it kept is looked at again.
+pub(crate) fn delete_snapshot<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    name: &str,
+) -> Result<Applied, T::Error> {
+    allowed!(cause.access.check_path(Right::Administer, "/"));
+    let snapshots = tables.snapshots()?;
+    let Some(snapshot) = snapshots.into_iter().find(|snapshot| snapshot.name == name) else {
+        return Ok(Err(Refusal::not_found(format!("snapshot not found: {name}"))));
+    };
+    tables.remove_snapshot(&snapshot)?;
+    // What it kept ended later.
+    let first = ExpiryKey {
+        until: snapshot.at,
+        ..ExpiryKey::default()
+    };
+    if first < tables.expiry_position()? {
+        tables.set_expiry_position(&first)?;
+    }
+    Ok(Ok(Outcome::SnapshotDeleted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_past_gives_way_in_proportion_to_the_space_that_is_missing() {
+        for (free, min_free, share) in [
+            (1000, 0.2, 0.0),
+            (200, 0.2, 0.0),
+            (150, 0.2, 0.25),
+            (0, 0.2, 1.0),
+            (0, 0.0, 0.0),
+        ] {
+            assert_eq!(share_for_space(free, 1000, min_free), share, "{free} {min_free}");
+        }
+        assert_eq!(share_for_space(0, 0, 0.2), 0.0, "no DataServer has reported");
+    }
+}

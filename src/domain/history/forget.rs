@@ -1,0 +1,150 @@
+//! Forgets single changes of a file, as if they had never happened: what stood before stands on until the next change.
+//!
+//! So one version goes for good while the others stay, and a deletion is taken back without a gap in the past. Snapshots do
+//! not keep what is forgotten.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use super::inode_names::{forgotten, is_linked};
+use super::past::{Cause, file_past, remove_past};
+use crate::domain::blocks::pieces::{add_references, remove_references};
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::{Applied, Outcome, Refusal, Target};
+use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Right, Stamp};
+use crate::domain::tables::Tables;
+use crate::domain::tree::object_lock::is_locked;
+use crate::domain::tree::quotas::check_quotas;
+use crate::domain::tree::totals::{Growth, add_totals};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, place_of};
+
+/// A name in a directory.
+type Name<'n> = (InodeId, &'n str);
+
+pub(crate) fn forget_change<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    change: Stamp,
+) -> Result<Applied, T::Error> {
+    let not_found = || Refusal::not_found(format!("nothing was changed at {change}: {target}"));
+    let demand = cause.access.to(Right::Administer);
+    let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
+    let Dentry {
+        directory,
+        name,
+        entry: present,
+    } = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    // What stood after it, and has ended.
+    let newer = tables.next_past(directory, &name, change)?;
+    let newer = newer.filter(|(found, _)| *found == name).map(|(_, newer)| newer);
+    let next = newer.as_ref().map(|newer| &newer.entry).or(present.as_ref());
+    // A version goes together with the time in which it stands in for others.
+    let change = next
+        .filter(|next| next.since == change)
+        .map_or(change, Entry::first);
+    // What ended with the change.
+    let older = tables.past_before(directory, &name, change)?;
+    let older = older.filter(|older| older.until == change);
+    let begun = next.filter(|next| next.first() == change);
+    // What stood at no moment is only a version or a delete marker: `keys` deletes those.
+    let is_timeless = older
+        .iter()
+        .chain(&newer)
+        .any(|past| past.entry.first() == past.until);
+    if older.is_none() && begun.is_none() || is_timeless {
+        return Ok(Err(not_found()));
+    }
+    let mut involved = older.iter().map(|older| &older.entry).chain(begun);
+    if involved.any(Entry::is_directory) {
+        return Ok(Err(refusals::directory_change_forgotten(target).into()));
+    }
+    for entry in older.iter().map(|older| &older.entry).chain(next) {
+        if is_locked(tables, cause.now_ms, entry)? {
+            return Ok(Err(refusals::locked(target).into()));
+        }
+    }
+    let place = (directory, name.as_str());
+    match (newer, present) {
+        (Some(newer), _) if newer.entry.first() == change => {
+            remove_past(tables, cause.now_ms, directory, &name, &newer)?;
+            if let Some(older) = older {
+                let mut longer = PastEntry {
+                    entry: older.entry.clone(),
+                    ..newer
+                };
+                longer.role.kept |= older.role.kept && longer.is_version();
+                file_past(tables, directory, &name, Some(&older), &longer)?;
+            }
+        }
+        // There was nothing for a time.
+        (Some(PastEntry { entry: next, .. }), _) | (None, Some(next)) if next.first() > change => {
+            if let Some(older) = older {
+                let mut longer = PastEntry {
+                    until: next.first(),
+                    ended_by: Change::Replaced,
+                    ..older.clone()
+                };
+                longer.role.kept &= longer.is_version();
+                file_past(tables, directory, &name, Some(&older), &longer)?;
+            }
+        }
+        (_, present) => return bring_forward(tables, cause, place, older, present),
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// The change was the last one: what stood before it stands now, or nothing does.
+fn bring_forward<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (directory, name): Name<'_>,
+    mut older: Option<PastEntry>,
+    mut present: Option<Entry>,
+) -> Result<Applied, T::Error> {
+    let size = |entry: Option<&Entry>| entry.map_or(0, |entry| entry.size as i64);
+    let growth = Growth::new(
+        size(older.as_ref().map(|older| &older.entry)) - size(present.as_ref()),
+        i64::from(older.is_some()) - i64::from(present.is_some()),
+    );
+    // A version that is kept has counted already.
+    if !older.as_ref().is_some_and(|older| older.role.kept) {
+        allowed!(check_quotas(tables, directory, growth, &[])?);
+    }
+    if let Some(PastEntry { entry, .. }) = &mut older {
+        match &mut present {
+            Some(present) if present.inode == entry.inode && !is_linked(tables, present)? => {
+                take_open_writes(present, entry)
+            }
+            // It may live on under another name. The other names of a hard link keep their version.
+            _ => entry.inode = allowed!(assign_inode(tables)?),
+        }
+    }
+    if let Some(present) = present {
+        if older
+            .as_ref()
+            .is_none_or(|older| older.entry.inode != present.inode)
+        {
+            forgotten(tables, (directory, name), &present)?;
+        }
+        discard_open_writes(tables, cause.now_ms, &present)?;
+        tables.remove_entry(directory, name)?;
+        remove_references(tables, cause.now_ms, &present)?;
+    }
+    if let Some(older) = older {
+        add_references(tables, &older.entry)?;
+        remove_past(tables, cause.now_ms, directory, name, &older)?;
+        tables.put_entry(directory, name, &older.entry)?;
+    }
+    add_totals(tables, directory, growth, Some(cause.time))?;
+    Ok(Ok(Outcome::Changed))
+}
+
+/// The writes that are open belong to the inode, whatever its attributes are.
+fn take_open_writes(from: &mut Entry, to: &mut Entry) {
+    if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
+        (&mut from.kind, &mut to.kind)
+    {
+        *to = std::mem::take(from);
+    }
+}

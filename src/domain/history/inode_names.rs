@@ -1,0 +1,291 @@
+//! The names of a file: hard links, and the forwards that let a session follow an open file.
+//!
+//! Whoever renames, deletes or replaces an entry says so here. `open` tells the servers nothing, so while sessions exist each such
+//! change leaves a forward, and a file without names goes to [`HIDDEN`]. Both end when every session has acknowledged the change
+//! and none has pinned the file.
+//!
+//! Invariants:
+//! - Entries with the same inode are exactly the [`Names::places`] of that inode. Without a record there is one at most.
+//! - A record with fewer than two places is queued, or pinned.
+//! - An entry in [`HIDDEN`] has a reference on its content, like any other.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::path::MAX_PATH_BYTES;
+
+use super::past::Cause;
+use crate::domain::access::rights::real_path;
+use crate::domain::blocks::pieces::{add_references, remove_references};
+use crate::domain::command::Refusal;
+use crate::domain::state::{Entry, HIDDEN, Names, Stamp, Time, Unlinked, WITH_MOUNTS};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::quotas::{Quotas, quotas_above, reserve_bytes};
+use crate::domain::tree::walk::{allowed, assign_inode, is_in_tree};
+
+/// A name in a directory.
+pub(crate) type Name<'n> = (InodeId, &'n str);
+
+/// A delete looks at so many other names at most, to see whether their directories are deleted. So it is always cheap.
+const CHECKED_BY_DELETE: usize = 16;
+
+/// The record of a file. Older formats have none, and must not pay for the question.
+fn recorded<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Option<Names>, T::Error> {
+    match tables.counters()?.format >= WITH_MOUNTS && !entry.is_directory() {
+        true => tables.names(entry.inode),
+        false => Ok(None),
+    }
+}
+
+/// Whether the file has several names.
+pub(crate) fn is_linked<T: ReadTables>(tables: &T, entry: &Entry) -> Result<bool, T::Error> {
+    Ok(recorded(tables, entry)?.is_some_and(|names| names.places.len() > 1))
+}
+
+/// The names that the file at `place` has besides.
+pub(crate) fn other_names<T: ReadTables>(
+    tables: &T,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<Vec<(InodeId, String)>, T::Error> {
+    let mut places = recorded(tables, entry)?.unwrap_or_default().places;
+    places.retain(|(directory, name)| (*directory, name.as_str()) != place);
+    Ok(places)
+}
+
+/// The same, before the file changes. A name below a deleted directory must stay as it was, so it becomes a copy.
+pub(crate) fn present_other_names<T: Tables>(
+    tables: &mut T,
+    stamp: Stamp,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<Vec<(InodeId, String)>, T::Error> {
+    let (mut present, mut copies) = (Vec::new(), Vec::new());
+    for (directory, name) in other_names(tables, place, entry)? {
+        if is_in_tree(tables, directory)? {
+            present.push((directory, name));
+        } else if let Some(copy) = tables.entry(directory, &name)?
+            && let Ok(inode) = assign_inode(tables)?
+        {
+            tables.put_entry(directory, &name, &Entry { inode, ..copy })?;
+            copies.push((directory, name));
+        }
+    }
+    if !copies.is_empty()
+        && let Some(mut names) = tables.names(entry.inode)?
+    {
+        names.places.retain(|place| !copies.contains(place));
+        save(tables, stamp, entry.inode, names)?;
+    }
+    Ok(present)
+}
+
+/// Records that the file at `place` has the name `new`, too.
+pub(crate) fn linked<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (directory, name): Name<'_>,
+    new: Name<'_>,
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    let mut names = recorded(tables, entry)?.unwrap_or_else(|| Names {
+        places: vec![(directory, name.to_owned())],
+        ..Names::default()
+    });
+    names.places.push((new.0, new.1.to_owned()));
+    names.changed = cause.time;
+    save(tables, cause.stamp, entry.inode, names)
+}
+
+/// Records that what was at `from` is at `to`.
+pub(crate) fn moved<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    from: Name<'_>,
+    to: Name<'_>,
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    let mut names = match recorded(tables, entry)? {
+        Some(names) => names,
+        None if entry.is_directory() || tables.counters()?.sessions == 0 => return Ok(()),
+        None => Names::default(),
+    };
+    names
+        .places
+        .retain(|(directory, name)| (*directory, name.as_str()) != from);
+    names.places.push((to.0, to.1.to_owned()));
+    names.changed = cause.time;
+    save(tables, cause.stamp, entry.inode, names)
+}
+
+/// Records that a file loses the name `place`. Call it while the entry still has its reference on the content.
+pub(crate) fn unlinked<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    let has_sessions = tables.counters()?.sessions > 0;
+    let mut names = match recorded(tables, entry)? {
+        Some(names) if (2..=CHECKED_BY_DELETE).contains(&names.places.len()) => {
+            present_other_names(tables, cause.stamp, place, entry)?;
+            tables.names(entry.inode)?.unwrap_or_default()
+        }
+        Some(names) => names,
+        None if entry.is_directory() || !has_sessions => return Ok(()),
+        None => Names::default(),
+    };
+    names
+        .places
+        .retain(|(directory, name)| (*directory, name.as_str()) != place);
+    names.changed = cause.time;
+    if let [(directory, name)] = &names.places[..]
+        && let Some(mut last) = tables.entry(*directory, name)?
+    {
+        // The record will go, and the ctime must stay.
+        last.origin.ctime = Some(cause.time);
+        tables.put_entry(*directory, name, &last)?;
+    }
+    if names.places.is_empty() && has_sessions {
+        names.deleted = Some(hide(tables, place, entry)?);
+    }
+    save(tables, cause.stamp, entry.inode, names)
+}
+
+/// Keeps a file that has lost its last name.
+fn hide<T: Tables>(tables: &mut T, (directory, name): Name<'_>, entry: &Entry) -> Result<Unlinked, T::Error> {
+    add_references(tables, entry)?;
+    let hidden = entry.clone().without_open_writes();
+    tables.put_entry(HIDDEN, &entry.inode.to_string(), &hidden)?;
+    let mut path = real_path(tables, directory, name)?.unwrap_or_default();
+    // No grant has a longer path.
+    path.truncate(path.ceil_char_boundary(MAX_PATH_BYTES + 1));
+    let quotas = quotas_above(tables, directory)?.into_iter();
+    let mut deleted = Unlinked {
+        path,
+        quotas: quotas.map(|(inode, _)| inode).collect(),
+        reserved: 0,
+    };
+    if !deleted.quotas.is_empty() && tables.is_held(entry.inode)? {
+        reserve_bytes(tables, &mut deleted, entry.size)?;
+    }
+    Ok(deleted)
+}
+
+/// Records that a file loses the name `place` for good: it is not kept for those who have it open.
+pub(crate) fn forgotten<T: Tables>(tables: &mut T, place: Name<'_>, entry: &Entry) -> Result<(), T::Error> {
+    let Some(mut names) = recorded(tables, entry)? else {
+        return Ok(());
+    };
+    names
+        .places
+        .retain(|(directory, name)| (*directory, name.as_str()) != place);
+    let stamp = tables.counters()?.last_stamp;
+    save(tables, stamp, entry.inode, names)
+}
+
+/// Removes a deleted file from [`HIDDEN`] at once, also if it is pinned.
+pub(crate) fn forget_deleted<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
+    match recorded(tables, entry)?.filter(|names| names.deleted.is_some()) {
+        Some(names) => remove(tables, now, entry.inode, names),
+        None => Ok(()),
+    }
+}
+
+/// Writes the record of a file, or removes it if nobody needs it.
+fn save<T: Tables>(tables: &mut T, stamp: Stamp, inode: InodeId, mut names: Names) -> Result<(), T::Error> {
+    if let Some(queued) = names.queued.take() {
+        tables.remove_forward(queued, inode)?;
+    }
+    if names.places.len() < 2 {
+        let is_useless = names.places.is_empty() || tables.counters()?.sessions == 0;
+        if is_useless && names.deleted.is_none() {
+            return tables.remove_names(inode);
+        }
+        names.queued = Some(stamp);
+        tables.put_forward(stamp, inode)?;
+    }
+    tables.put_names(inode, &names)
+}
+
+/// Removes a forward, with the deleted file that it keeps.
+fn remove<T: Tables>(tables: &mut T, now: i64, inode: InodeId, names: Names) -> Result<(), T::Error> {
+    if let Some(queued) = names.queued {
+        tables.remove_forward(queued, inode)?;
+    }
+    let name = inode.to_string();
+    if let Some(mut deleted) = names.deleted
+        && let Some(entry) = tables.entry(HIDDEN, &name)?
+    {
+        reserve_bytes(tables, &mut deleted, 0)?;
+        tables.remove_entry(HIDDEN, &name)?;
+        remove_references(tables, now, &entry)?;
+    }
+    tables.remove_names(inode)
+}
+
+/// Ends the oldest forward if it was made at `through` or before. A pinned one only leaves the queue. Returns whether there was
+/// one.
+pub(crate) fn end_forward<T: Tables>(tables: &mut T, now: i64, through: Stamp) -> Result<bool, T::Error> {
+    let Some((stamp, inode)) = tables.first_forward()?.filter(|(stamp, _)| *stamp <= through) else {
+        return Ok(false);
+    };
+    tables.remove_forward(stamp, inode)?;
+    if let Some(mut names) = tables.names(inode)? {
+        names.queued = None;
+        match tables.is_held(inode)? {
+            true => tables.put_names(inode, &names)?,
+            false => remove(tables, now, inode, names)?,
+        }
+    }
+    Ok(true)
+}
+
+/// Records that no session has pinned a file any more.
+pub(crate) fn unpinned<T: Tables>(tables: &mut T, inode: InodeId) -> Result<(), T::Error> {
+    let Some(mut names) = tables.names(inode)?.filter(|names| names.places.len() < 2) else {
+        return Ok(());
+    };
+    if let Some(deleted) = &mut names.deleted {
+        reserve_bytes(tables, deleted, 0)?;
+    }
+    let stamp = tables.counters()?.last_stamp;
+    save(tables, stamp, inode, names)
+}
+
+/// The quotas that a deleted file counts for.
+pub(crate) fn quotas_of_deleted<T: ReadTables>(tables: &T, inode: InodeId) -> Result<Quotas, T::Error> {
+    let deleted = tables.names(inode)?.and_then(|names| names.deleted);
+    Quotas::of(tables, &deleted.unwrap_or_default().quotas)
+}
+
+/// Lets a deleted file count for its quotas with `size` bytes. It is refused only if the file grows.
+pub(crate) fn count_deleted<T: Tables>(
+    tables: &mut T,
+    file: &Entry,
+    size: u64,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let Some(mut names) = tables.names(file.inode)? else {
+        return Ok(Ok(()));
+    };
+    let Some(deleted) = names
+        .deleted
+        .as_mut()
+        .filter(|deleted| !deleted.quotas.is_empty())
+    else {
+        return Ok(Ok(()));
+    };
+    if size > file.size {
+        let more = size.saturating_sub(deleted.reserved);
+        allowed!(Quotas::of(tables, &deleted.quotas)?.check_bytes(tables, more)?);
+    }
+    reserve_bytes(tables, deleted, size)?;
+    tables.put_names(file.inode, &names).map(Ok)
+}
+
+/// `st_nlink` of a present file, and when that last changed. `None`: it has one name, and its entry says when.
+///
+/// # Errors
+/// Those of the tables.
+pub fn link_count<T: ReadTables>(tables: &T, inode: InodeId) -> Result<Option<(u64, Time)>, T::Error> {
+    let names = tables.names(inode)?.filter(|names| names.places.len() != 1);
+    Ok(names.map(|names| (names.places.len() as u64, names.changed)))
+}

@@ -1,0 +1,431 @@
+//! The versions and delete markers of one key, the newest first.
+//!
+//! They are the present entry and the past entries at the key's path, also in directories that were deleted there. A directory
+//! that is renamed takes its versions along. In a bucket with versioning only the kept entries count, which do not expire.
+//! Any other bucket shows all that its past has.
+//!
+//! Invariant: what is found has the path of its key, so the rights at that path apply.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id};
+
+use super::past::check_readable;
+use crate::domain::access::rights::Demand;
+use crate::domain::command::{Refusal, Target};
+use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
+
+/// Which records of a bucket are versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct View {
+    /// The bucket has versioning. Otherwise `null` always means the present object.
+    has_ids: bool,
+    /// Only kept entries count.
+    pub(crate) only_kept: bool,
+}
+
+impl View {
+    /// That of a bucket with versioning.
+    pub(crate) const KEPT: View = View {
+        has_ids: true,
+        only_kept: true,
+    };
+
+    /// The view of a bucket.
+    ///
+    /// # Errors
+    /// Those of the tables.
+    pub fn of<T: ReadTables>(tables: &T, bucket: &Entry) -> Result<View, T::Error> {
+        let has_ids = Versioning::of(bucket).is_some();
+        let only_kept = has_ids && has_roles(tables)?;
+        Ok(View { has_ids, only_kept })
+    }
+
+    /// Whether versions are looked for in the directory that this past entry of a directory shows.
+    fn enters<T: ReadTables>(self, tables: &T, past: &PastEntry) -> Result<bool, T::Error> {
+        let record = tables.directory(past.entry.inode)?;
+        Ok(record
+            .is_some_and(|record| record.deleted == Some(past.until) && (record.retained || !self.only_kept)))
+    }
+
+    /// What leads to versions at a name: each directory in which some may be, and one of the files.
+    pub(crate) fn leads<T: ReadTables>(
+        self,
+        tables: &T,
+        directory: InodeId,
+        name: &str,
+    ) -> Result<Vec<Entry>, T::Error> {
+        let mut leads = Vec::from_iter(tables.entry(directory, name)?);
+        let (mut has_file, mut until) = (leads.iter().any(Entry::is_file), Stamp::PRESENT);
+        while let Some(past) = tables.past_before(directory, name, until)? {
+            until = past.until.before();
+            let is_lead = match past.entry.is_directory() {
+                true => self.enters(tables, &past)?,
+                false => past.entry.is_file() && !std::mem::replace(&mut has_file, true),
+            };
+            leads.extend(is_lead.then_some(past.entry));
+        }
+        Ok(leads)
+    }
+}
+
+/// Whether all past entries say what they are among the versions of an object.
+pub(crate) fn has_roles<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
+    let counters = tables.counters()?;
+    Ok(counters.format >= WITH_VERSIONS && !counters.adoption.is_pending())
+}
+
+/// The names in the path of a key.
+pub(crate) fn names_of_key(key: &str) -> Vec<String> {
+    key.split('/').flat_map(names_of).map(String::from).collect()
+}
+
+/// What the tables have at the path of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    pub(crate) directory: InodeId,
+    pub(crate) name: String,
+    /// When the directory, or one above it, was deleted.
+    pub(crate) deleted: Option<Stamp>,
+    pub(crate) kind: RecordKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RecordKind {
+    /// The entry of a file.
+    File(Entry),
+    /// The entry of the directory that is the object. The record has the place that its file would have.
+    Folder(Entry),
+    /// The past entry of a file.
+    Past(PastEntry),
+}
+
+impl Record {
+    pub(crate) fn entry(&self) -> &Entry {
+        match &self.kind {
+            RecordKind::File(entry) | RecordKind::Folder(entry) => entry,
+            RecordKind::Past(past) => &past.entry,
+        }
+    }
+
+    /// Whether it is the present object.
+    pub(crate) fn is_present(&self) -> bool {
+        self.deleted.is_none() && !matches!(self.kind, RecordKind::Past(_))
+    }
+}
+
+/// A name on the way, whose entries are being read.
+struct Step {
+    directory: InodeId,
+    /// The index of the name. One behind the last name is [`ITSELF`].
+    depth: usize,
+    deleted: Option<Stamp>,
+    /// The entry of the directory that is the object, unless a file is.
+    folder: Option<Entry>,
+    /// The next past entry ended here or before. `None`: the present entry is next.
+    until: Option<Stamp>,
+}
+
+/// Reads the records of a key, the newest first.
+pub(crate) struct Records {
+    names: Vec<String>,
+    view: View,
+    /// Not recursive: a key can have 1,024 names.
+    way: Vec<Step>,
+    /// How many entries were read.
+    read: usize,
+}
+
+impl Records {
+    pub(crate) fn new(bucket: InodeId, names: Vec<String>, view: View) -> Self {
+        let first = Step {
+            directory: bucket,
+            depth: 0,
+            deleted: None,
+            folder: None,
+            until: None,
+        };
+        Records {
+            names,
+            view,
+            way: vec![first],
+            read: 0,
+        }
+    }
+
+    pub(crate) fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<Record>, T::Error> {
+        while let Some(step) = self.way.last_mut() {
+            let (directory, depth, deleted) = (step.directory, step.depth, step.deleted);
+            let name = self.names.get(depth).map_or(ITSELF, String::as_str);
+            let is_last = depth + 1 >= self.names.len();
+            self.read += 1;
+            let mut folder = step.folder.take();
+            let (kind, below) = match step.until.replace(Stamp::PRESENT) {
+                None => match tables.entry(directory, name)? {
+                    Some(entry) if entry.is_file() => (Some(RecordKind::File(entry)), None),
+                    Some(entry) if entry.is_directory() => (None, Some((entry, deleted))),
+                    Some(_) | None => (folder.take().map(RecordKind::Folder), None),
+                },
+                Some(until) => {
+                    let Some(past) = tables.past_before(directory, name, until)? else {
+                        self.way.pop();
+                        continue;
+                    };
+                    step.until = Some(past.until.before());
+                    if past.entry.is_directory() && self.view.enters(tables, &past)? {
+                        (None, Some((past.entry, Some(past.until))))
+                    } else {
+                        (past.entry.is_file().then_some(RecordKind::Past(past)), None)
+                    }
+                }
+            };
+            if let Some((entry, deleted)) = below.filter(|_| depth < self.names.len()) {
+                let is_object = self.names[depth + 1..] == [FOLDER] && is_folder(&entry);
+                self.way.push(Step {
+                    directory: entry.inode,
+                    depth: depth + 1,
+                    deleted,
+                    // Its file would be in this directory, if that has the name of the file.
+                    folder: folder.or(is_object.then_some(entry)),
+                    until: None,
+                });
+            }
+            if let Some(kind) = kind.filter(|_| is_last) {
+                let name = name.to_owned();
+                return Ok(Some(Record {
+                    directory,
+                    name,
+                    deleted,
+                    kind,
+                }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A version of an object, or a delete marker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// Its id for S3.
+    pub id: String,
+    /// When it was stored. As a [`version_id`] this names it, too, whatever other versions come and go.
+    pub stored: Stamp,
+    /// It has no content: from here on the key stood for nothing.
+    pub is_marker: bool,
+    /// There is no newer one.
+    pub is_latest: bool,
+    pub(crate) record: Record,
+}
+
+impl Version {
+    /// The file or directory. `None`: a delete marker.
+    pub fn entry(&self) -> Option<&Entry> {
+        (!self.is_marker).then(|| self.record.entry())
+    }
+}
+
+/// Reads the versions and delete markers of a key, the newest first.
+pub struct Versions {
+    records: Records,
+    /// The record whose delete marker came last. Its version is next.
+    waiting: Option<Record>,
+    has_latest: bool,
+    has_null: bool,
+}
+
+impl Versions {
+    /// Those of a key in a bucket.
+    pub fn of_key(bucket: InodeId, key: &str, view: View) -> Self {
+        Versions::new(bucket, names_of_key(key), view)
+    }
+
+    pub(crate) fn new(bucket: InodeId, names: Vec<String>, view: View) -> Self {
+        Versions {
+            records: Records::new(bucket, names, view),
+            waiting: None,
+            has_latest: false,
+            has_null: false,
+        }
+    }
+
+    /// How many entries were read so far.
+    pub(crate) fn read(&self) -> usize {
+        self.records.read
+    }
+
+    /// The next one.
+    ///
+    /// # Errors
+    /// Those of the tables.
+    pub fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<Version>, T::Error> {
+        if let Some(record) = self.waiting.take() {
+            return Ok(Some(self.version(record)));
+        }
+        while let Some(record) = self.records.next(tables)? {
+            let (is_version, marker, is_null) = match &record.kind {
+                RecordKind::Past(past) if self.records.view.only_kept && !past.role.kept => continue,
+                RecordKind::Past(past) => {
+                    let marker = past.is_marker().then_some(past.until);
+                    (past.is_version(), marker, past.role.null_marker)
+                }
+                RecordKind::File(_) | RecordKind::Folder(_) => (true, record.deleted, false),
+            };
+            if let Some(stored) = marker {
+                self.waiting = is_version.then(|| record.clone());
+                let id = (!is_null).then(|| version_id(stored.0));
+                return Ok(Some(self.named(record, stored, id, true)));
+            }
+            if is_version {
+                return Ok(Some(self.version(record)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Up to `most` of them, behind the one that was stored at `seen`. If that was deleted meanwhile, those before its time.
+    pub(crate) fn page<T: ReadTables>(
+        mut self,
+        tables: &T,
+        mut seen: Option<Stamp>,
+        most: usize,
+    ) -> Result<Vec<Version>, T::Error> {
+        let mut page = Vec::new();
+        while (page.len() < most || seen.is_some())
+            && let Some(version) = self.next(tables)?
+        {
+            // A directory that was moved here brings versions of any age, so only the very one is a sure position.
+            if seen.take_if(|seen| *seen == version.stored).is_some() {
+                page.clear();
+            } else if page.len() < most && seen.is_none_or(|seen| version.stored < seen) {
+                page.push(version);
+            }
+        }
+        Ok(page)
+    }
+
+    /// The one with this id, among those that are left.
+    ///
+    /// # Errors
+    /// Those of the tables.
+    pub fn find<T: ReadTables>(&mut self, tables: &T, id: &str) -> Result<Option<Version>, T::Error> {
+        let stamp = stamp_of(id).map(Stamp);
+        while let Some(version) = self.next(tables)? {
+            // A writer can store any id as that of the release 0.3.0. It must not hide another version.
+            if stamp.map_or(version.id == id, |stamp| version.stored == stamp) {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
+    }
+
+    fn version(&mut self, record: Record) -> Version {
+        let (entry, has_ids) = (record.entry(), self.records.view.has_ids);
+        let stored = entry.stored();
+        let id = match (has_ids, entry.origin.has_id) {
+            (true, false) => id_of_gateway(entry),
+            (false, _) if record.is_present() => None,
+            (true, true) | (false, _) => Some(version_id(stored.0)),
+        };
+        self.named(record, stored, id, false)
+    }
+
+    /// Only the newest one without an id is called `null`.
+    fn named(&mut self, record: Record, stored: Stamp, id: Option<String>, is_marker: bool) -> Version {
+        let id = id.unwrap_or_else(|| match std::mem::replace(&mut self.has_null, true) {
+            false => NULL.to_owned(),
+            true => version_id(stored.0),
+        });
+        Version {
+            id,
+            stored,
+            is_marker,
+            is_latest: !std::mem::replace(&mut self.has_latest, true),
+            record,
+        }
+    }
+}
+
+/// What is at `target` at a moment, which may name a version of an object ([`VERSION_MOMENTS`]).
+///
+/// # Errors
+/// Those of the tables. Inside: the moment has expired, the path leads nowhere, or the demand is not met.
+pub fn place_at<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+    at: Stamp,
+    last_link: LastLink,
+) -> Result<Result<Dentry, Refusal>, T::Error> {
+    if VERSION_MOMENTS.contains(&at.0) {
+        return place_of_version(tables, demand, target, Stamp(at.0 - VERSION_MOMENTS.start));
+    }
+    if at != Stamp::PRESENT {
+        allowed!(check_readable(tables, at)?);
+    }
+    let place = place_of(tables, demand, target, at, last_link)?;
+    Ok(place.map_err(|missing| missing.or_not_found(target)))
+}
+
+fn place_of_version<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+    stored: Stamp,
+) -> Result<Result<Dentry, Refusal>, T::Error> {
+    let (start, names) = behind_links(tables, demand, target)?;
+    let demand = match names.len() < target.path.names().count() {
+        true => demand.behind_link(),
+        false => demand,
+    };
+    if !demand.is_met(tables, start, &names.join("/"), None)? {
+        return Ok(Err(demand.refusal(target)));
+    }
+    let found = Versions::new(start, names, View::default()).find(tables, &version_id(stored.0))?;
+    Ok(match found.filter(|version| !version.is_marker) {
+        Some(Version { record, .. }) => Ok(Dentry {
+            directory: record.directory,
+            entry: Some(record.entry().clone()),
+            name: record.name,
+        }),
+        None => Err(Refusal::not_found(format!("not found: {target}"))),
+    })
+}
+
+/// The directory to which the last link on the way to `target` leads at present, and the names behind that link. A bucket may
+/// be a link, or be below one.
+fn behind_links<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+) -> Result<(InodeId, Vec<String>), T::Error> {
+    let names: Vec<String> = target.path.names().map(String::from).collect();
+    let (mut start, mut behind) = (target.directory, 0);
+    let mut directory = start;
+    let demand = match tables.counters()?.format >= WITH_LIMITS {
+        true => demand.to_see(),
+        false => Demand::UNCHECKED,
+    };
+    for (index, name) in names.iter().enumerate().take(names.len().saturating_sub(1)) {
+        let mut entry = tables.entry(directory, name)?;
+        let is_link = entry
+            .as_ref()
+            .is_some_and(|entry| matches!(entry.kind, EntryKind::Symlink { .. }));
+        if is_link {
+            let mut link = Target::from(directory);
+            link.path = link.path.child(name);
+            let place = place_of(tables, demand, &link, Stamp::PRESENT, LastLink::Follow)?;
+            entry = place.ok().and_then(|place| place.entry);
+        }
+        let Some(entry) = entry.filter(Entry::is_directory) else {
+            break;
+        };
+        directory = entry.inode;
+        if is_link {
+            (start, behind) = (directory, index + 1);
+        }
+    }
+    Ok((start, names[behind..].to_vec()))
+}

@@ -1,0 +1,121 @@
+//! Finds what a change needs of leases, from its accesses to the tables. So no rule can forget a lease.
+//!
+//! Invariant: a lease on a directory covers its own attributes, its names, and the entries of its files. Whatever changes one of
+//! these claims the directory.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::ops::{Deref, RangeInclusive};
+
+use minfs_leases::records::{Key, Store, StoreMut};
+use minfs_leases::{Need, table};
+use minfs_proto::ids::InodeId;
+
+use crate::domain::state::{Entry, HIDDEN, SessionId};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::Versioning;
+
+/// The tables, for the rules of [`minfs_leases::table`].
+pub struct Leases<T>(pub T);
+
+impl<T: Deref<Target: ReadTables>> Store for Leases<T> {
+    type Error = <T::Target as ReadTables>::Error;
+
+    fn scan(&self, keys: RangeInclusive<Key>, limit: usize) -> Result<Vec<(Key, Vec<u8>)>, Self::Error> {
+        self.0.lease_records(keys, limit)
+    }
+
+    fn damaged(error: prost::DecodeError) -> Self::Error {
+        T::Target::damaged(format!("record of leases: {error}"))
+    }
+}
+
+impl<T: Tables> StoreMut for Leases<&mut T> {
+    fn set(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), T::Error> {
+        self.0.set_lease_record(key, value)
+    }
+}
+
+/// The directory where another session may have queued a change of what a read has `found` in `parent`.
+///
+/// A queued change of a subdirectory needs the write leases on both. So a path can lead through a directory that has one.
+///
+/// # Errors
+/// Those of the tables.
+pub fn met_by_read<T: ReadTables>(
+    tables: &T,
+    session: SessionId,
+    parent: InodeId,
+    found: Option<&Entry>,
+) -> Result<Option<InodeId>, T::Error> {
+    let is_leased =
+        |it: InodeId| Ok(table::in_the_way(&Leases(tables), session.0, (it.0, Need::Read))?.is_some());
+    let directory = found.filter(|it| it.is_directory()).map_or(parent, |it| it.inode);
+    Ok((is_leased(parent)? && is_leased(directory)?).then_some(directory))
+}
+
+/// Which accesses count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Counted {
+    #[default]
+    None,
+    Writes,
+    All,
+}
+
+/// What the present change has needed so far.
+#[derive(Default)]
+pub(crate) struct Claims {
+    /// There are leases, or its command may take some.
+    pub(crate) are_possible: bool,
+    pub(crate) counted: Counted,
+    pub(crate) session: SessionId,
+    pub(crate) needs: RefCell<BTreeSet<(u64, Need)>>,
+}
+
+impl Claims {
+    pub(crate) fn add(&self, directory: InodeId, need: Need) {
+        if self.counted != Counted::None && ![InodeId::NONE, HIDDEN].contains(&directory) {
+            self.needs.borrow_mut().insert((directory.0, need));
+        }
+    }
+
+    pub(crate) fn read<T: ReadTables>(
+        &self,
+        tables: &T,
+        parent: InodeId,
+        found: Option<&Entry>,
+    ) -> Result<(), T::Error> {
+        if self.counted == Counted::All
+            && let Some(directory) = met_by_read(tables, self.session, parent, found)?
+        {
+            self.add(directory, Need::Read);
+        }
+        Ok(())
+    }
+
+    /// A name is about to stand for `new`.
+    pub(crate) fn write<T: ReadTables>(
+        &self,
+        tables: &T,
+        (parent, name): (InodeId, &str),
+        new: Option<&Entry>,
+    ) -> Result<(), T::Error> {
+        if self.counted == Counted::None {
+            return Ok(());
+        }
+        self.add(parent, Need::Change);
+        let old = tables.entry(parent, name)?.filter(Entry::is_directory);
+        match (old, new) {
+            (Some(old), Some(new)) if old.inode == new.inode => {
+                self.add(old.inode, Need::Change);
+                if Versioning::of(new) != Versioning::of(&old) {
+                    self.add(old.inode, Need::Flush);
+                }
+            }
+            (Some(old), _) => self.add(old.inode, Need::Move),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+}

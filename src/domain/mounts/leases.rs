@@ -1,0 +1,220 @@
+//! Joins the rules of [`minfs_leases::table`] to the tree, to rights and to sessions. `apply` calls it.
+//!
+//! Invariants:
+//! - A change that meets another session's lease is reverted, and recalls that lease.
+//! - No write lease is below a quota or in a bucket with versioning. There, only the servers can tell what is refused.
+
+use std::collections::BTreeSet;
+
+use minfs_leases::table::{self, By, Revocation};
+use minfs_leases::{Mode, Need, RESERVED_INODES};
+use minfs_proto::ids::{ID_LIMIT, InodeId};
+use minfs_proto::refusals;
+
+use super::claims::{Counted, Leases};
+use super::locks::session_of;
+use super::sessions;
+use crate::domain::command::{Applied, ClientOp, LeaseOp, MountOp, NewKind, Outcome, Refusal, Target};
+use crate::domain::history::past::Cause;
+use crate::domain::state::{Right, SessionId};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::versioning_at;
+use crate::domain::tree::quotas::quotas_above;
+use crate::domain::tree::walk::{allowed, is_in_tree, with_those_above};
+
+/// One command stops recalling after so many leases. Whoever waits sends it again.
+const RECALLED_AT_ONCE: usize = 10_000;
+
+/// Says which reads and writes of `op` must be checked against leases.
+/// `has_returned`: the mount has already reported success. Such a step reads only directories that its session has leased.
+pub(crate) fn counted(op: &ClientOp, has_returned: bool) -> Counted {
+    match op {
+        // These change nothing that a mount shows.
+        ClientOp::Stage { .. }
+        | ClientOp::Abandon { .. }
+        | ClientOp::Mount(MountOp::Pin(_) | MountOp::Unpin(_)) => Counted::None,
+        ClientOp::Mount(MountOp::Lease(_)) => Counted::Writes,
+        _ if has_returned => Counted::Writes,
+        _ => Counted::All,
+    }
+}
+
+/// A need that is not met, and for whom leases must be recalled.
+type Met = Option<(By, (u64, Need))>;
+
+pub(crate) fn first_in_the_way<T: Tables>(
+    tables: &mut T,
+    by: By,
+    needs: &BTreeSet<(u64, Need)>,
+) -> Result<Met, T::Error> {
+    for &need in needs {
+        if table::in_the_way(&Leases(&*tables), by.session, need)?.is_some() {
+            return Ok(Some((by, need)));
+        }
+    }
+    for &(directory, need) in needs
+        .iter()
+        .filter(|(_, need)| *need == Need::Move && by.session != 0)
+    {
+        let record = tables
+            .directory(InodeId(directory))?
+            .filter(|record| record.deleted.is_none());
+        let above = record.map(|record| way_from(tables, record.parent)).transpose()?;
+        if !table::follow(&mut Leases(&mut *tables), by, directory, above.as_deref())? {
+            return Ok(Some((By { session: 0, ..by }, (directory, need))));
+        }
+    }
+    Ok(None)
+}
+
+fn way_from<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Vec<u64>, T::Error> {
+    Ok(with_those_above(tables, directory)?
+        .iter()
+        .map(|it| it.0)
+        .collect())
+}
+
+/// Recalls the leases that are in the way of `needs`.
+pub(crate) fn recall<T: Tables>(
+    tables: &mut T,
+    by: By,
+    needs: impl IntoIterator<Item = (u64, Need)>,
+) -> Result<(), T::Error> {
+    let mut recalled = 0;
+    for need in needs {
+        if recalled < RECALLED_AT_ONCE {
+            recalled += table::recall(&mut Leases(&mut *tables), by, need)?;
+        }
+    }
+    Ok(())
+}
+
+/// Recalls the leases of a user who may have lost a right.
+pub(crate) fn recall_of_user<T: Tables>(tables: &mut T, user: &str) -> Result<(), T::Error> {
+    for session in tables.sessions()?.iter().filter(|session| session.user == user) {
+        table::recall_all(&mut Leases(&mut *tables), session.id.0)?;
+    }
+    Ok(())
+}
+
+/// Takes leases away that were not given back in time.
+pub(crate) fn revoke<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    revocation: Revocation,
+) -> Result<Applied, T::Error> {
+    if table::revoke(&mut Leases(&mut *tables), revocation, now_ms)? && revocation.ends {
+        sessions::end(tables, SessionId(revocation.session))?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Carries out a step that has returned under a write lease. What it creates has the session's next reserved inode number.
+pub(crate) fn returned<T: Tables>(
+    tables: &mut T,
+    mut cause: Cause<'_>,
+    op: &ClientOp,
+    perform: impl FnOnce(&mut T, Cause<'_>) -> Result<Applied, T::Error>,
+) -> Result<Applied, T::Error> {
+    let ClientOp::Create { target, kind, .. } = op else {
+        return perform(tables, cause);
+    };
+    let by = allowed!(by_of(tables, cause)?);
+    let account = table::account(&Leases(&*tables), by.session)?;
+    if account.inodes == 0 || target.path.names().count() != 1 {
+        return Ok(Err(refusals::no_lease().into()));
+    }
+    cause.inode = Some(InodeId(account.next_inode));
+    let outcome = allowed!(perform(tables, cause)?);
+    let leases = &mut Leases(tables);
+    table::change_account(leases, by.session, |it| {
+        (it.next_inode, it.inodes) = (it.next_inode + 1, it.inodes - 1)
+    })?;
+    if *kind == NewKind::Directory {
+        table::inherit(leases, by, account.next_inode, target.directory.0)?;
+    }
+    Ok(Ok(outcome))
+}
+
+fn by_of<T: ReadTables>(tables: &T, cause: Cause<'_>) -> Result<Result<By, Refusal>, T::Error> {
+    let now_ms = cause.now_ms;
+    Ok(session_of(tables, cause)?.map(|it| By {
+        session: it.id.0,
+        now_ms,
+    }))
+}
+
+/// Changes the leases of a session.
+pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) -> Result<Applied, T::Error> {
+    let by = allowed!(by_of(tables, cause)?);
+    match op {
+        LeaseOp::Take {
+            directory,
+            mode,
+            generation,
+        } => return take(tables, (cause, by), *directory, *mode, *generation),
+        LeaseOp::Reserve { lacks_space } => return reserve(tables, by, *lacks_space),
+        LeaseOp::GiveBack {
+            directories,
+            keeps_reading,
+        } => {
+            for directory in directories {
+                table::give_back(&mut Leases(&mut *tables), by, directory.0, *keeps_reading)?;
+            }
+        }
+        LeaseOp::Describe(description) => {
+            table::change_account(&mut Leases(tables), by.session, |account| {
+                (account.caller, account.description) = (cause.caller.to_owned(), description.clone());
+            })?
+        }
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+fn take<T: Tables>(
+    tables: &mut T,
+    (cause, by): (Cause<'_>, By),
+    directory: InodeId,
+    mode: Mode,
+    generation: u64,
+) -> Result<Applied, T::Error> {
+    let demand = cause.access.to(if mode == Mode::Write {
+        Right::Write
+    } else {
+        Right::Read
+    });
+    if !demand.is_met(tables, directory, "", None)? {
+        return Ok(Err(demand.refusal(&Target::from(directory))));
+    }
+    let may_be_refused = mode == Mode::Write
+        && (!quotas_above(tables, directory)?.is_empty() || versioning_at(tables, directory, "")?.is_some());
+    if !may_be_refused && is_in_tree(tables, directory)? {
+        let way = way_from(tables, directory)?;
+        if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, mode)? {
+            tables.claim(directory, need);
+            return Ok(Ok(Outcome::Changed));
+        }
+    }
+    Ok(Err(refusals::no_lease().into()))
+}
+
+/// Answers with the session's next reserved inode number. It gets new ones only when it has used all.
+fn reserve<T: Tables>(tables: &mut T, by: By, lacks_space: bool) -> Result<Applied, T::Error> {
+    let mut counters = tables.counters()?;
+    let leases = &mut Leases(&mut *tables);
+    if lacks_space
+        || counters.next_inode + RESERVED_INODES >= ID_LIMIT
+        || !table::has_room(leases, by.session)?
+    {
+        return Ok(Err(refusals::no_lease().into()));
+    }
+    let inode = table::change_account(leases, by.session, |account| {
+        if account.inodes == 0 {
+            (account.next_inode, account.inodes) = (counters.next_inode, RESERVED_INODES);
+            counters.next_inode += RESERVED_INODES;
+        }
+        InodeId(account.next_inode)
+    })?;
+    tables.put_counters(counters)?;
+    Ok(Ok(Outcome::Created { inode }))
+}

@@ -1,0 +1,198 @@
+//! What sessions hold: pins, and the advisory locks of `fcntl` and `flock`.
+//!
+//! Invariants:
+//! - Among sessions that have not ended, no two locks conflict.
+//! - [`Session::holds`] is the number of its holds and of the locks in them.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use crate::domain::command::{Applied, Handle, LockAction, Outcome, Refusal};
+use crate::domain::history::inode_names::{count_deleted, unpinned};
+use crate::domain::history::past::Cause;
+use crate::domain::names::inodes::resolve;
+use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::walk::allowed;
+
+/// The most pins and locks of a session together.
+const MAX_HOLDS: u64 = 1 << 17;
+
+/// The most locks of a session in one file.
+const MAX_LOCKS: usize = 4096;
+
+/// The session of a change. It may have closed itself in the same request.
+pub(crate) fn session_of<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+) -> Result<Result<Session, Refusal>, T::Error> {
+    let Some(id) = cause.session else {
+        return Ok(Err(Refusal::invalid_argument("this operation needs a session")));
+    };
+    let session = tables.session(id)?.filter(|session| !session.has_ended);
+    Ok(session.ok_or_else(|| refusals::session_ended(id.0).into()))
+}
+
+/// Keeps a file reachable by its inode.
+pub(crate) fn pin<T: Tables>(tables: &mut T, cause: Cause<'_>, file: &Handle) -> Result<Applied, T::Error> {
+    let session = allowed!(session_of(tables, cause)?);
+    let found = allowed!(resolve(
+        tables,
+        cause.access.to(Right::Read),
+        file,
+        Stamp::PRESENT
+    )?);
+    if tables.hold(file.inode, session.id)?.is_none() {
+        allowed!(put_hold(tables, session, file.inode, None, &Hold::default())?);
+    }
+    if found.directory == HIDDEN {
+        allowed!(count_deleted(tables, &found.entry, found.entry.size)?);
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Gives up a pin with its locks, if the session has it.
+pub(crate) fn release_hold<T: Tables>(tables: &mut T, id: SessionId, inode: InodeId) -> Result<(), T::Error> {
+    let Some(hold) = tables.hold(inode, id)? else {
+        return Ok(());
+    };
+    tables.remove_hold(inode, id)?;
+    if let Some(mut session) = tables.session(id)? {
+        session.holds = session.holds.saturating_sub(size_of_hold(&hold));
+        tables.put_session(&session)?;
+    }
+    match tables.is_held(inode)? {
+        true => Ok(()),
+        false => unpinned(tables, inode),
+    }
+}
+
+fn size_of_hold(hold: &Hold) -> u64 {
+    1 + hold.locks.len() as u64
+}
+
+/// Writes a hold in place of `old`, within the limits.
+fn put_hold<T: Tables>(
+    tables: &mut T,
+    mut session: Session,
+    inode: InodeId,
+    old: Option<&Hold>,
+    hold: &Hold,
+) -> Result<Result<(), Refusal>, T::Error> {
+    session.holds = session.holds.saturating_sub(old.map_or(0, size_of_hold)) + size_of_hold(hold);
+    if session.holds > MAX_HOLDS {
+        return Ok(Err(
+            refusals::too_many_of_session(MAX_HOLDS, "pins and locks").into()
+        ));
+    }
+    if hold.locks.len() > MAX_LOCKS {
+        return Ok(Err(
+            refusals::too_many_of_session(MAX_LOCKS, "locks in one file").into()
+        ));
+    }
+    tables.put_session(&session)?;
+    tables.put_hold(inode, session.id, hold).map(Ok)
+}
+
+/// Takes, tests or gives up a lock.
+pub(crate) fn lock<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    file: &Handle,
+    lock: Lock,
+    action: LockAction,
+) -> Result<Applied, T::Error> {
+    let session = allowed!(session_of(tables, cause)?);
+    // A lock can be given up whatever has become of the file and of the rights.
+    if action != LockAction::Release {
+        let needs_write = action == LockAction::Take && lock.is_exclusive && !lock.is_flock;
+        let right = if needs_write { Right::Write } else { Right::Read };
+        allowed!(resolve(tables, cause.access.to(right), file, Stamp::PRESENT)?);
+        if let Some(conflict) = conflict(tables, session.id, file.inode, &lock)? {
+            return Ok(Ok(conflict));
+        }
+    }
+    let old = tables.hold(file.inode, session.id)?;
+    let held = old.as_ref().map_or(&[][..], |hold| &hold.locks);
+    let locks = match action {
+        LockAction::Take => with(held, lock),
+        LockAction::Release if old.is_some() => without(held, &lock),
+        LockAction::Release | LockAction::Test => return Ok(Ok(Outcome::Changed)),
+    };
+    let held = put_hold(tables, session, file.inode, old.as_ref(), &Hold { locks })?;
+    Ok(held.map(|()| Outcome::Changed))
+}
+
+/// The first lock that is in the way of `wanted`.
+fn conflict<T: ReadTables>(
+    tables: &T,
+    id: SessionId,
+    inode: InodeId,
+    wanted: &Lock,
+) -> Result<Option<Outcome>, T::Error> {
+    for (session, hold) in tables.holds(inode)? {
+        let is_in_the_way = |lock: &Lock| {
+            lock.is_flock == wanted.is_flock
+                && (session, lock.owner) != (id, wanted.owner)
+                && (lock.is_exclusive || wanted.is_exclusive)
+                && overlap(lock, wanted)
+        };
+        if let Some(lock) = hold.locks.into_iter().find(is_in_the_way)
+            && tables.session(session)?.is_some_and(|session| !session.has_ended)
+        {
+            // Who has it within its session is nobody else's business.
+            let lock = Lock {
+                owner: 0,
+                is_flock: false,
+                ..lock
+            };
+            return Ok(Some(Outcome::LockConflict { session, lock }));
+        }
+    }
+    Ok(None)
+}
+
+fn overlap(a: &Lock, b: &Lock) -> bool {
+    a.start <= b.end && b.start <= a.end
+}
+
+fn same_owner(a: &Lock, b: &Lock) -> bool {
+    (a.owner, a.is_flock) == (b.owner, b.is_flock)
+}
+
+/// The locks that are left when the owner of `range` gives it up.
+fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
+    let mut left = Vec::with_capacity(locks.len() + 2);
+    for &lock in locks {
+        if !same_owner(&lock, range) || !overlap(&lock, range) {
+            left.push(lock);
+            continue;
+        }
+        if lock.start < range.start {
+            let end = range.start - 1;
+            left.push(Lock { end, ..lock });
+        }
+        if lock.end > range.end {
+            let start = range.end + 1;
+            left.push(Lock { start, ..lock });
+        }
+    }
+    left
+}
+
+/// The locks with `new` in place of what its owner had there. It joins its neighbours of the same mode, as in POSIX.
+fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
+    let mut locks = without(locks, &new);
+    locks.retain(|lock| {
+        let touches =
+            lock.end.checked_add(1) == Some(new.start) || new.end.checked_add(1) == Some(lock.start);
+        let joins = same_owner(lock, &new) && lock.is_exclusive == new.is_exclusive && touches;
+        if joins {
+            (new.start, new.end) = (new.start.min(lock.start), new.end.max(lock.end));
+        }
+        !joins
+    });
+    locks.push(new);
+    locks.sort_by_key(|lock| lock.start);
+    locks
+}

@@ -1,0 +1,188 @@
+//! Sessions: their beginning and end, and the answer that makes a repeated request change nothing.
+//!
+//! Invariants:
+//! - An ended session never changes anything again, and its locks do not count.
+//! - A request is applied only if its number is higher than all before it.
+//! - [`Counters::sessions`](crate::domain::state::Counters::sessions) counts the sessions that have not ended.
+
+use minfs_leases::table;
+use minfs_proto::refusals;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::claims::Leases;
+use super::locks::release_hold;
+use crate::domain::access::rights::Access;
+use crate::domain::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
+use crate::domain::history::inode_names::end_forward;
+use crate::domain::state::{Session, SessionId, Stamp, WITH_LEASES};
+use crate::domain::tables::{ReadTables, RequestRecord, Tables};
+use crate::domain::tree::walk::{allowed, assign_inode};
+
+/// The most sessions of a cluster, and of one user. Ended ones count until they are cleared.
+const MAX_SESSIONS: usize = 10_000;
+const MAX_SESSIONS_OF_USER: usize = 4096;
+
+/// The most records that one command clears.
+const CLEARED_AT_ONCE: u32 = 512;
+
+/// [`Session::user`] and [`Session::credential`].
+fn owner(subject: &Subject) -> (&str, u64) {
+    let Subject::User(Credential {
+        user, key, limits, ..
+    }) = subject
+    else {
+        return ("", 0);
+    };
+    let mut digest = Xxh3::new();
+    digest.update(key.as_deref().unwrap_or_default().as_bytes());
+    for limit in limits {
+        digest.update(&[0]);
+        match limit {
+            Limit::Until(ms) => digest.update(&ms.to_be_bytes()),
+            Limit::ReadOnly => digest.update(b"r"),
+            Limit::Below(path) => digest.update(path.as_str().as_bytes()),
+        }
+    }
+    (user, digest.digest())
+}
+
+/// Checks that a session has not ended, and belongs to `subject`. Another one's gets the answer of one that has ended.
+///
+/// # Errors
+/// Those of the tables. Inside: the refusal.
+pub fn check<T: ReadTables>(
+    tables: &T,
+    id: SessionId,
+    subject: &Subject,
+    now_ms: i64,
+) -> Result<Result<(), Refusal>, T::Error> {
+    // Who has lost its access must not keep its locks by renewals.
+    if allowed!(Access::of(tables, subject, now_ms)?).only_rewrites() {
+        return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
+    }
+    Ok(match tables.session(id)? {
+        Some(session)
+            if !session.has_ended && (session.user.as_str(), session.credential) == owner(subject) =>
+        {
+            Ok(())
+        }
+        Some(_) | None => Err(refusals::session_ended(id.0).into()),
+    })
+}
+
+/// Calls `perform` for a request of a session, unless it is a repeat, and keeps its answer.
+pub(crate) fn once<T: Tables>(
+    tables: &mut T,
+    command: &Command,
+    group: &SessionGroup,
+    perform: impl FnOnce(&mut T) -> Result<Applied, T::Error>,
+) -> Result<Applied, T::Error> {
+    let SessionGroup { session, number, .. } = *group;
+    allowed!(check(tables, session, &command.caller.subject, command.time_ms)?);
+    match tables.session_answer(session)? {
+        Some(last) if last.sequence == number => return Ok(last.applied),
+        Some(last) if last.sequence > number => {
+            let why = format!(
+                "request {number} comes after request {} of its session",
+                last.sequence
+            );
+            return Ok(Err(Refusal::invalid_argument(why)));
+        }
+        Some(_) | None => {}
+    }
+    let applied = perform(tables)?;
+    if let Ok(Outcome::Group(_)) = applied {
+        let answer = RequestRecord {
+            sequence: number,
+            time_ms: 0,
+            digest: 0,
+            applied: applied.clone(),
+        };
+        tables.put_session_answer(session, &answer)?;
+    }
+    Ok(applied)
+}
+
+/// Begins a session.
+pub(crate) fn open<T: Tables>(tables: &mut T, subject: &Subject) -> Result<Applied, T::Error> {
+    let (user, credential) = owner(subject);
+    let sessions = tables.sessions()?;
+    if sessions.len() >= MAX_SESSIONS {
+        return Ok(Err(refusals::too_many_sessions(MAX_SESSIONS).into()));
+    }
+    if !user.is_empty()
+        && sessions.iter().filter(|session| session.user == user).count() >= MAX_SESSIONS_OF_USER
+    {
+        return Ok(Err(refusals::too_many_of_user(
+            MAX_SESSIONS_OF_USER,
+            "sessions",
+            user,
+        )
+        .into()));
+    }
+    let inode = allowed!(assign_inode(tables)?);
+    tables.put_session(&Session {
+        id: SessionId(inode.0),
+        user: user.to_owned(),
+        credential,
+        has_ended: false,
+        holds: 0,
+    })?;
+    let mut counters = tables.counters()?;
+    counters.sessions += 1;
+    tables.put_counters(counters)?;
+    Ok(Ok(Outcome::Created { inode }))
+}
+
+/// Ends a session. [`tidy`] clears what it has held.
+pub(crate) fn end<T: Tables>(tables: &mut T, id: SessionId) -> Result<(), T::Error> {
+    let Some(mut session) = tables.session(id)?.filter(|session| !session.has_ended) else {
+        return Ok(());
+    };
+    session.has_ended = true;
+    tables.put_session(&session)?;
+    let mut counters = tables.counters()?;
+    if counters.format >= WITH_LEASES {
+        table::end(&mut Leases(&mut *tables), id.0)?;
+    }
+    counters.sessions = counters.sessions.saturating_sub(1);
+    tables.put_counters(counters)
+}
+
+/// Ends all sessions. After a restore or a recovery, the state lacks locks and answers that their clients know.
+pub(crate) fn end_all<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
+    if tables.counters()?.sessions > 0 {
+        for session in tables.sessions()? {
+            end(tables, session.id)?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends the sessions `ended` and clears what they have held. Ends the forwards up to `through`. It does a part of much work.
+pub(crate) fn tidy<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    ended: &[SessionId],
+    through: Stamp,
+) -> Result<Applied, T::Error> {
+    for &id in ended {
+        end(tables, id)?;
+    }
+    let (mut ended, mut records) = (ended.iter().copied().peekable(), 0);
+    while records < CLEARED_AT_ONCE && !tables.has_done_enough() {
+        if let Some(&id) = ended.peek() {
+            match tables.first_hold_of(id)? {
+                Some(inode) => release_hold(tables, id, inode)?,
+                None => {
+                    tables.remove_session(id)?;
+                    ended.next();
+                }
+            }
+        } else if !end_forward(tables, now, through)? {
+            return Ok(Ok(Outcome::Reclaimed { records, more: false }));
+        }
+        records += 1;
+    }
+    Ok(Ok(Outcome::Reclaimed { records, more: true }))
+}

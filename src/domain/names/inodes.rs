@@ -1,0 +1,365 @@
+//! A file as one thing, whatever its names are: finds it by its inode, and gives it a new version at each name.
+//!
+//! Invariants:
+//! - All names of a file have the same attributes and content. Each name has its own past, and counts for its own directories.
+//! - An *amendment* replaces a version without a past entry, and stands in for it. It never takes a version that stood at a whole
+//!   minute, at a snapshot or at the horizon.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
+
+use crate::domain::access::rights::Demand;
+use crate::domain::blocks::pieces::{add_references, move_references};
+use crate::domain::command::{AttributeChange, Handle, Refusal, Target};
+use crate::domain::history::change_versions::{store, what_stays};
+use crate::domain::history::inode_names::{
+    Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
+};
+use crate::domain::history::past::{Cause, retire_as};
+use crate::domain::history::read_versions::place_at;
+use crate::domain::history::thinning::{is_promised, is_unseen};
+use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Stamp, Writer};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::versioning_at;
+use crate::domain::tree::object_lock::{has_same_metadata, is_locked};
+use crate::domain::tree::quotas::{Quotas, check_all_bytes, check_quotas};
+use crate::domain::tree::totals::{Growth, add_totals};
+use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, place_of};
+
+/// A file that its session deletes so soon after creating it leaves no past. SQLite makes one for each commit.
+const SHORT_LIFE_MS: i64 = 5000;
+
+/// What a [`Handle`] stands for, and one of its names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The directory. [`HIDDEN`] for a deleted file.
+    pub directory: InodeId,
+    /// The name in it.
+    pub name: String,
+    /// What is there.
+    pub entry: Entry,
+}
+
+impl Found {
+    pub(crate) fn place(&self) -> Name<'_> {
+        (self.directory, &self.name)
+    }
+
+    /// The quotas that an open write of the file counts for. `Stage` needs these: a deleted file has no directory.
+    pub(crate) fn quotas<T: ReadTables>(&self, tables: &T) -> Result<Quotas, T::Error> {
+        match self.directory {
+            HIDDEN => quotas_of_deleted(tables, self.entry.inode),
+            directory => Quotas::at(tables, directory),
+        }
+    }
+
+    fn at(place: Dentry, inode: InodeId) -> Option<Found> {
+        let entry = place.entry.filter(|entry| entry.inode == inode)?;
+        let Dentry { directory, name, .. } = place;
+        Some(Found {
+            directory,
+            name,
+            entry,
+        })
+    }
+}
+
+impl From<Found> for Dentry {
+    fn from(found: Found) -> Dentry {
+        Dentry {
+            directory: found.directory,
+            name: found.name,
+            entry: Some(found.entry),
+        }
+    }
+}
+
+/// Finds what `handle` stands for at the moment `at`. The past knows a file only by its name.
+///
+/// # Errors
+/// Those of the tables. Inside: it is gone, or the demand is met at none of its names.
+pub fn resolve<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    handle: &Handle,
+    at: Stamp,
+) -> Result<Result<Found, Refusal>, T::Error> {
+    let Handle { target, inode } = handle;
+    let stale = || Refusal::from(refusals::stale_handle(inode, target));
+    if at != Stamp::PRESENT {
+        let place = allowed!(place_at(tables, demand, target, at, LastLink::Keep)?);
+        return Ok(Found::at(place, *inode).ok_or_else(stale));
+    }
+    // Only a refusal at the client's own path is told. Another one would say that the inode exists.
+    let denial = match place_of(tables, demand, target, at, LastLink::Keep)? {
+        Ok(place) => match Found::at(place, *inode) {
+            Some(found) => return Ok(Ok(found)),
+            None => None,
+        },
+        Err(Missing::Denied(refusal)) => Some(refusal),
+        Err(Missing::NoSuchEntry(_) | Missing::NotADirectory(_) | Missing::TooManyLinks(_)) => None,
+    };
+    Ok(follow(tables, demand, handle)?.ok_or_else(|| denial.unwrap_or_else(stale)))
+}
+
+/// Looks for an inode that is not where the client saw it.
+fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Result<Option<Found>, T::Error> {
+    let inode = handle.inode;
+    if tables.directory(inode)?.is_some() {
+        let place = place_of(
+            tables,
+            demand,
+            &Target::from(inode),
+            Stamp::PRESENT,
+            LastLink::Keep,
+        )?;
+        return Ok(place.ok().and_then(|place| Found::at(place, inode)));
+    }
+    let places = match tables.names(inode)? {
+        Some(names) if names.deleted.is_some() => vec![(HIDDEN, inode.to_string())],
+        Some(names) => names.places,
+        // Its directory may have been deleted with everything in it.
+        None => Vec::from_iter(
+            handle
+                .target
+                .path
+                .names()
+                .next()
+                .map(|name| (handle.target.directory, name.to_owned())),
+        ),
+    };
+    let mut below_deleted = None;
+    for (directory, name) in places {
+        let entry = tables.entry(directory, &name)?;
+        let place = Dentry {
+            directory,
+            name,
+            entry,
+        };
+        if let Some(found) = Found::at(place, inode)
+            && demand.is_met(tables, directory, &found.name, Some(&found.entry))?
+        {
+            if directory == HIDDEN || is_in_tree(tables, directory)? {
+                return Ok(Some(found));
+            }
+            below_deleted = Some(found);
+        }
+    }
+    Ok(below_deleted.filter(|_| demand.only_reads()))
+}
+
+/// How a version differs from the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Revision {
+    /// It has other bytes. `amends`: if the same session has written the one before, that needs no place in the past.
+    Content { amends: bool },
+    /// It has other attributes.
+    Attributes,
+    /// It has the same bytes in other blocks.
+    Rewrite,
+}
+
+/// Makes `entry` the new version of a file at all its names, with its references on the content and the times of the change.
+pub(crate) fn revise<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    found: Found,
+    mut entry: Entry,
+    revision: Revision,
+) -> Result<Result<(), Refusal>, T::Error> {
+    if let Revision::Content { .. } = revision {
+        // Without an atime of its own, it shows the mtime.
+        entry.attributes.atime.get_or_insert(found.entry.mtime());
+        entry.set_mtime(cause.time);
+    }
+    if found.directory == HIDDEN {
+        allowed!(count_deleted(tables, &found.entry, entry.size)?);
+        move_references(tables, cause.now_ms, found.entry.pieces(), entry.pieces())?;
+        (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &found.entry, revision));
+        return tables.put_entry(HIDDEN, &found.name, &entry).map(Ok);
+    }
+    let stays = match allowed_revision(tables, cause, &found.entry, &entry, revision)? {
+        Revision::Content { amends } if !(amends && is_writer(cause, &found.entry)) => {
+            what_stays(tables, found.directory, &found.name, Some(&found.entry))?
+        }
+        Revision::Content { .. } | Revision::Attributes | Revision::Rewrite => Growth::default(),
+    };
+    let growth = growth(&found.entry, entry.size).plus(stays);
+    allowed!(check_quotas(tables, found.directory, growth, &[])?);
+    allowed!(check_other_names(
+        tables,
+        found.place(),
+        &found.entry,
+        entry.size
+    )?);
+    let place = (found.directory, found.name.as_str());
+    spread(tables, cause, place, &entry, revision)?;
+    revise_name(tables, cause, place, found.entry, entry, revision).map(Ok)
+}
+
+/// A locked version keeps its bytes and its metadata. What may change them makes a new version.
+fn allowed_revision<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    old: &Entry,
+    new: &Entry,
+    revision: Revision,
+) -> Result<Revision, T::Error> {
+    let is_harmless =
+        || revision == Revision::Attributes && has_same_metadata(&old.attributes, &new.attributes);
+    Ok(match is_locked(tables, cause.now_ms, old)? && !is_harmless() {
+        true => Revision::Content { amends: false },
+        false => revision,
+    })
+}
+
+fn growth(old: &Entry, size: u64) -> Growth {
+    Growth::new(size as i64 - old.size as i64, 0)
+}
+
+/// Checks that the other names of the file at `place` may get `size` bytes.
+pub(crate) fn check_other_names<T: ReadTables>(
+    tables: &T,
+    place: Name<'_>,
+    old: &Entry,
+    size: u64,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let others = match size > old.size {
+        true => other_names(tables, place, old)?,
+        false => Vec::new(),
+    };
+    for (directory, _) in &others {
+        if is_in_tree(tables, *directory)? {
+            allowed!(check_quotas(tables, *directory, growth(old, size), &[])?);
+        }
+    }
+    match others.len() as u64 {
+        0 => Ok(Ok(())),
+        count => check_all_bytes(tables, (size - old.size).saturating_mul(count + 1)),
+    }
+}
+
+/// Gives the other names of a file the version that `place` gets.
+pub(crate) fn spread<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    entry: &Entry,
+    revision: Revision,
+) -> Result<(), T::Error> {
+    for (directory, name) in present_other_names(tables, cause.stamp, place, entry)? {
+        if let Some(old) = tables.entry(directory, &name)? {
+            revise_name(tables, cause, (directory, &name), old, entry.clone(), revision)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_writer(cause: Cause<'_>, entry: &Entry) -> bool {
+    (entry.origin.writer).is_some_and(|writer| Some(writer.session) == cause.session)
+}
+
+/// Whether the session of the change has created the file, and the past has nothing of it and needs nothing.
+fn is_draft<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<bool, T::Error> {
+    Ok(is_writer(cause, entry)
+        && entry.origin.writer.is_some_and(|writer| writer.is_new)
+        && is_unseen(tables, place, entry.first(), cause.stamp)?)
+}
+
+/// Whether a file that is deleted now needs no past entry.
+pub(crate) fn is_short_lived<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<bool, T::Error> {
+    Ok(entry.is_file()
+        && cause.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
+        && is_draft(tables, cause, place, entry)?)
+}
+
+/// The origin of the version after `old`, if that goes to the past.
+fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
+    let writer = |session| Writer {
+        session,
+        is_new: false,
+    };
+    let same_writer = old.origin.writer.map(|old| writer(old.session));
+    match revision {
+        Revision::Content { .. } => Origin {
+            ctime: cause.ctime(),
+            writer: cause.session.map(writer),
+            ..Origin::default()
+        },
+        Revision::Attributes => Origin {
+            ctime: cause.ctime(),
+            writer: same_writer,
+            ..old.continued()
+        },
+        Revision::Rewrite => Origin {
+            ctime: Some(old.ctime()),
+            writer: same_writer,
+            ..old.continued()
+        },
+    }
+}
+
+/// Replaces `old` at one name.
+fn revise_name<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    mut old: Entry,
+    mut entry: Entry,
+    revision: Revision,
+) -> Result<(), T::Error> {
+    let (directory, name) = place;
+    let revision = allowed_revision(tables, cause, &old, &entry, revision)?;
+    // The open writes of old clients belong to the name.
+    if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
+        (&mut old.kind, &mut entry.kind)
+    {
+        *to = std::mem::take(from);
+    }
+    (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &old, revision));
+    let growth = growth(&old, entry.size);
+    let goes_on = revision == Revision::Content { amends: true } && is_writer(cause, &old);
+    let is_amendment = match revision {
+        Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, cause, place, &old)?,
+        Revision::Content { .. } | Revision::Rewrite => !is_promised(tables, old.first(), cause.stamp)?,
+        Revision::Attributes => is_draft(tables, cause, place, &old)?,
+    };
+    if is_amendment {
+        entry.origin.stands_in_from = Some(old.first());
+        entry.origin.writer = old.origin.writer;
+        move_references(tables, cause.now_ms, old.pieces(), entry.pieces())?;
+    } else {
+        let (ended_by, role) = match revision {
+            // A file that is still being written is no version of an object.
+            Revision::Content { .. } if goes_on && versioning_at(tables, directory, name)?.is_some() => {
+                (Change::Replaced, Role::NONE)
+            }
+            Revision::Content { .. } => (Change::Replaced, Role::default()),
+            Revision::Attributes => (Change::Modified, Role::default()),
+            Revision::Rewrite => (Change::Replaced, Role::NONE),
+        };
+        add_references(tables, &entry)?;
+        retire_as(
+            tables,
+            cause.now_ms,
+            directory,
+            name,
+            cause.past(old, ended_by, role),
+        )?;
+    }
+    match revision {
+        Revision::Content { .. } => store(tables, cause, place, &mut entry, &AttributeChange::default())?,
+        Revision::Attributes | Revision::Rewrite => tables.put_entry(directory, name, &entry)?,
+    }
+    add_totals(tables, directory, growth, None)
+}

@@ -1,0 +1,588 @@
+//! The rules of names: create, delete, rename, and change attributes.
+//!
+//! Each rule changes one or two directories, whatever is below them.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
+use minfs_proto::refusals;
+
+use super::inodes::{Revision, is_short_lived, spread};
+use crate::domain::access::rights::Demand;
+use crate::domain::blocks::pieces::remove_references;
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replace, Target};
+use crate::domain::history::change_versions::{deleted, note_versioning, store, what_stays};
+use crate::domain::history::expiry::{Forgotten, forget_name};
+use crate::domain::history::inode_names::{forget_deleted, moved, unlinked};
+use crate::domain::history::past::{Cause, keep_as_it_was, replace, retire};
+use crate::domain::state::{
+    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time,
+    WITH_LIMITS, Writer,
+};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::changes_setting;
+use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put_in};
+use crate::domain::tree::object_lock::{check_may_forget, check_none_below, has_same_metadata, is_locked};
+use crate::domain::tree::quotas::{check_may_end, check_quotas, count_change};
+use crate::domain::tree::totals::{Growth, add_totals, weight};
+use crate::domain::tree::walk::{
+    Dentry, LastLink, allowed, assign_inode, continued, place_of, with_those_above,
+};
+
+/// The most extended attributes of one file or directory.
+const MAX_EXTENDED: usize = 64;
+
+/// The most bytes of their names and values together.
+const MAX_EXTENDED_BYTES: usize = 64 << 10;
+
+fn not_found(target: &Target) -> Refusal {
+    Refusal::not_found(format!("not found: {target}"))
+}
+
+fn already_exists(target: &Target) -> Refusal {
+    Refusal::already_exists(format!("already exists: {target}"))
+}
+
+/// Changes `entry` as `change` says, except the time.
+pub(crate) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> Result<(), Refusal> {
+    let Attributes {
+        mode,
+        uid,
+        gid,
+        extended,
+        ..
+    } = &mut entry.attributes;
+    *mode = change.mode.unwrap_or(*mode);
+    *uid = change.uid.unwrap_or(*uid);
+    *gid = change.gid.unwrap_or(*gid);
+    for (name, value) in &change.extended {
+        match value {
+            Some(value) => drop(extended.insert(name.clone(), value.clone())),
+            None => drop(extended.remove(name)),
+        }
+    }
+    let bytes: usize = extended
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum();
+    if extended.len() > MAX_EXTENDED || bytes > MAX_EXTENDED_BYTES {
+        return Err(refusals::attributes_too_large(MAX_EXTENDED, MAX_EXTENDED_BYTES).into());
+    }
+    Ok(())
+}
+
+/// Creates an entry at a free place.
+pub(crate) fn new_entry<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+    name: &str,
+    (kind, special): (EntryKind, Option<Special>),
+    attributes: &AttributeChange,
+) -> Result<Result<Entry, Refusal>, T::Error> {
+    let growth = match kind {
+        EntryKind::Directory => Growth::NEW_DIRECTORY,
+        EntryKind::File { .. } | EntryKind::Symlink { .. } => Growth::new(0, 1),
+    };
+    allowed!(check_quotas(tables, directory, growth, &[])?);
+    if kind == EntryKind::Directory {
+        allowed!(check_new(tables, directory, 1)?);
+    }
+    let mut entry = Entry {
+        inode: InodeId::NONE,
+        since: cause.stamp,
+        mtime_ms: 0,
+        size: 0,
+        attributes: Attributes {
+            atime: cause.ctime(),
+            special,
+            ..Attributes::new_for(&kind).owned_by(cause.access.owner())
+        },
+        kind,
+        origin: Origin {
+            writer: cause.session.map(|session| Writer {
+                session,
+                is_new: true,
+            }),
+            ..Origin::default()
+        },
+    };
+    entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
+    allowed!(set_attributes_of(&mut entry, attributes));
+    entry.inode = match cause.inode {
+        Some(reserved) => reserved,
+        None => allowed!(assign_inode(tables)?),
+    };
+    if entry.is_directory() {
+        place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
+    }
+    store(tables, cause, (directory, name), &mut entry, attributes)?;
+    add_totals(tables, directory, growth, Some(cause.time))?;
+    Ok(Ok(entry))
+}
+
+pub(crate) fn create<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    kind: &NewKind,
+    attributes: &AttributeChange,
+) -> Result<Applied, T::Error> {
+    let place = allowed!(place_of(
+        tables,
+        cause.to_write(),
+        target,
+        Stamp::PRESENT,
+        LastLink::Keep
+    )?);
+    if place.entry.is_some() {
+        return Ok(Err(already_exists(target)));
+    }
+    let (kind, special) = match kind {
+        NewKind::File => (EntryKind::empty_file(), None),
+        NewKind::Special(special) => (EntryKind::empty_file(), Some(*special)),
+        NewKind::Directory => (EntryKind::Directory, None),
+        NewKind::Symlink(to) => (EntryKind::Symlink { target: to.clone() }, None),
+    };
+    if kind == EntryKind::Directory {
+        let (place, new) = ((place.directory, place.name.as_str()), Attributes::new_for(&kind));
+        allowed!(check_settings(tables, cause, (target, place), &new, attributes)?);
+    }
+    let entry = new_entry(
+        tables,
+        cause,
+        place.directory,
+        &place.name,
+        (kind, special),
+        attributes,
+    )?;
+    Ok(entry.map(|entry| Outcome::Created { inode: entry.inode }))
+}
+
+/// Checks that whoever changes the attributes `old` of a directory may change the settings among them.
+pub(crate) fn check_settings<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    (target, (directory, name)): (&Target, (InodeId, &str)),
+    old: &Attributes,
+    change: &AttributeChange,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let demand = cause.access.to(Right::Administer);
+    for (attribute, new) in &change.extended {
+        let old = old.extended.get(attribute).map(Vec::as_slice);
+        if changes_setting(attribute, old, new.as_deref())
+            && tables.counters()?.format >= WITH_LIMITS
+            && !demand.is_met(tables, directory, name, None)?
+        {
+            return Ok(Err(
+                demand.refusal(&format!("{target}, which the attribute {attribute} needs"))
+            ));
+        }
+        if attribute == VERSIONING
+            && old != new.as_deref()
+            && tables.counters()?.lock_clock.is_some()
+            && let Some(bucket) = tables.entry(directory, name)?
+            && let Some(record) = tables.directory(bucket.inode)?
+            && record.object_lock.is_some()
+        {
+            return Ok(Err(refusals::lock_needs_versioning(target).into()));
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// An entry, with its directory and its name.
+type Existing = (InodeId, String, Entry);
+
+/// The entry at `target`, for a change of something that exists.
+fn existing<T: Tables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+    last_link: LastLink,
+) -> Result<Result<Existing, Refusal>, T::Error> {
+    Ok(
+        match place_of(tables, demand, target, Stamp::PRESENT, last_link)? {
+            Ok(Dentry {
+                directory,
+                name,
+                entry: Some(entry),
+            }) => Ok((directory, name, entry)),
+            Ok(_) => Err(not_found(target)),
+            Err(missing) => Err(missing.or_not_found(target)),
+        },
+    )
+}
+
+/// Refuses unless what is at `target` has stood since `version`.
+pub(crate) fn require<T: Tables>(
+    tables: &T,
+    cause: Cause<'_>,
+    target: &Target,
+    version: Stamp,
+) -> Result<Applied, T::Error> {
+    let demand = cause.access.to(Right::Read);
+    let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
+    Ok(match entry.since == version {
+        true => Ok(Outcome::Changed),
+        false => Err(refusals::other_version_required(target).into()),
+    })
+}
+
+/// Checks that `entry` may be deleted, replaced or moved, with all that is below it.
+fn check_may_leave<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    allowed!(check_may_end(tables, cause.access, entry, target)?);
+    check_none_below(tables, cause.now_ms, entry, target)
+}
+
+pub(crate) fn delete<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    recursive: bool,
+) -> Result<Applied, T::Error> {
+    let (directory, name, entry) = allowed!(existing(tables, cause.to_write(), target, LastLink::Keep)?);
+    if directory == InodeId::NONE {
+        return Ok(Err(Refusal::invalid_argument("the root cannot be deleted: /")));
+    }
+    if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
+        return Ok(Err(refusals::not_empty(target).into()));
+    }
+    allowed!(check_may_leave(tables, cause, &entry, target)?);
+    let weight = weight(tables, &entry)?;
+    tables.remove_entry(directory, &name)?;
+    mark_deleted(tables, cause, (directory, &name), &entry)?;
+    match is_short_lived(tables, cause, (directory, &name), &entry)? {
+        true => remove_references(tables, cause.now_ms, &entry)?,
+        false => retire(tables, cause, directory, &name, entry, Change::Deleted)?,
+    }
+    add_totals(tables, directory, weight.reversed(), Some(cause.time))?;
+    deleted(tables, cause, directory, &name)?;
+    Ok(Ok(Outcome::Deleted))
+}
+
+/// Deletes what is at `target`, and all that the past has of it.
+pub(crate) fn delete_forever<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    recursive: bool,
+) -> Result<Applied, T::Error> {
+    let demand = cause.access.to(Right::Administer);
+    let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
+    let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    allowed!(check_may_forget(
+        tables,
+        cause.now_ms,
+        (place.directory, &place.name),
+        target
+    )?);
+    let exists = place.entry.is_some();
+    if let Some(entry) = &place.entry {
+        allowed!(delete(tables, cause, target, recursive)?);
+        forget_deleted(tables, cause.now_ms, entry)?;
+    }
+    Ok(
+        match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
+            Forgotten::Part => Ok(Outcome::Unfinished),
+            Forgotten::Nothing if !exists => Err(not_found(target)),
+            Forgotten::Nothing | Forgotten::All => Ok(Outcome::Deleted),
+        },
+    )
+}
+
+fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Error> {
+    Ok(tables.children(directory, "", 1)?.is_empty())
+}
+
+/// What a deletion changes beside the entry itself.
+fn mark_deleted<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: (InodeId, &str),
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    unlinked(tables, cause, place, entry)?;
+    discard_open_writes(tables, cause.now_ms, entry)?;
+    if entry.is_directory()
+        && let Some(mut record) = tables.directory(entry.inode)?
+    {
+        record.deleted = Some(cause.stamp);
+        tables.put_directory(entry.inode, &record)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn rename<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    from: &Target,
+    to: &Target,
+    mode: Replace,
+) -> Result<Applied, T::Error> {
+    let (directory, name, source) = allowed!(existing(tables, cause.to_write(), from, LastLink::Keep)?);
+    let place = allowed!(place_of(
+        tables,
+        cause.to_write(),
+        to,
+        Stamp::PRESENT,
+        LastLink::Keep
+    )?);
+    if directory == InodeId::NONE || place.directory == InodeId::NONE {
+        return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
+    }
+    // As in POSIX, nothing happens if both are names of one file.
+    let is_same_file =
+        mode != Replace::No && place.entry.as_ref().is_some_and(|old| old.inode == source.inode);
+    if (directory, &name) == (place.directory, &place.name) || is_same_file {
+        return Ok(Ok(Outcome::Changed));
+    }
+    let above_source = with_those_above(tables, directory)?;
+    let above_place = with_those_above(tables, place.directory)?;
+    if above_place.contains(&source.inode) {
+        return Ok(Err(refusals::moved_into_itself(from, to).into()));
+    }
+    let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
+    allowed!(replacement);
+    allowed!(check_may_leave(tables, cause, &source, from)?);
+    allowed!(check_move(tables, &source, place.directory)?);
+    if let Some(old) = &place.entry {
+        allowed!(check_may_leave(tables, cause, old, to)?);
+        if mode == Replace::Exchange {
+            allowed!(check_move(tables, old, directory)?);
+        }
+    }
+    let weight_moved = weight(tables, &source)?;
+    let replaced = match &place.entry {
+        Some(old) => weight(tables, old)?,
+        None => Growth::default(),
+    };
+    let source_stays = what_stays(tables, directory, &name, Some(&source))?;
+    let old_stays = what_stays(tables, place.directory, &place.name, place.entry.as_ref())?;
+    // What is above both places does not grow, unless a version stays behind.
+    let same = |above, stays| {
+        if stays == Growth::default() {
+            above
+        } else {
+            Vec::new()
+        }
+    };
+    let growth = weight_moved.minus(replaced);
+    allowed!(check_quotas(
+        tables,
+        place.directory,
+        growth.plus(old_stays),
+        &same(above_source, source_stays)
+    )?);
+    if mode == Replace::Exchange {
+        let growth = growth.reversed().plus(source_stays);
+        allowed!(check_quotas(
+            tables,
+            directory,
+            growth,
+            &same(above_place, old_stays)
+        )?);
+    }
+
+    let role = Role {
+        no_marker: mode == Replace::Exchange,
+        ..Role::default()
+    };
+    leave(tables, cause, (directory, &name), &source, weight_moved, role)?;
+    match place.entry {
+        Some(old) if mode == Replace::Exchange => {
+            leave(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                &old,
+                replaced,
+                role,
+            )?;
+            moved(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                (directory, &name),
+                &old,
+            )?;
+            move_to(tables, cause, directory, &name, old, replaced)?;
+        }
+        Some(old) => {
+            mark_deleted(tables, cause, (place.directory, &place.name), &old)?;
+            replace(tables, cause, place.directory, &place.name, old)?;
+            add_totals(tables, place.directory, replaced.reversed(), None)?;
+        }
+        None => {}
+    }
+    moved(
+        tables,
+        cause,
+        (directory, &name),
+        (place.directory, &place.name),
+        &source,
+    )?;
+    move_to(tables, cause, place.directory, &place.name, source, weight_moved)?;
+    if mode != Replace::Exchange {
+        deleted(tables, cause, directory, &name)?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Checks that what is at `place`, if anything, may give way to `source`.
+fn check_replacement<T: ReadTables>(
+    tables: &T,
+    source: &Entry,
+    place: &Dentry,
+    above_source: &[InodeId],
+    to: &Target,
+    mode: Replace,
+) -> Result<Result<(), Refusal>, T::Error> {
+    match (&place.entry, mode) {
+        (None, Replace::No | Replace::Yes) => {}
+        (None, Replace::Exchange) => return Ok(Err(not_found(to))),
+        (Some(_), Replace::No) => return Ok(Err(already_exists(to))),
+        (Some(old), Replace::Exchange) if above_source.contains(&old.inode) => {
+            return Ok(Err(refusals::exchanged_into_itself(to).into()));
+        }
+        (Some(_), Replace::Exchange) => {}
+        (Some(old), Replace::Yes) => match (source.is_directory(), old.is_directory()) {
+            (true, false) => return Ok(Err(refusals::not_a_directory(to).into())),
+            (false, true) => return Ok(Err(refusals::is_a_directory(to).into())),
+            (true, true) if !is_empty(tables, old.inode)? => return Ok(Err(refusals::not_empty(to).into())),
+            (true, true) | (false, false) => {}
+        },
+    }
+    Ok(Ok(()))
+}
+
+/// Removes an entry that gets another place.
+fn leave<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (directory, name): (InodeId, &str),
+    entry: &Entry,
+    weight: Growth,
+    role: Role,
+) -> Result<(), T::Error> {
+    tables.remove_entry(directory, name)?;
+    keep_as_it_was(tables, cause, (directory, name), entry, (Change::Renamed, role))?;
+    add_totals(tables, directory, weight.reversed(), Some(cause.time))
+}
+
+/// Files an entry that had another place. Its open writes go with it. A file is a new object of its new key.
+fn move_to<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+    name: &str,
+    mut entry: Entry,
+    weight: Growth,
+) -> Result<(), T::Error> {
+    if let EntryKind::File { open, .. } = &entry.kind {
+        for &first in open {
+            if let Some(mut used) = tables.run(first)? {
+                used.move_to(directory, name);
+                tables.put_run(&used)?;
+            }
+        }
+    }
+    if entry.is_directory() {
+        put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
+    } else {
+        entry.origin = Origin::default();
+        store(
+            tables,
+            cause,
+            (directory, name),
+            &mut entry,
+            &AttributeChange::default(),
+        )?;
+    }
+    add_totals(tables, directory, weight, Some(cause.time))
+}
+
+pub(crate) fn set_attributes<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    change: &AttributeChange,
+) -> Result<Applied, T::Error> {
+    let (directory, name, old) = allowed!(existing(tables, cause.to_write(), target, LastLink::Follow)?);
+    if old.is_directory() {
+        allowed!(check_settings(
+            tables,
+            cause,
+            (target, (directory, &name)),
+            &old.attributes,
+            change
+        )?);
+    }
+    let mut entry = Entry {
+        since: cause.stamp,
+        origin: continued(tables, &old)?,
+        ..old.clone()
+    };
+    entry.set_mtime(change.mtime_ms.map_or(old.mtime(), Time::of_ms));
+    allowed!(set_attributes_of(&mut entry, change));
+    if is_locked(tables, cause.now_ms, &old)? && !has_same_metadata(&old.attributes, &entry.attributes) {
+        return Ok(Err(refusals::locked(target).into()));
+    }
+    if let Some(mtime_ms) = change.mtime_ms
+        && let Some(record) = tables.directory(entry.inode)?
+    {
+        tables.put_directory(
+            entry.inode,
+            &Directory {
+                mtime_ms,
+                mtime_ns: 0,
+                ..record
+            },
+        )?;
+    }
+    keep_as_it_was(
+        tables,
+        cause,
+        (directory, &name),
+        &old,
+        (Change::Modified, Role::default()),
+    )?;
+    spread(tables, cause, (directory, &name), &entry, Revision::Attributes)?;
+    // That is how a directory is put as an object.
+    if entry.is_directory() && change.extended.get(IMPLICIT) == Some(&None) {
+        store(tables, cause, (directory, &name), &mut entry, change)?;
+    } else {
+        note_versioning(tables, &entry)?;
+        tables.put_entry(directory, &name, &entry)?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+pub(crate) fn set_rules<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    quota: Option<Quota>,
+    keeps_versions: Option<bool>,
+) -> Result<Applied, T::Error> {
+    let demand = cause.access.to(Right::Administer);
+    let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
+    let Some(mut record) = tables.directory(entry.inode)? else {
+        return Ok(Err(refusals::not_a_directory(target).into()));
+    };
+    let old = record.quota;
+    record.quota = quota.unwrap_or(old);
+    record.keeps_versions = keeps_versions.unwrap_or(record.keeps_versions);
+    tables.put_directory(entry.inode, &record)?;
+    let mut counters = tables.counters()?;
+    counters.quotas |= record.quota != Quota::default();
+    counters.keeps_versions |= record.keeps_versions;
+    tables.put_counters(counters)?;
+    count_change(tables, entry.inode, old, record.quota)?;
+    Ok(Ok(Outcome::Changed))
+}

@@ -1,0 +1,423 @@
+//! The commands that name an object by its bucket and its key, and the one that makes room for longer keys.
+//!
+//! They follow no link within the bucket: a link is no object, and has no versions.
+
+use minfs_proto::ids::{ID_LIMIT, InodeId};
+use minfs_proto::object_keys::{FOLDER, IMPLICIT, ITSELF};
+use minfs_proto::refusals;
+
+use crate::domain::access::rights::Demand;
+use crate::domain::blocks::pieces::add_references;
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::{Applied, Condition, Outcome, Refusal, Target};
+use crate::domain::content::finalize::check_condition;
+use crate::domain::history::change_versions::{deleted, erase, file_of_folder, make_implicit, unlist};
+use crate::domain::history::inode_names;
+use crate::domain::history::past::{Cause, file_past, retire};
+use crate::domain::history::read_versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
+use crate::domain::state::{Attributes, Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::{Versioning, is_folder};
+use crate::domain::tree::depth::{check_new, place_new_directory};
+use crate::domain::tree::object_lock::{note_lock, now};
+use crate::domain::tree::quotas::check_quotas;
+use crate::domain::tree::totals::{Growth, add_totals};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
+
+/// A key in its bucket.
+pub struct Key {
+    pub(crate) bucket: Entry,
+    /// The names in its path.
+    names: Vec<String>,
+    /// Its path, for people.
+    pub(crate) target: Target,
+    view: View,
+}
+
+impl Key {
+    /// Finds the bucket, and checks the demand at the path of the key.
+    ///
+    /// # Errors
+    /// Those of the tables. Inside: there is no such bucket, or the demand is not met.
+    pub fn find<T: ReadTables>(
+        tables: &T,
+        demand: Demand<'_>,
+        bucket: &Target,
+        key: &str,
+    ) -> Result<Result<Key, Refusal>, T::Error> {
+        let names = names_of_key(key);
+        let mut target = bucket.clone();
+        target.path = target.path.descendant(names.iter().map(String::as_str));
+        let place = place_of(tables, demand.to_see(), bucket, Stamp::PRESENT, LastLink::Follow)?;
+        let place = allowed!(place.map_err(|missing| missing.or_not_found(bucket)));
+        let Some(entry) = place.entry.filter(Entry::is_directory) else {
+            return Ok(Err(Refusal::not_found(format!("not found: {bucket}"))));
+        };
+        if !demand.is_met(tables, entry.inode, &names.join("/"), None)? {
+            return Ok(Err(demand.refusal(&target)));
+        }
+        Ok(Ok(Key {
+            view: View::of(tables, &entry)?,
+            bucket: entry,
+            names,
+            target,
+        }))
+    }
+
+    /// Its versions and delete markers.
+    pub fn versions(&self) -> Versions {
+        Versions::new(self.bucket.inode, self.names.clone(), self.view)
+    }
+}
+
+/// The way to the file of a key, as far as it exists.
+struct Way {
+    /// The last directory.
+    directory: InodeId,
+    /// The names below it. Each but the last one needs a directory.
+    names: Vec<String>,
+    /// What the first of them stands for: nothing, or a file.
+    file: Option<Entry>,
+}
+
+impl Way {
+    /// Also checks that the way may be made.
+    fn to<T: ReadTables>(tables: &T, cause: Cause<'_>, key: &Key) -> Result<Result<Way, Refusal>, T::Error> {
+        let mut directory = key.bucket.inode;
+        let mut names = key.names.clone();
+        names.push(ITSELF.to_owned());
+        for depth in 0..names.len() {
+            let file = match tables.entry(directory, &names[depth])? {
+                Some(entry) if entry.is_directory() => {
+                    directory = entry.inode;
+                    continue;
+                }
+                Some(link) if !link.is_file() => break,
+                file => file,
+            };
+            if !cause.to_write().is_met(tables, directory, &names[depth], None)? {
+                return Ok(Err(cause.to_write().refusal(&key.target)));
+            }
+            // The checks of a rule come before its changes.
+            if tables.counters()?.next_inode + names.len() as u64 >= ID_LIMIT {
+                return Ok(Err(refusals::no_inode_numbers().into()));
+            }
+            let names = names[depth..key.names.len().max(depth + 1)].to_vec();
+            if names.len() > 1 {
+                allowed!(check_new(tables, directory, names.len() as u64 - 1)?);
+            }
+            return Ok(Ok(Way {
+                directory,
+                names,
+                file,
+            }));
+        }
+        Ok(Err(refusals::not_a_directory(&key.target).into()))
+    }
+
+    /// Creates the missing directories. Returns the place of the key's file.
+    fn make<T: Tables>(mut self, tables: &mut T, cause: Cause<'_>) -> Result<Dentry, T::Error> {
+        let name = self.names.pop().unwrap_or_default();
+        for above in &self.names {
+            self.directory = new_directory(tables, cause, self.directory, above, self.file.take())?;
+        }
+        Ok(Dentry {
+            directory: self.directory,
+            name,
+            entry: self.file,
+        })
+    }
+}
+
+/// The caller has checked that a number is left.
+fn next_inode<T: Tables>(tables: &mut T) -> Result<InodeId, T::Error> {
+    let mut counters = tables.counters()?;
+    counters.next_inode += 1;
+    tables.put_counters(counters)?;
+    Ok(InodeId(counters.next_inode - 1))
+}
+
+/// Creates a directory that exists only for keys. The `file` that has its name moves into it, and stays the same version.
+fn new_directory<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    parent: InodeId,
+    name: &str,
+    file: Option<Entry>,
+) -> Result<InodeId, T::Error> {
+    let mut attributes = Attributes::new_for(&EntryKind::Directory).owned_by(cause.access.owner());
+    attributes.extended.insert(IMPLICIT.to_owned(), Vec::new());
+    let entry = Entry {
+        inode: next_inode(tables)?,
+        since: cause.stamp,
+        mtime_ms: cause.now_ms,
+        size: 0,
+        attributes,
+        kind: EntryKind::Directory,
+        origin: Origin::default(),
+    };
+    place_new_directory(tables, entry.inode, (parent, name), cause.time)?;
+    tables.put_entry(parent, name, &entry)?;
+    let moved = file
+        .as_ref()
+        .map_or_else(Growth::default, |file| Growth::new(file.size as i64, 1));
+    add_totals(
+        tables,
+        parent,
+        Growth::NEW_DIRECTORY.minus(moved),
+        Some(cause.time),
+    )?;
+    if let Some(file) = file {
+        discard_open_writes(tables, cause.now_ms, &file)?;
+        inode_names::moved(tables, cause, (parent, name), (entry.inode, ITSELF), &file)?;
+        let past = cause.past(file, Change::Renamed, Role::NONE);
+        file_past(tables, parent, name, None, &past)?;
+        put_same_version(tables, cause, entry.inode, ITSELF, &past.entry, past.entry.inode)?;
+    }
+    Ok(entry.inode)
+}
+
+/// Files the same version as `old` at a free name.
+fn put_same_version<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+    name: &str,
+    old: &Entry,
+    inode: InodeId,
+) -> Result<(), T::Error> {
+    let entry = Entry {
+        inode,
+        since: cause.stamp,
+        origin: old.continued(),
+        ..old.clone().without_open_writes()
+    };
+    add_references(tables, &entry)?;
+    tables.put_entry(directory, name, &entry)?;
+    note_lock(tables, directory, &entry)?;
+    add_totals(
+        tables,
+        directory,
+        Growth::new(entry.size as i64, 1),
+        Some(cause.time),
+    )
+}
+
+/// Moves the object that a name stands for into the directory of this name. A file `a` becomes `a/%self`, so that there can be
+/// keys below `a`. A directory `a` that is an object gets the file `a/%`, which can have content and versions.
+pub(crate) fn move_inside<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+) -> Result<Applied, T::Error> {
+    let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Keep)?;
+    let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
+    let is_object = |entry: &Entry| entry.inode != InodeId::ROOT && (entry.is_file() || is_folder(entry));
+    let Some(entry) = place.entry.filter(is_object) else {
+        return Ok(Ok(Outcome::Changed));
+    };
+    allowed!(check_quotas(tables, place.directory, Growth::new(0, 1), &[])?);
+    if tables.counters()?.next_inode >= ID_LIMIT {
+        return Ok(Err(refusals::no_inode_numbers().into()));
+    }
+    if entry.is_file() {
+        allowed!(check_new(tables, place.directory, 1)?);
+        new_directory(tables, cause, place.directory, &place.name, Some(entry))?;
+        return Ok(Ok(Outcome::Changed));
+    }
+    make_implicit(tables, cause, entry.inode)?;
+    let (mut directory, mut name) = (entry.inode, FOLDER);
+    if let Some(inner) = tables.entry(directory, name)?.filter(Entry::is_directory) {
+        (directory, name) = (inner.inode, ITSELF);
+    }
+    // A file that is there is the object already.
+    if tables.entry(directory, name)?.is_none() {
+        let inode = next_inode(tables)?;
+        put_same_version(
+            tables,
+            cause,
+            directory,
+            name,
+            &file_of_folder(&entry, cause.stamp),
+            inode,
+        )?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Deletes the present object of a key, if there is one. In a bucket with versioning the key gets a delete marker in any case.
+/// The stamp of the answer is its id.
+pub(crate) fn delete_object<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (bucket, key): (&Target, &str),
+    condition: Condition,
+) -> Result<Applied, T::Error> {
+    let key = allowed!(Key::find(tables, cause.to_write(), bucket, key)?);
+    let way = allowed!(Way::to(tables, cause, &key)?);
+    let newest = key.versions().next(tables)?;
+    let present = newest
+        .map(|newest| newest.record)
+        .filter(|record| record.is_present());
+    let found = Dentry {
+        directory: way.directory,
+        name: String::new(),
+        entry: present.as_ref().map(|record| record.entry().clone()),
+    };
+    allowed!(check_condition(&key.target, &found, condition));
+    let done = Ok(Ok(Outcome::Finalized { since: cause.stamp }));
+    if present.is_none() {
+        if Versioning::of(&key.bucket).is_none() {
+            return done;
+        }
+        allowed!(check_quotas(
+            tables,
+            way.directory,
+            Growth::new(0, way.names.len() as i64),
+            &[]
+        )?);
+    }
+    if let Some(folder) = folder_of(tables, &key)? {
+        make_implicit(tables, cause, folder)?;
+    }
+    let Dentry {
+        directory,
+        name,
+        entry,
+    } = way.make(tables, cause)?;
+    match (entry, present.map(|record| record.kind)) {
+        (Some(file), _) => {
+            discard_open_writes(tables, cause.now_ms, &file)?;
+            inode_names::unlinked(tables, cause, (directory, &name), &file)?;
+            tables.remove_entry(directory, &name)?;
+            add_totals(
+                tables,
+                directory,
+                Growth::new(-(file.size as i64), -1),
+                Some(cause.time),
+            )?;
+            retire(tables, cause, directory, &name, file, Change::Deleted)?;
+        }
+        (None, Some(RecordKind::Folder(folder))) => {
+            retire(
+                tables,
+                cause,
+                directory,
+                &name,
+                file_of_folder(&folder, cause.stamp),
+                Change::Deleted,
+            )?;
+        }
+        (None, _) => mark_deleted(tables, cause, &key, directory, &name)?,
+    }
+    deleted(tables, cause, directory, &name)?;
+    done
+}
+
+/// The directory that is the object with this key, if there is one.
+fn folder_of<T: ReadTables>(tables: &T, key: &Key) -> Result<Option<InodeId>, T::Error> {
+    let Some((_, above)) = key
+        .names
+        .split_last()
+        .filter(|(last, above)| *last == FOLDER && !above.is_empty())
+    else {
+        return Ok(None);
+    };
+    let mut found = key.bucket.clone();
+    for name in above {
+        match tables.entry(found.inode, name)?.filter(Entry::is_directory) {
+            Some(below) => found = below,
+            None => return Ok(None),
+        }
+    }
+    Ok(is_folder(&found).then_some(found.inode))
+}
+
+/// Makes a delete marker for a name that stands for nothing: a past entry that stood at no moment.
+fn mark_deleted<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    key: &Key,
+    directory: InodeId,
+    name: &str,
+) -> Result<(), T::Error> {
+    let role = Role {
+        kept: true,
+        no_version: true,
+        no_marker: false,
+        null_marker: Versioning::of(&key.bucket) == Some(Versioning::Suspended),
+    };
+    let marker = cause.past(Entry::nothing(cause.stamp), Change::Deleted, role);
+    file_past(tables, directory, name, None, &marker)
+}
+
+/// Deletes one version or delete marker. If it was the newest, the one before it is the present one again.
+///
+/// `expired`: a lifecycle rule asks for it. Then the present object must stay as it is, and the past keeps the content for its
+/// usual time. Otherwise the content goes for good.
+pub(crate) fn delete_version<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (bucket, key): (&Target, &str),
+    id: &str,
+    (expired, bypass_governance): (bool, bool),
+) -> Result<Applied, T::Error> {
+    let key = allowed!(Key::find(
+        tables,
+        cause.access.to(Right::Administer),
+        bucket,
+        key
+    )?);
+    if !has_roles(tables)? {
+        return Ok(Err(refusals::versions_not_ready(&key.target).into()));
+    }
+    let mut versions = key.versions();
+    let Some(version) = versions.find(tables, id)? else {
+        return Ok(Err(Refusal::not_found(format!(
+            "version not found: {id} of {}",
+            key.target
+        ))));
+    };
+    if let Some(mut lock) = version.entry().map(|entry| entry.origin.lock) {
+        lock.retention
+            .take_if(|(mode, _)| bypass_governance && *mode == RetentionMode::Governance);
+        if lock.end().is_after(now(tables, cause.now_ms)?) {
+            return Ok(Err(refusals::locked(&key.target).into()));
+        }
+    }
+    let before = versions.next(tables)?.filter(|_| version.is_latest);
+    if expired && version.is_latest && (!version.is_marker || before.is_some()) {
+        return Ok(Err(refusals::other_version_required(&key.target).into()));
+    }
+    if before.is_some_and(|before| !before.is_marker) {
+        allowed!(Way::to(tables, cause, &key)?);
+    }
+    unlist(tables, cause, key.view, &version)?;
+    if !expired && !version.is_marker {
+        erase(tables, cause, key.bucket.inode, key.names.clone(), version.stored)?;
+    }
+    if let Some(newest) = key.versions().next(tables)?.filter(|_| version.is_latest) {
+        bring_forward(tables, cause, &key, &newest)?;
+    }
+    Ok(Ok(Outcome::Deleted))
+}
+
+/// Makes the newest version the present object. It has counted for the quotas already, or was a gift.
+fn bring_forward<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    key: &Key,
+    newest: &Version,
+) -> Result<(), T::Error> {
+    let Some(entry) = newest.entry().filter(|_| !newest.record.is_present()) else {
+        return Ok(());
+    };
+    let Ok(way) = Way::to(tables, cause, key)? else {
+        return Ok(());
+    };
+    let Dentry { directory, name, .. } = way.make(tables, cause)?;
+    // It may live on under another name.
+    let inode = next_inode(tables)?;
+    put_same_version(tables, cause, directory, &name, entry, inode)?;
+    unlist(tables, cause, key.view, newest)
+}

@@ -1,0 +1,286 @@
+//! Balance: plans which replicas move to other DataServers.
+//!
+//! A replica moves for one of two reasons. The replicas of its block lie in fewer failure domains than there are, or the
+//! DataServer that has it is fuller than others. How full a DataServer is: the size of the replicas that the records place
+//! there, as a share of the space that it has for blocks. So disks of different size, and disks with other data on them, are
+//! full at the same time.
+//!
+//! A plan is only about copies. [`super::fsck`] corrects the record when the copy exists, and then removes the old replica.
+//! So a block never has fewer replicas than before.
+//!
+//! Invariant: a relocation improves the spread of its block, or it keeps the spread and brings the shares of two DataServers
+//! closer together. So no plan takes back what an earlier one did, and balancing comes to an end.
+
+use std::collections::BTreeMap;
+
+use minfs_proto::ids::{BlockId, ServerId};
+
+use super::judge::judge;
+use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views};
+use super::slices::RunSlice;
+use crate::domain::blocks::failure_domains::{Spread, spread};
+use crate::domain::state::ServerStatus;
+
+#[cfg(test)]
+mod tests;
+
+/// Nothing moves between two DataServers when the emptier one has at least this share of what the fuller one has. With
+/// it, all shares are within 5 % of each other.
+const EVEN_ENOUGH: f64 = 0.96;
+
+/// What a pass of FSCK found on one DataServer, or about it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServerUse {
+    /// The size of the replicas that it reports, in bytes.
+    pub held_bytes: u64,
+    /// The size of the replicas that the records place there, in bytes.
+    pub placed_bytes: u64,
+    /// The blocks that the records place there, without those that are being written.
+    pub placed_blocks: u64,
+    /// While it is drained: blocks that are being written and that the records place there.
+    pub open_blocks: u64,
+    /// Blocks that cannot be read, and of which it may have the last replica.
+    pub missing: u64,
+    /// Whether it was down.
+    pub down: bool,
+    /// Whether it was being drained.
+    pub draining: bool,
+}
+
+impl ServerUse {
+    /// Nothing was counted yet.
+    pub fn new(reported: &ReportedServer) -> Self {
+        ServerUse {
+            down: reported.status == ServerStatus::Down,
+            draining: reported.draining,
+            ..ServerUse::default()
+        }
+    }
+}
+
+/// The planned moves of replicas, by block.
+pub type Relocations = BTreeMap<BlockId, Relocation>;
+
+/// The move of one replica to another DataServer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Relocation {
+    /// The DataServer that gives the replica away.
+    pub from: ServerId,
+    /// The DataServer that gets it.
+    pub to: ServerId,
+    /// The size of the block.
+    pub bytes: u64,
+    /// The DataServers that have a good replica; the copy can be made from each of them.
+    pub holders: Vec<ServerId>,
+}
+
+/// The space of one DataServer, with all planned moves.
+#[derive(Clone, Copy, Debug)]
+struct Space {
+    placed: u64,
+    /// For blocks: what blocks use now, and what is free.
+    total: u64,
+}
+
+impl Space {
+    fn share(self) -> f64 {
+        self.placed as f64 / self.total.max(1) as f64
+    }
+}
+
+/// Makes one plan.
+pub struct Balance<'c> {
+    replica_map: &'c ReplicaMap,
+    sweep: Sweep<'c>,
+    /// By position in the replica map. `None`: the DataServer is not alive, or does not say how much space it has.
+    space: Vec<Option<Space>>,
+    /// The DataServers that take replicas, as positions in the replica map. The emptiest comes first.
+    targets: Vec<usize>,
+    /// The spread of one replica on each live DataServer.
+    all: Spread,
+    /// Whether the replicas of a block can have a better or a worse spread.
+    has_domains: bool,
+    limit: usize,
+    planned: Relocations,
+}
+
+impl<'c> Balance<'c> {
+    /// Begins a plan of at most `limit` relocations, those in `pending` included. `servers` is what FSCK found with the same
+    /// replica map.
+    pub fn new(
+        replica_map: &'c ReplicaMap,
+        servers: &[ServerUse],
+        pending: Relocations,
+        limit: usize,
+    ) -> Self {
+        let reported = || replica_map.servers().iter().zip(servers);
+        let space = reported().map(|(reported, found)| {
+            let free = reported.free_space.filter(|_| reported.alive)?;
+            Some(Space {
+                placed: found.placed_bytes,
+                total: found.held_bytes.saturating_add(free),
+            })
+        });
+        let space: Vec<_> = space.collect();
+        let takes = |at: &usize| space[*at].is_some() && replica_map.servers()[*at].takes_blocks;
+        let targets: Vec<usize> = (0..space.len()).filter(takes).collect();
+        // Replicas may also share a host whose DataServers take no more.
+        let alive = replica_map.servers().iter().filter(|reported| reported.alive);
+        let all = spread(alive.clone().map(|reported| reported.place));
+        let has_domains = all.zones > 1 || all.hosts > 1 && all.hosts < alive.count();
+        let mut balance = Balance {
+            replica_map,
+            sweep: replica_map.sweep(0..u64::MAX),
+            space,
+            targets,
+            all,
+            has_domains,
+            limit,
+            planned: Relocations::new(),
+        };
+        for (block, relocation) in pending {
+            balance.plan(block, relocation);
+        }
+        balance.sort_targets();
+        balance
+    }
+
+    /// Whether the plan has room, and there may be a replica to move.
+    pub fn goes_on(&self) -> bool {
+        let shares = self.space.iter().flatten().map(|space| space.share());
+        let fullest = shares.fold(0.0, f64::max);
+        let emptiest = self.targets.first().and_then(|at| self.space[*at]);
+        let uneven = emptiest.is_some_and(|emptiest| emptiest.share() < fullest * EVEN_ENOUGH);
+        self.planned.len() < self.limit && (uneven || self.has_domains)
+    }
+
+    /// Checks the next slice.
+    pub fn check(&mut self, slice: &RunSlice) {
+        for part in &slice.parts {
+            if !part.used.storage().is_stored() {
+                continue;
+            }
+            // The views borrow the sweep, and `consider` borrows everything.
+            let mut sweep = std::mem::take(&mut self.sweep);
+            let moved = slice.moved_from(part.blocks.start);
+            let mut views = Views::new(&mut sweep, &part.used.run, part.blocks.clone(), moved);
+            while let Some(view) = views.next() {
+                let block = judge(self.replica_map, view, part.used.storage());
+                if block.is_settled() && block.removable().next().is_none() {
+                    self.consider(&view, part.used.bytes_of(view.block));
+                }
+            }
+            self.sweep = sweep;
+        }
+    }
+
+    /// Ends the plan.
+    pub fn finish(self) -> Relocations {
+        self.planned
+    }
+
+    /// Plans to move a replica of a block that has exactly the replicas that it should have. FSCK moves those of DataServers that
+    /// are drained.
+    fn consider(&mut self, view: &BlockView<'_>, bytes: u64) {
+        if self.planned.len() >= self.limit || self.planned.contains_key(&view.block) {
+            return;
+        }
+        let now = spread(self.replica_map.places(view.expected.iter().copied()));
+        let best = Spread {
+            zones: self.all.zones.min(view.wanted),
+            hosts: self.all.hosts.min(view.wanted),
+        };
+        let better = if now < best {
+            self.to_better_domain(view, now)
+        } else {
+            None
+        };
+        if let Some((from, to)) = better.or_else(|| self.to_emptier_server(view, now, bytes)) {
+            let mut holders = view.good.to_vec();
+            holders.rotate_left((view.block.0 % view.good.len() as u64) as usize);
+            let relocation = Relocation {
+                from,
+                to,
+                bytes,
+                holders,
+            };
+            self.plan(view.block, relocation);
+            self.sort_targets();
+        }
+    }
+
+    /// The move that gives a block the best spread, if that is better than `now`.
+    fn to_better_domain(&self, view: &BlockView<'_>, now: Spread) -> Option<(ServerId, ServerId)> {
+        let moves = view.expected.iter().flat_map(|from| {
+            let targets = self.targets.iter().filter(|at| self.can_take(view, **at));
+            targets.map(move |at| (*from, *at))
+        });
+        let moves = moves.map(|(from, at)| (self.spread_after(view, from, at), from, at));
+        let better = moves.filter(|(spread, ..)| *spread > now);
+        // The emptiest target is the first one, and of equal moves the first one counts.
+        let best = better.reduce(|best, other| if other.0 > best.0 { other } else { best });
+        best.map(|(_, from, at)| (from, self.replica_map.servers()[at].server))
+    }
+
+    /// The move from the fullest DataServer that brings two shares closer together and keeps the spread.
+    fn to_emptier_server(
+        &self,
+        view: &BlockView<'_>,
+        now: Spread,
+        bytes: u64,
+    ) -> Option<(ServerId, ServerId)> {
+        let holder = |server: &ServerId| {
+            let space = self.space[self.replica_map.position(*server)?]?;
+            Some((*server, space))
+        };
+        let mut holders: Vec<_> = view.expected.iter().filter_map(holder).collect();
+        holders.sort_by(|(_, a), (_, b)| b.share().total_cmp(&a.share()));
+        holders.into_iter().find_map(|(from, space)| {
+            let targets = self.targets.iter().copied();
+            let mut emptier = targets.take_while(|at| self.space[*at].is_some_and(|to| closer(space, to, 0)));
+            let at = emptier.find(|at| {
+                self.can_take(view, *at)
+                    && self.space[*at].is_some_and(|to| closer(space, to, bytes))
+                    && self.spread_after(view, from, *at) >= now
+            });
+            Some((from, self.replica_map.servers()[at?].server))
+        })
+    }
+
+    fn can_take(&self, view: &BlockView<'_>, at: usize) -> bool {
+        let target = &self.replica_map.servers()[at];
+        target.may_hold(view.block) && !view.expected.contains(&target.server)
+    }
+
+    /// The spread of a block whose replica has moved.
+    fn spread_after(&self, view: &BlockView<'_>, from: ServerId, to: usize) -> Spread {
+        let stay = view.expected.iter().copied().filter(|server| *server != from);
+        let to = self.replica_map.servers()[to].place;
+        spread(self.replica_map.places(stay).chain([to]))
+    }
+
+    fn plan(&mut self, block: BlockId, relocation: Relocation) {
+        let Relocation { from, to, bytes, .. } = relocation;
+        let space_of = |server| self.replica_map.position(server);
+        if let Some(Some(space)) = space_of(from).map(|at| &mut self.space[at]) {
+            space.placed = space.placed.saturating_sub(bytes);
+        }
+        if let Some(Some(space)) = space_of(to).map(|at| &mut self.space[at]) {
+            space.placed = space.placed.saturating_add(bytes);
+        }
+        self.planned.insert(block, relocation);
+    }
+
+    fn sort_targets(&mut self) {
+        let space = &self.space;
+        let share = |at: usize| space[at].map_or(1.0, Space::share);
+        self.targets.sort_by(|&a, &b| share(a).total_cmp(&share(b)));
+    }
+}
+
+/// Whether two shares are not even, and come closer together when `bytes` move.
+fn closer(from: Space, to: Space, bytes: u64) -> bool {
+    let after = |space: Space, placed| Space { placed, ..space }.share();
+    to.share() < from.share() * EVEN_ENOUGH
+        && after(to, to.placed.saturating_add(bytes)) <= after(from, from.placed.saturating_sub(bytes))
+}

@@ -1,0 +1,79 @@
+//! Distributes the copies of a plan over the DataServers.
+
+use std::cmp::Reverse;
+
+use minfs_proto::ids::ServerId;
+
+use super::Repair;
+use crate::domain::blocks::failure_domains::{FailureDomains, spread};
+use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
+
+/// Distributes the copies over the DataServers.
+pub(super) struct Copies<'c> {
+    pub replica_map: &'c ReplicaMap,
+    /// The DataServers that take new replicas, as positions in the replica map.
+    pub candidates: Vec<usize>,
+    /// The planned copies to and from each DataServer, by its position in the replica map.
+    pub load: Vec<(u32, u32)>,
+}
+
+impl Copies<'_> {
+    /// Counts a copy to `server`.
+    pub fn assign(&mut self, server: ServerId) {
+        if let Some(at) = self.replica_map.position(server) {
+            self.load[at].0 += 1;
+        }
+    }
+
+    /// Chooses the DataServer for one more replica: the one in the best failure domain, then the one with the fewest planned
+    /// copies, then the one with the most free space. Among those in equal domains, a DataServer that has a damaged replica of
+    /// the block comes last; the copy replaces that replica.
+    pub fn choose_target(&mut self, repair: &Repair, taken: &[ServerId]) -> Option<ServerId> {
+        let servers = self.replica_map.servers();
+        let usable = self.candidates.iter().filter(|at| {
+            let candidate = &servers[**at];
+            repair.can_go_to(candidate) && !taken.contains(&candidate.server)
+        });
+        let good = repair.good.iter().chain(taken).copied();
+        let stay = good.filter(|server| !self.replica_map.is_draining(*server));
+        let stay: Vec<FailureDomains> = self.replica_map.places(stay).collect();
+        let stay = stay.iter().copied();
+        let at = usable.min_by_key(|at| {
+            let ReportedServer {
+                server,
+                free_space,
+                place,
+                ..
+            } = servers[**at];
+            let damaged = repair.corrupt.contains(&server);
+            let spread = spread(stay.clone().chain([place]));
+            (
+                Reverse(spread),
+                damaged,
+                self.load[**at].0,
+                Reverse(free_space),
+                server,
+            )
+        });
+        let at = *at?;
+        self.load[at].0 += 1;
+        Some(servers[at].server)
+    }
+
+    /// The DataServers with a good replica. The one that is the source of the fewest copies comes first.
+    pub fn sources(&mut self, good: &[ServerId]) -> Vec<ServerId> {
+        let load_of = |server: &ServerId| {
+            let at = self.replica_map.position(*server);
+            at.map_or(u32::MAX, |at| self.load[at].1)
+        };
+        let mut sources = good.to_vec();
+        sources.sort_by_key(|server| (load_of(server), *server));
+        if let Some(at) = sources
+            .first()
+            .and_then(|first| self.replica_map.position(*first))
+        {
+            self.load[at].1 += 1;
+        }
+        sources
+    }
+}

@@ -1,0 +1,462 @@
+//! FSCK: compares the records with what DataServers report, and plans repairs.
+//!
+//! For each pass the scheduler creates an [`Fsck`], gives it all runs, slice by slice, and carries out the
+//! [`FsckPlan`]. Each block is [judged](super::judge) separately:
+//!
+//! | an expected DataServer | counts as | the plan |
+//! |---|---|---|
+//! | reports the block | healthy | |
+//! | reports it damaged, or does not report it | a gap | copy it there again; if its disk is full, to another |
+//! | is permanently down | a gap | copy it to another |
+//! | is silent, but not yet down | missing | wait |
+//! | has not reported since the block was written | not known | check the block in a later pass |
+//! | does not exist: too few could take the block when it was written | a gap | copy it to another |
+//! | is drained | a gap, after all others | copy it to another |
+//!
+//! If a DataServer that the record does not name has a good replica, it fills a gap: the record is corrected and
+//! nothing is copied. A copy to a new DataServer ends in the same way: it is ordered, the new DataServer reports the
+//! block, and the next pass corrects the record. The replicas that [`super::balance`] moves end in the same way.
+//! A record from before the epoch is also corrected for a DataServer that is silent or has not reported, because a restored state
+//! lacks the moves since its backup. So is the record of a block that readers do not find.
+//!
+//! Invariant: the plan depends only on the replica map and the records.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Instant;
+
+use minfs_proto::ids::{BlockId, ServerId};
+
+use super::balance::{Relocation, Relocations, ServerUse};
+use super::judge::{Health, Judgement, ReplicaState, judge};
+use super::open_writes::OpenWrites;
+use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views};
+use super::slices::RunSlice;
+use crate::domain::state::{BlockRun, ServerStatus, UsedRun, WriteState};
+
+mod copies;
+#[cfg(test)]
+mod tests;
+
+use self::copies::Copies;
+
+/// The limits of a plan.
+#[derive(Clone, Copy, Debug)]
+pub struct FsckSettings {
+    /// The most copies in one plan. The most urgent ones are planned.
+    pub max_copies: usize,
+    /// The most corrections of records in one plan.
+    pub max_moves: usize,
+    /// The most removals in one plan.
+    pub max_surplus: usize,
+    /// The first block of the present [`epoch`](crate::domain::blocks::epoch).
+    pub epoch_from: BlockId,
+}
+
+/// A replica to create.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Copy {
+    /// The block.
+    pub block: BlockId,
+    /// The DataServer that gets the replica.
+    pub to: ServerId,
+    /// The DataServers that have a good replica, best source first; at least one.
+    pub from: Vec<ServerId>,
+    /// The size of the block in bytes.
+    pub bytes: u64,
+}
+
+/// A record to correct: it names the wrong DataServer for a replica, or one replica too few.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The block.
+    pub block: BlockId,
+    /// The DataServer that the record names; `None`: the record names fewer replicas than the file should have.
+    pub from: Option<ServerId>,
+    /// The DataServer that has a good replica.
+    pub to: ServerId,
+}
+
+/// A replica to remove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Replica {
+    /// The DataServer that has it.
+    pub server: ServerId,
+    /// The block.
+    pub block: BlockId,
+}
+
+/// The totals of a pass. Only blocks of finalized files are counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FsckCounts {
+    /// All blocks.
+    pub blocks: u64,
+    /// Blocks with too few good replicas, but at least one.
+    pub under_replicated: u64,
+    /// Blocks with too many good replicas.
+    pub over_replicated: u64,
+    /// Blocks without a good replica on a DataServer that is alive. They cannot be copied.
+    pub unrepairable: u64,
+    /// Blocks that were not checked: a DataServer that should have them has not reported since they were written.
+    pub unreported: u64,
+    /// Missing replicas that no DataServer can take: too few are healthy, or their disks are full.
+    pub unplaceable: u64,
+    /// Runs that are allocated and not finalized.
+    pub open_writes: u64,
+}
+
+/// What to do after a pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FsckPlan {
+    /// The replicas to create. Blocks with the fewest good replicas come first.
+    pub copies: Vec<Copy>,
+    /// The records to correct.
+    pub moves: Vec<Move>,
+    /// The replicas to remove. Every expected DataServer reports a good replica of their blocks.
+    pub surplus: Vec<Replica>,
+    /// The moves of replicas that still wait for their copies.
+    pub relocations: Relocations,
+    /// Each DataServer, in the order of the replica map.
+    pub servers: Vec<ServerUse>,
+    /// The totals.
+    pub counts: FsckCounts,
+}
+
+/// One pass.
+pub struct Fsck<'c> {
+    replica_map: &'c ReplicaMap,
+    settings: FsckSettings,
+    sweep: Sweep<'c>,
+    /// The key is the urgency: the number of good replicas, then the block. Blocks with enough good replicas come last.
+    repairs: BTreeMap<(usize, BlockId), Repair>,
+    /// What [`crate::domain::upkeep::balance`] planned after the last pass.
+    relocations: &'c Relocations,
+    plan: FsckPlan,
+    /// The DataServers that take new replicas, as positions in the replica map.
+    candidates: Vec<usize>,
+}
+
+/// A block that needs copies.
+struct Repair {
+    block: BlockId,
+    bytes: u64,
+    good: Vec<ServerId>,
+    corrupt: Vec<ServerId>,
+    expected: Vec<ServerId>,
+    /// Expected DataServers that get the block again.
+    in_place: Vec<ServerId>,
+    /// How many other DataServers get the block.
+    elsewhere: usize,
+}
+
+impl Repair {
+    fn can_go_to(&self, candidate: &ReportedServer) -> bool {
+        let server = &candidate.server;
+        candidate.may_hold(self.block) && !self.expected.contains(server) && !self.good.contains(server)
+    }
+}
+
+impl<'c> Fsck<'c> {
+    /// Begins a pass.
+    pub fn new(replica_map: &'c ReplicaMap, relocations: &'c Relocations, settings: FsckSettings) -> Self {
+        let servers = replica_map.servers().iter().enumerate();
+        let candidates = servers.filter(|(_, reported)| reported.alive && reported.takes_blocks);
+        Fsck {
+            replica_map,
+            settings,
+            sweep: replica_map.sweep(0..u64::MAX),
+            repairs: BTreeMap::new(),
+            relocations,
+            plan: FsckPlan {
+                servers: replica_map.servers().iter().map(ServerUse::new).collect(),
+                ..FsckPlan::default()
+            },
+            candidates: candidates.map(|(at, _)| at).collect(),
+        }
+    }
+
+    /// Checks the next slice. Open runs are not checked; `open` records their progress.
+    pub fn check(&mut self, slice: &RunSlice, open: &mut OpenWrites, now: Instant) {
+        for part in &slice.parts {
+            let (run, blocks) = (&part.used.run, part.blocks.clone());
+            match part.used.write {
+                WriteState::Open(_) => {
+                    if blocks.start == run.first.0 {
+                        self.plan.counts.open_writes += 1;
+                    }
+                    self.sweep.pass_over(BlockId(blocks.start));
+                    let mut replicas = 0;
+                    while let Some(held) = self.sweep.next_below(BlockId(blocks.end)) {
+                        replicas += (held.good.len() + held.corrupt.len()) as u64;
+                    }
+                    open.observe(run.first, replicas, now);
+                    self.count_open(run, blocks);
+                }
+                WriteState::Written { .. } => {
+                    let Fsck {
+                        replica_map, sweep, ..
+                    } = self;
+                    let mut check = RunCheck {
+                        replica_map,
+                        settings: self.settings,
+                        repairs: &mut self.repairs,
+                        plan: &mut self.plan,
+                        relocations: self.relocations,
+                        candidates: &self.candidates,
+                        used: &part.used,
+                    };
+                    let moved = slice.moved_from(blocks.start);
+                    let mut views = Views::new(sweep, run, blocks, moved);
+                    while let Some(view) = views.next() {
+                        check.block(view);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Counts the blocks of an open write that are placed on DataServers that are drained.
+    fn count_open(&mut self, run: &BlockRun, blocks: Range<u64>) {
+        let replica_map = self.replica_map;
+        let drained = run
+            .servers
+            .iter()
+            .filter(|server| replica_map.is_draining(**server));
+        for &server in drained {
+            if let Some(at) = replica_map.position(server) {
+                let placed = blocks.clone().map(BlockId);
+                let placed = placed.filter(|block| run.placed(*block).any(|other| other == server));
+                self.plan.servers[at].open_blocks += placed.count() as u64;
+            }
+        }
+    }
+
+    /// Ends the pass. The caller must have given it every slice.
+    pub fn finish(self) -> FsckPlan {
+        let Fsck {
+            replica_map,
+            settings,
+            repairs,
+            mut plan,
+            candidates,
+            ..
+        } = self;
+        let mut balance = Copies {
+            replica_map,
+            candidates,
+            load: vec![(0, 0); replica_map.servers().len()],
+        };
+        for ((_, block), repair) in repairs {
+            let mut targets = repair.in_place.clone();
+            for &server in &repair.in_place {
+                balance.assign(server);
+            }
+            for _ in 0..repair.elsewhere {
+                match balance.choose_target(&repair, &targets) {
+                    Some(server) => targets.push(server),
+                    None => plan.counts.unplaceable += 1,
+                }
+            }
+            for to in targets {
+                if plan.copies.len() >= settings.max_copies {
+                    return plan;
+                }
+                let from = balance.sources(&repair.good);
+                let bytes = repair.bytes;
+                plan.copies.push(Copy {
+                    block,
+                    to,
+                    from,
+                    bytes,
+                });
+            }
+        }
+        plan
+    }
+}
+
+/// Checks the blocks of one written run.
+struct RunCheck<'j> {
+    replica_map: &'j ReplicaMap,
+    settings: FsckSettings,
+    repairs: &'j mut BTreeMap<(usize, BlockId), Repair>,
+    plan: &'j mut FsckPlan,
+    relocations: &'j Relocations,
+    candidates: &'j [usize],
+    used: &'j UsedRun,
+}
+
+impl RunCheck<'_> {
+    fn block(&mut self, view: BlockView<'_>) {
+        self.plan.counts.blocks += 1;
+        self.count_use(&view);
+        let block = judge(self.replica_map, view, self.used.storage());
+        let counts = &mut self.plan.counts;
+        match block.health {
+            Health::Healthy => {}
+            Health::OverReplicated => counts.over_replicated += 1,
+            Health::Unreported => counts.unreported += 1,
+            Health::Missing if block.holders().next().is_none() => {
+                counts.unrepairable += 1;
+                self.count(view.expected, |server| server.missing += 1);
+            }
+            Health::Missing => {
+                counts.under_replicated += 1;
+                self.count(view.good, |server| server.missing += 1);
+            }
+            Health::UnderReplicated => counts.under_replicated += 1,
+        }
+        if view.good.is_empty() || self.follow_replicas(block) {
+            return;
+        }
+        let gaps = block.gaps();
+        if !gaps.is_empty() {
+            self.fill_gaps(block, gaps);
+        } else if block.is_settled() && !self.relocate(&view) {
+            let room = self.settings.max_surplus - self.plan.surplus.len();
+            let replica = |server| Replica {
+                server,
+                block: view.block,
+            };
+            self.plan
+                .surplus
+                .extend(block.removable().take(room).map(replica));
+        }
+    }
+
+    /// Corrects a record without a wait for DataServers that may be gone. Returns whether it does.
+    fn follow_replicas(&mut self, judged: Judgement<'_>) -> bool {
+        let block = judged.view.block;
+        if block >= self.settings.epoch_from && judged.health != Health::Missing {
+            return false;
+        }
+        let unheard = judged
+            .with(ReplicaState::Silent)
+            .chain(judged.with(ReplicaState::Unreported));
+        let pairs = unheard.zip(judged.spares());
+        let moves = pairs.map(|(from, to)| Move {
+            block,
+            from: Some(from),
+            to,
+        });
+        let planned = self.plan.moves.len();
+        self.plan
+            .moves
+            .extend(moves.take(self.settings.max_moves - planned));
+        self.plan.moves.len() > planned
+    }
+
+    /// Counts what the replicas of a block use.
+    fn count_use(&mut self, view: &BlockView<'_>) {
+        let bytes = self.used.bytes_of(view.block);
+        self.count(view.good, |server| server.held_bytes += bytes);
+        self.count(view.corrupt, |server| server.held_bytes += bytes);
+        self.count(view.expected, |server| {
+            server.placed_bytes += bytes;
+            server.placed_blocks += 1;
+        });
+    }
+
+    fn count(&mut self, servers: &[ServerId], mut change: impl FnMut(&mut ServerUse)) {
+        for &server in servers {
+            if let Some(at) = self.replica_map.position(server) {
+                change(&mut self.plan.servers[at]);
+            }
+        }
+    }
+
+    /// Goes on with the planned move of a replica, while all expected replicas exist. Returns whether the new replica exists:
+    /// then the record is corrected, and the old replica is surplus in the next pass.
+    fn relocate(&mut self, view: &BlockView<'_>) -> bool {
+        let Some(planned) = self.relocations.get(&view.block) else {
+            return false;
+        };
+        let &Relocation { from, to, bytes, .. } = planned;
+        let is_valid = view.expected.contains(&from) && !view.expected.contains(&to);
+        let target = self.replica_map.server(to);
+        if !is_valid || !target.is_some_and(|target| target.runs() && target.takes_blocks) {
+            return false;
+        }
+        let arrived = view.good.contains(&to);
+        if arrived && self.plan.moves.len() < self.settings.max_moves {
+            self.plan.moves.push(Move {
+                block: view.block,
+                from: Some(from),
+                to,
+            });
+            self.count(&[to], |server| server.placed_bytes += bytes);
+            self.count(&[from], |server| server.placed_bytes -= bytes);
+        } else {
+            self.plan.relocations.insert(view.block, planned.clone());
+        }
+        arrived
+    }
+
+    /// Plans one correction or one copy for each gap.
+    fn fill_gaps(&mut self, judged: Judgement<'_>, gaps: Vec<Option<ServerId>>) {
+        let BlockView {
+            block,
+            wanted,
+            expected,
+            good,
+            corrupt,
+        } = judged.view;
+        let mut spare = judged.spares();
+        let mut repair = Repair {
+            block,
+            bytes: self.used.bytes_of(block),
+            good: good.to_vec(),
+            corrupt: corrupt.to_vec(),
+            expected: expected.to_vec(),
+            in_place: Vec::new(),
+            elsewhere: 0,
+        };
+        for from in gaps {
+            if let Some(to) = spare.next() {
+                if self.plan.moves.len() < self.settings.max_moves {
+                    self.plan.moves.push(Move { block, from, to });
+                }
+                continue;
+            }
+            match from.and_then(|server| self.replica_map.server(server)) {
+                Some(reported) if reported.alive && reported.takes_blocks => {
+                    repair.in_place.push(reported.server);
+                }
+                // It has just come back. The leader will record it as healthy soon.
+                Some(reported) if reported.alive && reported.status != ServerStatus::Healthy => {}
+                Some(_) | None => repair.elsewhere += 1,
+            }
+        }
+        let has_enough = good.len() >= wanted;
+        self.add_repair(repair, has_enough);
+    }
+
+    /// Keeps a repair if it is possible and among the most urgent.
+    fn add_repair(&mut self, mut repair: Repair, has_enough: bool) {
+        if repair.elsewhere > 0 {
+            let servers = self.replica_map.servers();
+            let usable = |at: &&usize| repair.can_go_to(&servers[**at]);
+            let places = self
+                .candidates
+                .iter()
+                .filter(usable)
+                .take(repair.elsewhere)
+                .count();
+            // A copy that no DataServer can take must not displace a possible one.
+            self.plan.counts.unplaceable += (repair.elsewhere - places) as u64;
+            repair.elsewhere = places;
+        }
+        if repair.in_place.is_empty() && repair.elsewhere == 0 {
+            return;
+        }
+        let good = if has_enough { usize::MAX } else { repair.good.len() };
+        let urgency = (good, repair.block);
+        if self.repairs.len() >= self.settings.max_copies {
+            match self.repairs.last_entry() {
+                Some(last) if *last.key() > urgency => drop(last.remove()),
+                Some(_) | None => return,
+            }
+        }
+        self.repairs.insert(urgency, repair);
+    }
+}

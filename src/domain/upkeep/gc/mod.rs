@@ -1,0 +1,476 @@
+//! Garbage collection: finds the replicas to delete, the garbage records to remove, and the orphans.
+//!
+//! For each pass the scheduler creates a [`Gc`], gives it all records that name blocks, slice by slice, and carries out
+//! the [`GcPlan`]. `docs/decisions/0005-deleting-blocks.md` has the reasons for these rules:
+//!
+//! - Garbage that a DataServer reports is deleted there. A garbage record is released when no DataServer reports any of
+//!   its blocks, and every DataServer that may hold one has reported since the blocks became garbage.
+//! - The blocks of abandoned writes do not wait for a pass: see [`DueGarbage`].
+//! - An *orphan* is a block that is reported and that no record names. After a grace time, a replicated command turns
+//!   it into garbage.
+//! - A *foreign* block has a number that this cluster never allocated. It may belong to another cluster. It is never
+//!   deleted.
+//! - If more than a share of a DataServer's blocks are orphans, or an orphan is older than the present epoch, the state
+//!   may have lost records. Then they are *held back* until an operator allows their deletion. So are the blocks of a write that
+//!   began before the epoch and was abandoned: the state may have lost its end.
+//!
+//! Invariant: no block is deleted without a replicated record that says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use minfs_proto::ids::{BlockId, ServerId};
+
+use super::fsck::Replica;
+use super::judge::judge;
+use super::replica_map::{BlockView, Held, ReplicaMap, Sweep};
+use super::slices::{GarbagePart, Named, NamedSlice};
+use crate::domain::command::Orphan;
+use crate::domain::state::{Garbage, GarbageReason, Storage};
+
+#[cfg(test)]
+mod tests;
+
+/// Up to this number, the orphans of a DataServer are never held back.
+pub const MASS_DELETE_MIN: u64 = 64;
+
+/// How long a garbage record waits for a DataServer that does not report. If that DataServer comes back later, the
+/// blocks that it still holds are orphans.
+const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The most orphans that are tracked at a time. The others are found again later.
+const MAX_TRACKED: usize = 1_000_000;
+
+/// The rules of a pass and the limits of its plan.
+#[derive(Clone, Copy, Debug)]
+pub struct GcSettings {
+    /// A report proves that a DataServer has no block of a garbage record only if it came so long after the blocks
+    /// became garbage. Blocks that were being written at that moment have arrived by then, and no ticket to write one is valid
+    /// any more. So a client cannot make orphans.
+    pub report_margin: Duration,
+    /// How long a block must be an orphan before it becomes garbage.
+    pub orphan_grace: Duration,
+    /// If a larger share of a DataServer's blocks are orphans, they are held back.
+    pub mass_delete_share: f64,
+    /// The first block of the present [`epoch`](crate::domain::blocks::epoch). Older orphans are held back: they may belong to files that a
+    /// recovered state lacks.
+    pub epoch_from: BlockId,
+    /// The most replicas to delete in one plan.
+    pub max_removals: usize,
+    /// The most garbage records to release in one plan.
+    pub max_releases: usize,
+    /// The most orphans to turn into garbage in one plan.
+    pub max_orphans: usize,
+}
+
+/// Whether garbage is of a write from before the epoch, which may have been finalized in the part that the state lacks.
+fn may_be_a_lost_file(garbage: &Garbage, epoch_from: BlockId) -> bool {
+    garbage.reason == GarbageReason::Abandoned && garbage.run.first < epoch_from
+}
+
+/// The replicas of a block of `garbage` that may be removed.
+fn removable<'h>(
+    replica_map: &'h ReplicaMap,
+    garbage: &Garbage,
+    held: Held<'h>,
+) -> impl Iterator<Item = Replica> + use<'h> {
+    let (Held { block, good, corrupt }, since_ms) = (held, garbage.since_ms);
+    let unwanted = BlockView {
+        block,
+        wanted: 0,
+        expected: &[],
+        good,
+        corrupt,
+    };
+    let judged = judge(replica_map, unwanted, Storage::Replicated { since_ms });
+    judged.removable().map(move |server| Replica { server, block })
+}
+
+/// The present time on two clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// A monotonic clock.
+    pub instant: Instant,
+    /// Unix milliseconds.
+    pub unix_ms: i64,
+}
+
+/// The totals of a pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GcCounts {
+    /// Garbage records.
+    pub garbage_runs: u64,
+    /// Blocks in garbage records.
+    pub garbage_blocks: u64,
+    /// Replicas of these blocks that are still reported.
+    pub garbage_replicas: u64,
+    /// Orphans that are held back until an operator allows their deletion.
+    pub held_back: u64,
+}
+
+/// The blocks of one DataServer that no record names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UnrecordedBlocks {
+    /// Blocks with numbers that this cluster has allocated.
+    pub orphans: u64,
+    /// The orphans that are held back until an operator allows their deletion.
+    pub held_back: u64,
+    /// Blocks with numbers that this cluster never allocated.
+    pub foreign: u64,
+}
+
+/// What to do after a pass.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GcPlan {
+    /// The replicas of garbage that DataServers report.
+    pub removals: Vec<Replica>,
+    /// The garbage records to release, by their first blocks.
+    pub releases: Vec<BlockId>,
+    /// The orphans to turn into garbage.
+    pub orphans: Vec<Orphan>,
+    /// The orphans that are held back until an operator allows their deletion.
+    pub held_back: BTreeSet<BlockId>,
+    /// The totals.
+    pub counts: GcCounts,
+    /// The DataServers with blocks that no record names.
+    pub unrecorded: BTreeMap<ServerId, UnrecordedBlocks>,
+}
+
+/// The orphans that this leader has found, and when.
+#[derive(Debug, Default)]
+pub struct KnownOrphans {
+    found: BTreeMap<BlockId, Found>,
+    /// The number of the present pass.
+    pass: u64,
+}
+
+#[derive(Debug)]
+struct Found {
+    first: Instant,
+    last_pass: u64,
+}
+
+impl KnownOrphans {
+    /// Whether `block` was an orphan in the last pass.
+    pub fn contains(&self, block: BlockId) -> bool {
+        self.found.contains_key(&block)
+    }
+
+    /// Records that `block` is an orphan now. Returns whether it has been one for `grace`.
+    fn observe(&mut self, block: BlockId, grace: Duration, now: Instant) -> bool {
+        let pass = self.pass;
+        match self.found.get_mut(&block) {
+            Some(found) => {
+                found.last_pass = pass;
+                now.saturating_duration_since(found.first) >= grace
+            }
+            None => {
+                if self.found.len() < MAX_TRACKED {
+                    let found = Found {
+                        first: now,
+                        last_pass: pass,
+                    };
+                    self.found.insert(block, found);
+                }
+                false
+            }
+        }
+    }
+
+    /// Ends a pass: removes the blocks that are no orphans any more.
+    fn end_pass(&mut self) {
+        let pass = self.pass;
+        self.found.retain(|_, found| found.last_pass == pass);
+    }
+}
+
+/// One pass.
+pub struct Gc<'c> {
+    replica_map: &'c ReplicaMap,
+    settings: GcSettings,
+    now: Now,
+    orphans: &'c mut KnownOrphans,
+    /// The orphans that an operator allowed to delete.
+    allowed: &'c BTreeSet<BlockId>,
+    sweep: Sweep<'c>,
+    /// All blocks below this one are checked. The sweep may stand further back: to skip many consecutive runs at once
+    /// costs much less than to skip each.
+    checked: BlockId,
+    plan: GcPlan,
+    /// The garbage record whose last part has not come yet.
+    record: Option<PartialRecord>,
+    /// The replicas of blocks that have been orphans for the grace time, in the order of their blocks.
+    expired: Vec<Replica>,
+    /// One for each DataServer of the replica map, in the same order.
+    servers: Vec<ServerCounts>,
+}
+
+/// A garbage record of which some parts are checked.
+struct PartialRecord {
+    first: BlockId,
+    /// A DataServer reports a block of it, or may hold one and has not reported.
+    in_use: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ServerCounts {
+    unrecorded: UnrecordedBlocks,
+    /// The orphans that an operator allowed to delete.
+    allowed: u64,
+}
+
+impl<'c> Gc<'c> {
+    /// Begins a pass.
+    pub fn new(
+        replica_map: &'c ReplicaMap,
+        settings: GcSettings,
+        now: Now,
+        orphans: &'c mut KnownOrphans,
+        allowed: &'c BTreeSet<BlockId>,
+    ) -> Self {
+        orphans.pass += 1;
+        Gc {
+            replica_map,
+            settings,
+            now,
+            orphans,
+            allowed,
+            // Number 0 is never allocated: such a block is foreign.
+            sweep: replica_map.sweep(1..u64::MAX),
+            checked: BlockId(1),
+            plan: GcPlan::default(),
+            record: None,
+            expired: Vec::new(),
+            servers: vec![ServerCounts::default(); replica_map.servers().len()],
+        }
+    }
+
+    /// Checks the next slice.
+    pub fn check(&mut self, slice: &NamedSlice) {
+        for Named { blocks, garbage } in &slice.named {
+            if blocks.start > self.checked.0 || garbage.is_some() {
+                self.find_orphans(BlockId(blocks.start));
+            }
+            if let Some(part) = garbage {
+                self.check_garbage(part, blocks.start, blocks.end);
+            }
+            self.checked = BlockId(blocks.end);
+        }
+        if slice.next.is_none() {
+            self.find_orphans(BlockId(slice.next_block));
+            self.count_foreign(slice.next_block);
+        }
+    }
+
+    /// Finds the orphans between the last checked block and `end`: no record names a block in this range.
+    fn find_orphans(&mut self, end: BlockId) {
+        self.sweep.pass_over(self.checked);
+        while let Some(Held { block, good, corrupt }) = self.sweep.next_below(end) {
+            let allowed = self.allowed.contains(&block);
+            let expired = self
+                .orphans
+                .observe(block, self.settings.orphan_grace, self.now.instant);
+            // The grace time is for writes under way. A block of an earlier epoch waits for an operator instead.
+            let expired = expired || block < self.settings.epoch_from && self.orphans.contains(block);
+            for &server in good.iter().chain(corrupt) {
+                let Some(at) = self.replica_map.position(server) else {
+                    continue;
+                };
+                self.servers[at].unrecorded.orphans += 1;
+                self.servers[at].allowed += u64::from(allowed);
+                if expired {
+                    self.expired.push(Replica { server, block });
+                }
+            }
+        }
+    }
+
+    fn check_garbage(&mut self, part: &GarbagePart, start: u64, end: u64) {
+        let run = &part.garbage.run;
+        self.plan.counts.garbage_blocks += end - start;
+        let since_ms = part.garbage.since_ms;
+        if start == run.first.0 {
+            self.plan.counts.garbage_runs += 1;
+            // A short run has replicas only on the first DataServers of its list.
+            let used = run.count.saturating_add(u64::from(run.replication)) - 1;
+            let used = usize::try_from(used).map_or(run.servers.len(), |n| n.min(run.servers.len()));
+            let placed = &run.servers[..used];
+            self.record = Some(PartialRecord {
+                first: run.first,
+                in_use: !placed.iter().all(|server| self.has_reported(*server, since_ms)),
+            });
+        }
+        let moved = part.moved.iter().flat_map(|(_, servers)| servers);
+        let mut in_use = !moved.copied().all(|server| self.has_reported(server, since_ms));
+        while let Some(held @ Held { block, good, corrupt }) = self.sweep.next_below(BlockId(end)) {
+            in_use = true;
+            let holders = good.iter().chain(corrupt);
+            if may_be_a_lost_file(&part.garbage, self.settings.epoch_from) {
+                // An operator's permission lasts while the block is tracked.
+                self.orphans.observe(block, Duration::ZERO, self.now.instant);
+                if !self.allowed.contains(&block) {
+                    self.plan.held_back.insert(block);
+                    for at in holders.filter_map(|&server| self.replica_map.position(server)) {
+                        self.servers[at].unrecorded.held_back += 1;
+                    }
+                    continue;
+                }
+            }
+            self.plan.counts.garbage_replicas += (good.len() + corrupt.len()) as u64;
+            let room = self.settings.max_removals - self.plan.removals.len();
+            let removals = removable(self.replica_map, &part.garbage, held);
+            self.plan.removals.extend(removals.take(room));
+        }
+        // If this pass did not check the beginning of the record, it does not release the record.
+        let Some(record) = self.record.as_mut().filter(|record| record.first == run.first) else {
+            return;
+        };
+        record.in_use |= in_use;
+        if end == run.first.0 + run.count
+            && !record.in_use
+            && self.plan.releases.len() < self.settings.max_releases
+        {
+            self.plan.releases.push(run.first);
+        }
+    }
+
+    /// Whether a DataServer that may hold garbage has reported its blocks since `since_ms`, when they became garbage.
+    /// After [`MAX_WAIT`], a DataServer that does not report counts as if it had.
+    fn has_reported(&self, server: ServerId, since_ms: i64) -> bool {
+        match self.replica_map.server(server) {
+            Some(reported) if reported.alive => {
+                reported.reported_after(since_ms.saturating_add(ms(self.settings.report_margin)))
+            }
+            Some(_) | None => self.now.unix_ms.saturating_sub(since_ms) > ms(MAX_WAIT),
+        }
+    }
+
+    fn count_foreign(&mut self, next_block: u64) {
+        for (reported, counts) in self.replica_map.servers().iter().zip(&mut self.servers) {
+            if !reported.alive {
+                continue;
+            }
+            let lists = [&reported.blocks, &reported.corrupt];
+            let foreign = lists.map(|list| {
+                let allocated = list.partition_point(|&block| block < next_block);
+                list.len() - allocated + usize::from(allocated > 0 && list[0] == 0)
+            });
+            counts.unrecorded.foreign = (foreign[0] + foreign[1]) as u64;
+        }
+    }
+
+    /// Ends the pass. The caller must have given it every slice.
+    pub fn finish(self) -> GcPlan {
+        let too_many_orphans = self.too_many_orphans();
+        let Gc {
+            replica_map,
+            settings,
+            orphans,
+            allowed,
+            mut plan,
+            expired,
+            mut servers,
+            ..
+        } = self;
+        orphans.end_pass();
+        for replicas in expired.chunk_by(|a, b| a.block == b.block) {
+            let block = replicas[0].block;
+            let at = |replica: &Replica| replica_map.position(replica.server);
+            let mut holders = replicas.iter().filter_map(at);
+            let held_back = block < settings.epoch_from || holders.any(|at| too_many_orphans[at]);
+            if !allowed.contains(&block) && held_back {
+                plan.held_back.insert(block);
+                for at in replicas.iter().filter_map(at) {
+                    servers[at].unrecorded.held_back += 1;
+                }
+            } else if plan.orphans.len() < settings.max_orphans {
+                plan.orphans.push(Orphan {
+                    block,
+                    holders: replicas.iter().map(|replica| replica.server).collect(),
+                });
+            }
+        }
+        plan.counts.held_back = plan.held_back.len() as u64;
+        let reported = replica_map.servers().iter().map(|reported| reported.server);
+        let unrecorded = reported.zip(servers.into_iter().map(|counts| counts.unrecorded));
+        plan.unrecorded = unrecorded
+            .filter(|(_, blocks)| *blocks != UnrecordedBlocks::default())
+            .collect();
+        plan
+    }
+
+    /// For each DataServer, whether its orphans must be held back.
+    fn too_many_orphans(&self) -> Vec<bool> {
+        let reported = self.replica_map.servers().iter().zip(&self.servers);
+        let too_many = reported.map(|(reported, counts)| {
+            let blocks = reported.blocks.len() + reported.corrupt.len();
+            let share = blocks as f64 * self.settings.mass_delete_share;
+            // Orphans within the grace time count, too: blocks that were lost together must not be deleted in parts.
+            let orphans = counts.unrecorded.orphans - counts.allowed;
+            orphans > MASS_DELETE_MIN && orphans as f64 > share
+        });
+        too_many.collect()
+    }
+}
+
+/// Finds the replicas to delete between two passes, from the garbage records alone.
+///
+/// Blocks that were never part of a file are due at once. The others are due from the next pass on, so that a reader of a file
+/// that was just replaced can finish.
+pub struct DueGarbage<'c> {
+    replica_map: &'c ReplicaMap,
+    sweep: Sweep<'c>,
+    planned_ms: i64,
+    epoch_from: BlockId,
+    most: usize,
+    /// The replicas of blocks that were never part of a file, and those of the other due blocks.
+    abandoned: Vec<Replica>,
+    planned: Vec<Replica>,
+}
+
+impl<'c> DueGarbage<'c> {
+    /// `planned_ms`: when the last pass began, in Unix milliseconds. Finds at most `most` replicas of each kind.
+    pub fn new(replica_map: &'c ReplicaMap, planned_ms: i64, epoch_from: BlockId, most: usize) -> Self {
+        DueGarbage {
+            replica_map,
+            sweep: replica_map.sweep(1..u64::MAX),
+            planned_ms,
+            epoch_from,
+            most,
+            abandoned: Vec::new(),
+            planned: Vec::new(),
+        }
+    }
+
+    /// Checks the next record, in the order of their blocks.
+    pub fn check(&mut self, garbage: &Garbage) {
+        let found = match garbage.reason {
+            _ if may_be_a_lost_file(garbage, self.epoch_from) => return,
+            GarbageReason::Abandoned | GarbageReason::Truncated => &mut self.abandoned,
+            GarbageReason::Expired | GarbageReason::Orphaned if garbage.since_ms <= self.planned_ms => {
+                &mut self.planned
+            }
+            GarbageReason::Expired | GarbageReason::Orphaned => return,
+        };
+        self.sweep.pass_over(garbage.run.first);
+        let end = BlockId(garbage.run.first.0 + garbage.run.count);
+        while found.len() < self.most
+            && let Some(held) = self.sweep.next_below(end)
+        {
+            found.extend(removable(self.replica_map, garbage, held));
+        }
+    }
+
+    /// All due replicas, the abandoned ones first. None if there is no abandoned one: the orders of the last pass stand.
+    pub fn finish(mut self) -> Vec<Replica> {
+        if !self.abandoned.is_empty() {
+            self.abandoned.append(&mut self.planned);
+        }
+        self.abandoned
+    }
+}
+
+/// Whole milliseconds.
+fn ms(duration: Duration) -> i64 {
+    i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
+}

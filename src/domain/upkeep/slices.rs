@@ -1,0 +1,205 @@
+//! Reads the records of all blocks in slices, so that a pass never holds a read transaction or a core for long.
+//!
+//! A slice begins at a given block and ends after a number of records or blocks, whichever comes first. It says where
+//! the next slice begins. A long run is cut into several slices. The caller reads each slice in a new transaction, so
+//! a slice shows the records as they are at that time.
+//!
+//! Invariant: the slices of a pass cover every block exactly once, in order.
+
+use std::ops::Range;
+
+use minfs_proto::ids::{BlockId, ServerId};
+
+use crate::domain::state::{BlockRun, Garbage, UsedRun};
+use crate::domain::tables::ReadTables;
+
+/// The size of one slice. Both limits must be more than 0.
+#[derive(Clone, Copy, Debug)]
+pub struct SliceBounds {
+    /// The most records.
+    pub records: usize,
+    /// The most blocks.
+    pub blocks: u64,
+}
+
+/// Blocks with moved replicas, in order, and the DataServers that have them.
+type Moved = Vec<(BlockId, Vec<ServerId>)>;
+
+/// The part of a file's run that is in a slice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunPart {
+    /// The whole run.
+    pub used: UsedRun,
+    /// The blocks in the slice.
+    pub blocks: Range<u64>,
+}
+
+/// A slice of the files' runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunSlice {
+    /// In the order of their blocks.
+    pub parts: Vec<RunPart>,
+    /// The blocks among them with moved replicas, in order.
+    pub moved: Moved,
+    /// The beginning of the next slice; `None`: this is the last one.
+    pub next: Option<BlockId>,
+}
+
+impl RunSlice {
+    /// The blocks with moved replicas from `first` on.
+    pub fn moved_from(&self, first: u64) -> &[(BlockId, Vec<ServerId>)] {
+        let start = self.moved.partition_point(|(block, _)| block.0 < first);
+        &self.moved[start..]
+    }
+}
+
+/// Consecutive blocks that one record names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Named {
+    /// The blocks.
+    pub blocks: Range<u64>,
+    /// The garbage record that names them; `None`: a file owns them.
+    pub garbage: Option<GarbagePart>,
+}
+
+/// The part of a garbage record that is in a slice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GarbagePart {
+    /// The whole record.
+    pub garbage: Garbage,
+    /// The blocks of the part with moved replicas, in order.
+    pub moved: Moved,
+}
+
+/// A slice of all blocks that records name: those of files and garbage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedSlice {
+    /// In the order of their blocks. No record names a block between two of them.
+    pub named: Vec<Named>,
+    /// The next block number to allocate.
+    pub next_block: u64,
+    /// The beginning of the next slice; `None`: this is the last one, and no record names a block after it.
+    pub next: Option<BlockId>,
+}
+
+/// Reads a slice of the files' runs, from block `from` on.
+///
+/// # Errors
+/// Those of the tables.
+pub fn read_runs<T: ReadTables>(
+    tables: &T,
+    from: BlockId,
+    bounds: SliceBounds,
+) -> Result<RunSlice, T::Error> {
+    let mut runs = Vec::new();
+    runs.extend(tables.run_of(from)?.filter(|used| used.run.first < from));
+    let found = tables.runs_from(from, bounds.records)?;
+    let mut more = found.len() >= bounds.records;
+    runs.extend(found);
+
+    let mut slice = RunSlice::default();
+    let mut room = bounds.blocks;
+    for used in runs {
+        let Some((blocks, whole)) = take(&used.run, from, &mut room) else {
+            more = true;
+            break;
+        };
+        slice.parts.push(RunPart { used, blocks });
+        if !whole {
+            more = true;
+            break;
+        }
+    }
+    let covered = |part: &RunPart| part.blocks.clone();
+    if let (Some(first), Some(last)) = (slice.parts.first().map(covered), slice.parts.last().map(covered)) {
+        slice.next = more.then_some(BlockId(last.end));
+        let span = last.end - first.start;
+        if span <= bounds.blocks.saturating_mul(4) {
+            slice.moved = tables.moved_in(BlockId(first.start), span)?;
+        } else {
+            // The gaps between the parts are large, and garbage in them may have very many moved blocks.
+            for part in &slice.parts {
+                let count = part.blocks.end - part.blocks.start;
+                slice
+                    .moved
+                    .extend(tables.moved_in(BlockId(part.blocks.start), count)?);
+            }
+        }
+    }
+    Ok(slice)
+}
+
+/// Reads a slice of all records that name blocks, from block `from` on.
+///
+/// # Errors
+/// Those of the tables.
+pub fn read_named<T: ReadTables>(
+    tables: &T,
+    from: BlockId,
+    bounds: SliceBounds,
+) -> Result<NamedSlice, T::Error> {
+    let next_block = tables.counters()?.next_block;
+    let runs = tables.runs_from(from, bounds.records)?;
+    let garbage = tables.garbage_from(from, bounds.records)?;
+    // If a list is full, there may be more records after its end.
+    let full = |len| len >= bounds.records;
+    let known_to = [
+        runs.last()
+            .map(|used| used.run.first)
+            .filter(|_| full(runs.len())),
+        garbage
+            .last()
+            .map(|entry| entry.run.first)
+            .filter(|_| full(garbage.len())),
+    ];
+    let known_to = known_to.into_iter().flatten().min();
+    let mut more = known_to.is_some();
+
+    let mut all: Vec<(BlockRun, Option<Garbage>)> = Vec::new();
+    let begun = tables.run_of(from)?.filter(|used| used.run.first < from);
+    all.extend(begun.into_iter().chain(runs).map(|used| (used.run, None)));
+    let begun = tables.garbage_of(from)?.filter(|entry| entry.run.first < from);
+    let entries = begun.into_iter().chain(garbage);
+    all.extend(entries.map(|entry| (entry.run.clone(), Some(entry))));
+    all.retain(|(run, _)| known_to.is_none_or(|known_to| run.first <= known_to));
+    all.sort_by_key(|(run, _)| run.first);
+
+    let mut named = Vec::with_capacity(all.len());
+    let mut room = bounds.blocks;
+    for (run, entry) in all {
+        let Some((blocks, whole)) = take(&run, from, &mut room) else {
+            more = true;
+            break;
+        };
+        let garbage = match entry {
+            None => None,
+            Some(garbage) => Some(GarbagePart {
+                garbage,
+                moved: tables.moved_in(BlockId(blocks.start), blocks.end - blocks.start)?,
+            }),
+        };
+        named.push(Named { blocks, garbage });
+        if !whole {
+            more = true;
+            break;
+        }
+    }
+    let end = named.last().map(|last| BlockId(last.blocks.end));
+    Ok(NamedSlice {
+        named,
+        next_block,
+        next: end.filter(|_| more),
+    })
+}
+
+/// The blocks of `run` from `from` on, up to `room` of them, and whether they reach the end of the run.
+fn take(run: &BlockRun, from: BlockId, room: &mut u64) -> Option<(Range<u64>, bool)> {
+    if *room == 0 {
+        return None;
+    }
+    let start = run.first.0.max(from.0);
+    let rest = run.first.0 + run.count - start;
+    let taken = rest.min(*room);
+    *room -= taken;
+    Some((start..start + taken, taken == rest))
+}

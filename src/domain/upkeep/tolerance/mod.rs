@@ -1,0 +1,276 @@
+//! Fault tolerance: which losses the cluster survives now. The surveyor counts the files, and asks [`Tolerance::of`].
+//!
+//! Invariant: after any loss within the tolerance, every counted file can be read and the MetaServers have a majority.
+
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minfs_proto::ids::ServerId;
+
+use super::judge::{Health, Judgement};
+use super::replica_map::ReplicaMap;
+
+/// A kind of failure domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Zone,
+    Host,
+    /// One DataServer.
+    Disk,
+}
+
+const LEVELS: [Level; 3] = [Level::Zone, Level::Host, Level::Disk];
+
+impl Level {
+    /// The number of a DataServer's domain.
+    fn of(self, replica_map: &ReplicaMap, server: ServerId) -> Option<u32> {
+        let place = replica_map.server(server)?.place;
+        Some(match self {
+            Level::Zone => place.zone,
+            Level::Host => place.host,
+            Level::Disk => server.0,
+        })
+    }
+}
+
+/// Why all replicas of a block are in one domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Placement,
+    ReplicationOfOne,
+    MissingReplicas,
+}
+
+/// What the loss of one domain would take.
+#[derive(Clone, Copy, Debug)]
+struct Loss {
+    files: u64,
+    /// A DataServer in the domain.
+    server: ServerId,
+    cause: Cause,
+}
+
+/// How files depend on failure domains.
+#[derive(Clone, Debug, Default)]
+pub struct Exposure {
+    /// For each level, the fewest domains in which a readable block has its sources.
+    fewest: [Option<usize>; 3],
+    losses: BTreeMap<(Level, u32), Loss>,
+    unreadable: u64,
+    /// Files with a replica that is counted before it is reported.
+    unreported: u64,
+}
+
+impl Exposure {
+    /// Adds a block to the exposure of one file.
+    pub fn add_block(&mut self, replica_map: &ReplicaMap, block: Judgement<'_>) {
+        self.unreadable |= u64::from(block.health == Health::Missing);
+        self.unreported |= u64::from(block.is_pending);
+        let sources = Vec::from_iter(block.sources());
+        let Some(&server) = sources.first() else { return };
+        let cause = match block.view.wanted {
+            _ if block.health == Health::UnderReplicated => Cause::MissingReplicas,
+            1 => Cause::ReplicationOfOne,
+            _ => Cause::Placement,
+        };
+        for (level, fewest) in LEVELS.into_iter().zip(&mut self.fewest) {
+            let domains =
+                BTreeSet::from_iter(sources.iter().filter_map(|server| level.of(replica_map, *server)));
+            *fewest = fewest.iter().copied().chain([domains.len()]).min();
+            if let (1, Some(&domain)) = (domains.len(), domains.first()) {
+                self.losses.insert(
+                    (level, domain),
+                    Loss {
+                        files: 1,
+                        server,
+                        cause,
+                    },
+                );
+            }
+        }
+    }
+
+    /// Adds other files.
+    pub fn add(&mut self, other: Exposure) {
+        self.unreadable += other.unreadable;
+        self.unreported += other.unreported;
+        for (fewest, other) in self.fewest.iter_mut().zip(other.fewest) {
+            *fewest = fewest.iter().copied().chain(other).min();
+        }
+        for (domain, loss) in other.losses {
+            let sum = self.losses.entry(domain).or_insert(Loss { files: 0, ..loss });
+            (sum.files, sum.cause) = (sum.files + loss.files, sum.cause.max(loss.cause));
+        }
+    }
+}
+
+/// The servers of a cluster.
+#[derive(Clone, Debug)]
+pub struct Site {
+    /// Those that no operator has forgotten.
+    pub data_servers: Vec<Disk>,
+    /// The MetaServers that vote.
+    pub voters: Vec<Voter>,
+    /// `cluster.default_replication`.
+    pub replication: usize,
+    /// The newest scheduled backup with content.
+    pub backup: Backup,
+}
+
+/// A DataServer.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    /// Its number.
+    pub server: ServerId,
+    /// Its id.
+    pub id: String,
+    /// Its host.
+    pub host: String,
+    /// Its zone; empty: it names none.
+    pub zone: String,
+    /// Whether it answers readers.
+    pub runs: bool,
+    /// Whether it may get new replicas.
+    pub takes_blocks: bool,
+}
+
+impl Disk {
+    fn domain(&self, level: Level) -> &str {
+        match level {
+            Level::Zone => &self.zone,
+            Level::Host => &self.host,
+            Level::Disk => &self.id,
+        }
+    }
+}
+
+/// A MetaServer that votes.
+#[derive(Clone, Debug)]
+pub struct Voter {
+    /// Its name.
+    pub name: String,
+    /// Its host.
+    pub host: String,
+    /// Whether it answers the leader.
+    pub answers: bool,
+}
+
+/// Where a backup with content is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backup {
+    /// None is known, or the last one has failed.
+    Unknown,
+    /// On the file system of this MetaServer's data.
+    SameDisk,
+    /// Anywhere else.
+    Elsewhere,
+}
+
+impl Site {
+    /// How many of the voters that answer a majority can do without.
+    fn spare_voters(&self) -> usize {
+        let answering = self.voters.iter().filter(|voter| voter.answers).count();
+        answering.saturating_sub(self.voters.len() / 2 + 1)
+    }
+
+    /// The domains with their numbers of voters that answer, the largest first. A MetaServer is in the zones of the DataServers
+    /// on its host. Without such a DataServer it may be in any zone.
+    fn voters_by(&self, level: Level) -> Vec<(usize, &str)> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for voter in self.voters.iter().filter(|voter| voter.answers) {
+            let zones = self.domains(Level::Zone, |disk| disk.host == voter.host);
+            let domains = match level {
+                Level::Zone if zones.is_empty() => self.domains(level, |_| true),
+                Level::Zone => zones,
+                Level::Host => [&*voter.host].into(),
+                Level::Disk => [&*voter.name].into(),
+            };
+            domains
+                .into_iter()
+                .for_each(|domain| *counts.entry(domain).or_default() += 1);
+        }
+        let mut counts = Vec::from_iter(counts.into_iter().map(|(domain, count)| (count, domain)));
+        counts.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
+        counts
+    }
+
+    /// How many domains the majority can lose.
+    fn majority_bears(&self, level: Level) -> usize {
+        let left = self
+            .voters_by(level)
+            .into_iter()
+            .scan(self.spare_voters(), |spare, (count, _)| {
+                spare.checked_sub(count).inspect(|left| *spare = *left)
+            });
+        left.count()
+    }
+
+    /// How many domains the files can lose. Without any block, the answer is for the next one.
+    fn files_bear(&self, files: &Exposure, level: Level) -> usize {
+        let of_next = || self.domains(level, |disk| disk.runs).len().min(self.replication);
+        match files.unreadable {
+            0 => files.fewest[level as usize]
+                .unwrap_or_else(of_next)
+                .saturating_sub(1),
+            _ => 0,
+        }
+    }
+
+    fn domains(&self, level: Level, counts: impl Fn(&Disk) -> bool) -> BTreeSet<&str> {
+        let disks = self.data_servers.iter().filter(|disk| counts(disk));
+        disks.map(|disk| disk.domain(level)).collect()
+    }
+
+    fn has_one_host(&self) -> bool {
+        let mut hosts = self.domains(Level::Host, |_| true);
+        hosts.extend(self.voters.iter().map(|voter| &*voter.host));
+        hosts.len() == 1
+    }
+
+    fn is_single_server(&self) -> bool {
+        self.voters.len() == 1 && self.data_servers.len() == 1 && self.has_one_host()
+    }
+}
+
+/// Which losses the cluster survives. The numbers are alternatives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tolerance {
+    /// Any so many zones.
+    pub zones: usize,
+    /// Any so many hosts.
+    pub hosts: usize,
+    /// Any so many disks, of which at most `meta_servers` have a MetaServer.
+    pub disks: usize,
+    /// Any so many MetaServers.
+    pub meta_servers: usize,
+    /// Whether an operator should act. A site is not at risk merely because it has one host, or one zone.
+    pub at_risk: bool,
+    /// All of this in one line, with what to do.
+    pub summary: String,
+}
+
+impl Tolerance {
+    /// The tolerance of a site with these files.
+    pub fn of(site: &Site, files: &Exposure) -> Tolerance {
+        let [zones, hosts, disks] = LEVELS.map(|level| site.files_bear(files, level));
+        let meta_servers = site.spare_voters();
+        let mut found = Tolerance {
+            zones: zones.min(site.majority_bears(Level::Zone)),
+            hosts: hosts.min(site.majority_bears(Level::Host)),
+            disks: if meta_servers > 0 { disks } else { 0 },
+            meta_servers,
+            at_risk: zones == 0 && site.domains(Level::Zone, |_| true).len() > 1,
+            summary: String::new(),
+        };
+        found.at_risk |= match site.has_one_host() {
+            true if site.is_single_server() => files.unreadable > 0 || site.backup != Backup::Elsewhere,
+            true => found.disks == 0,
+            false => found.hosts == 0,
+        };
+        found.summary = summary::line(&found, site, files);
+        found
+    }
+}

@@ -1,0 +1,168 @@
+//! A [`Tolerance`] in words: what the cluster survives, what it does not, and what to do.
+
+use super::{Backup, Cause, Exposure, Level, Site, Tolerance};
+
+pub(super) fn line(tolerance: &Tolerance, site: &Site, files: &Exposure) -> String {
+    let mut sentences = Vec::new();
+    if files.unreadable > 0 {
+        let files = count(files.unreadable, "file");
+        sentences.push(format!(
+            "{files} cannot be read: start the DataServers that are down, or run `minfs backup repair`"
+        ));
+    }
+    if site.is_single_server() {
+        sentences.push(single_server(site.backup).to_owned());
+    } else {
+        sentences.extend(files_at_risk(site, files));
+        sentences.extend(majority_at_risk(site));
+        sentences.extend(survives(tolerance));
+        if let Some(voter) = site
+            .voters
+            .first()
+            .filter(|_| site.has_one_host() && site.voters.len() > 1)
+        {
+            sentences.push(format!(
+                "All files would be lost with host {}, which has all servers: keep a backup elsewhere",
+                voter.host
+            ));
+        }
+        if files.unreported > 0 {
+            let files = count(files.unreported, "new file");
+            sentences.push(format!("The replicas of {files} are not confirmed yet"));
+        }
+    }
+    let prefix = if tolerance.at_risk { "AT RISK: " } else { "" };
+    format!("{prefix}{}.", sentences.join(". "))
+}
+
+fn single_server(backup: Backup) -> &'static str {
+    match backup {
+        Backup::Unknown => {
+            "This is a single server, and no backup is known: all files would be lost with its disk. \
+                            Schedule backups to another disk with `backup.to` and `backup.with_content`"
+        }
+        Backup::SameDisk => {
+            "This is a single server, and its backups are on its own disk: all files would be lost with it. \
+                             Set `backup.to` to another disk, or to S3"
+        }
+        Backup::Elsewhere => {
+            "This is a single server: the changes since its last backup would be lost with its disk"
+        }
+    }
+}
+
+fn survives(tolerance: &Tolerance) -> Option<String> {
+    let Tolerance {
+        zones,
+        hosts,
+        disks,
+        meta_servers,
+        ..
+    } = *tolerance;
+    let losses = [(zones, "zone"), (hosts, "host"), (disks, "disk")]
+        .into_iter()
+        .filter(|(most, _)| *most > 0);
+    let losses = Vec::from_iter(losses.map(|(most, what)| count(most as u64, what)));
+    let limit = match disks > meta_servers {
+        true => format!(" (at most {})", count(meta_servers as u64, "MetaServer")),
+        false => String::new(),
+    };
+    (disks > 0).then(|| format!("Survives the loss of any {}{limit}", losses.join(" or ")))
+}
+
+/// The worst loss of one host, or of one zone. On a single host, that of one disk.
+fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
+    let smallest = if site.has_one_host() {
+        (Level::Disk, "DataServer")
+    } else {
+        (Level::Host, "host")
+    };
+    let (level, kind) = match site.files_bear(files, smallest.0) {
+        1.. if site.domains(Level::Zone, |_| true).len() > 1 => (Level::Zone, "zone"),
+        _ => smallest,
+    };
+    let losses = files
+        .losses
+        .iter()
+        .filter(|((of, _), _)| *of == level)
+        .map(|(_, loss)| loss);
+    let Some(worst) = losses.clone().rev().max_by_key(|loss| loss.files) else {
+        let advice = if site.replication == 1 {
+            "raise `cluster.default_replication`"
+        } else {
+            "start or add DataServers"
+        };
+        let is_exposed = files.unreadable == 0 && site.files_bear(files, level) == 0;
+        return is_exposed.then(|| format!("New files would depend on one {kind}: {advice}"));
+    };
+    let disk = site
+        .data_servers
+        .iter()
+        .find(|disk| disk.server == worst.server)?;
+    let name = disk.domain(level);
+    let mut others = site
+        .data_servers
+        .iter()
+        .filter(|other| other.domain(level) != name);
+    let advice = match (worst.cause, others.clone().next()) {
+        (_, None) if level == Level::Disk => "add DataServers".to_owned(),
+        (_, None) => "add DataServers on another host".to_owned(),
+        (Cause::ReplicationOfOne, _) => {
+            let replicas = site.data_servers.len().min(3);
+            format!("raise the replication factor with `minfs replicas --set {replicas} /`")
+        }
+        (_, Some(other)) if !others.any(|other| other.runs && other.takes_blocks) => match other.runs {
+            true => format!(
+                "DataServer {} on {} is full or takes no blocks; free space there, or add a disk",
+                other.id, other.host
+            ),
+            false => format!("start DataServer {} on {}", other.id, other.host),
+        },
+        (Cause::MissingReplicas, _) => {
+            "start the DataServers that are down, or wait for the repair".to_owned()
+        }
+        (Cause::Placement, _) => {
+            "wait for rebalancing, which needs a `scheduler.balance_rate` above 0".to_owned()
+        }
+    };
+    let more = match losses.count() as u64 - 1 {
+        0 => String::new(),
+        more => format!(", and others with {}", count(more, &format!("more {kind}"))),
+    };
+    let name = if name.is_empty() { "(unnamed)" } else { name };
+    Some(format!(
+        "{} would be lost with {kind} {name}{more}: {advice}",
+        count(worst.files, "file")
+    ))
+}
+
+/// The loss of one host that the MetaServers do not survive. On a single host, that of one MetaServer.
+fn majority_at_risk(site: &Site) -> Option<String> {
+    if let [only] = &site.voters[..] {
+        return Some(format!(
+            "All files would be lost with the only MetaServer, {} on host {}: add two with `minfs node add`",
+            only.name, only.host
+        ));
+    }
+    let (level, kind) = if site.has_one_host() {
+        (Level::Disk, "MetaServer")
+    } else {
+        (Level::Host, "host")
+    };
+    let &(voters, name) = site
+        .voters_by(level)
+        .first()
+        .filter(|_| site.majority_bears(level) == 0)?;
+    let advice = match site.voters.iter().find(|voter| !voter.answers) {
+        Some(silent) => format!("start MetaServer {}", silent.name),
+        None => "run three MetaServers on three hosts".to_owned(),
+    };
+    Some(match voters == site.voters.len() {
+        true => format!("All files would be lost with host {name}, which has all MetaServers: {advice}"),
+        false => format!("The MetaServers would have no majority without {kind} {name}: {advice}"),
+    })
+}
+
+fn count(number: u64, what: &str) -> String {
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+}

@@ -1,0 +1,163 @@
+//! What the cluster says that it survives is true, in real processes on three loopback addresses.
+
+use minfs_client::Client;
+use minfs_client::view::{check_files, fault_tolerance};
+
+use crate::support::blocks::{DataServers, content, impatient};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::http::metric;
+use crate::support::minfs::{done, got, put};
+use crate::support::wait::{until, until_newest_format};
+
+const HOSTS: [&str; 3] = ["127.0.0.41", "127.0.0.42", "127.0.0.43"];
+
+async fn on_three_hosts(cluster: &'static str, scheduler: &'static str) -> (Cluster, DataServers, Client) {
+    let mut cluster = Cluster::new(Setup {
+        cluster,
+        scheduler,
+        ..Setup::default()
+    });
+    HOSTS
+        .iter()
+        .enumerate()
+        .for_each(|(n, host)| cluster.move_node(n, host));
+    cluster.write_config("config.yaml", &cluster.all());
+    (0..3).for_each(|n| cluster.bootstrap(n));
+    cluster.complete().await;
+    let (data, client) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
+    until_newest_format(&client).await;
+    (cluster, data, client)
+}
+
+fn start(data: &mut DataServers, n: usize, host: &str, more: &[&str]) {
+    let (id, address) = (format!("ds-{n}"), data.addr(n).replace("localhost", host));
+    let arguments = [
+        "--id",
+        &id,
+        "--listen",
+        host,
+        "--advertise",
+        &address,
+        "--heartbeat-interval",
+        "300ms",
+    ];
+    data.start_with(n, &[&arguments, more].concat());
+}
+
+fn store(cluster: &Cluster, path: &str, seed: u64) {
+    let local = cluster.dir().join("local");
+    std::fs::write(&local, content(seed, 100_000)).unwrap();
+    put(&cluster.servers(), &local, path);
+}
+
+async fn says(client: &Client, line: &str) {
+    until(line, EVENTUALLY, async || {
+        let said = fault_tolerance(client).await.ok()??.summary;
+        (said.starts_with(line) && !said.contains("not confirmed")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_grown_cluster_with_its_snapshots_and_history_survives_its_first_host() {
+    let _turn = shared_turn();
+    let one = "{ default_replication: 1, min_write_replicas: 1 }";
+    let (mut cluster, mut data, client) = on_three_hosts(one, impatient().scheduler).await;
+    let servers = cluster.servers();
+    start(&mut data, 0, HOSTS[0], &[]);
+    data.alive(&client, 1).await;
+    done(&servers, &["mkdir", "-p", "/a/gone", "/ab"]);
+    for (path, seed) in [
+        ("/a/gone/kept", 1),
+        ("/a/replaced", 2),
+        ("/ab/kept", 3),
+        ("/a/moved", 4),
+    ] {
+        store(&cluster, path, seed);
+    }
+    done(&servers, &["snapshot", "create", "monday"]);
+    store(&cluster, "/a/replaced", 5);
+    store(&cluster, "/a/deleted", 6);
+    done(&servers, &["rm", "-r", "/a/gone", "/ab/kept", "/a/deleted"]);
+    (1..3).for_each(|n| start(&mut data, n, HOSTS[n], &[]));
+    // Each path covers its own past, and no other.
+    for (files, path) in [("5 files", "/a/replaced"), ("3 files", "/a"), ("1 file", "/")] {
+        says(
+            &client,
+            &format!("AT RISK: {files} would be lost with host 127.0.0.41: raise"),
+        )
+        .await;
+        done(&servers, &["replicas", "--set", "3", path]);
+    }
+    let survives = "Survives the loss of any 1 host or 2 disks";
+    says(&client, survives).await;
+    for command in ["fsck", "cluster"] {
+        assert!(done(&servers, &[command]).contains(survives), "{command}");
+    }
+
+    done(&servers, &["mkdir", "/tmp"]);
+    done(&servers, &["mv", "/a/moved", "/tmp/moved"]);
+    done(&servers, &["mv", "/tmp/moved", "/moved"]);
+    done(&servers, &["replicas", "--set", "1", "/tmp"]);
+    let moved = client.replication_info("/moved").await.unwrap();
+    assert_eq!(moved.files[0].expected_replicas, 3, "it only was in /tmp");
+
+    done(&servers, &["restore", "/a/deleted"]);
+    until("all is healthy", EVENTUALLY, async || {
+        check_files(&client, "", 0)
+            .await
+            .ok()?
+            .verdict()
+            .is_healthy()
+            .then_some(())
+    })
+    .await;
+    cluster.kill(0);
+    data.kill(0);
+    done(&servers, &["restore", "/a/gone"]);
+    for (path, seed) in [
+        ("/a/gone/kept", 1),
+        ("/moved", 4),
+        ("/a/replaced", 5),
+        ("/a/deleted", 6),
+    ] {
+        assert!(got(&servers, path) == content(seed, 100_000), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn replicas_that_a_full_host_crowds_on_another_are_reported_and_spread_again() {
+    let _turn = shared_turn();
+    let (mut cluster, mut data, client) =
+        on_three_hosts("{ default_replication: 2 }", "{ fsck_interval: 1s }").await;
+    let full = ["--reserved-space", "1000TiB"];
+    (0..2).for_each(|n| start(&mut data, n, HOSTS[0], &[]));
+    start(&mut data, 2, HOSTS[1], &full);
+    until("all have reported", EVENTUALLY, async || {
+        let servers = client.upkeep().await.ok()?.data_servers;
+        (servers.iter().filter(|server| server.total_capacity > 0).count() == 3).then_some(())
+    })
+    .await;
+    store(&cluster, "/f", 1);
+    says(
+        &client,
+        "AT RISK: 1 file would be lost with host 127.0.0.41: DataServer ds-2 on 127.0.0.42 is full",
+    )
+    .await;
+    until("the metric says so", EVENTUALLY, async || {
+        let leader = cluster.leader().await;
+        let address = cluster
+            .node(leader)
+            .monitoring()
+            .replace("127.0.0.1", HOSTS[leader]);
+        (metric(&address, "minfs_at_risk").await? == 1.0).then_some(())
+    })
+    .await;
+    assert!((0..3).any(|n| cluster.log(n).contains("fewer hosts or zones")));
+
+    data.kill(2);
+    start(&mut data, 2, HOSTS[1], &[]);
+    says(&client, "Survives the loss of any 1 host or 1 disk.").await;
+    (0..2).for_each(|n| data.kill(n));
+    assert!(got(&cluster.servers(), "/f") == content(1, 100_000));
+}
