@@ -8,6 +8,7 @@ use minfs_leases::records::Key;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use crate::domain::command::{Applied, Refusal, RequestId};
+pub use crate::domain::state::ExpiryKey;
 use crate::domain::state::{
     Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
     SessionId, Snapshot, Stamp, UsedRun, User,
@@ -36,17 +37,6 @@ impl RequestRecord {
         }
         self.applied
     }
-}
-
-/// The position of a past entry in the order in which the past expires.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ExpiryKey {
-    /// When the entry ended.
-    pub until: Stamp,
-    /// Its directory.
-    pub directory: InodeId,
-    /// Its name.
-    pub name: String,
 }
 
 /// Reads the state.

@@ -4,8 +4,7 @@ use minfs_leases::Need;
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, ServerId};
 
-use crate::domain::state::{BlockRun, Piece, ServerMode, ServerStatus, SessionId, Stamp};
-use crate::domain::tables::ExpiryKey;
+use crate::domain::state::{BlockRun, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
 
 /// A change that keeps the cluster in order.
 #[derive(Clone, Debug, PartialEq)]

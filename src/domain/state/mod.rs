@@ -428,6 +428,17 @@ pub struct PastEntry {
     pub role: Role,
 }
 
+/// The position of a past entry in the order in which the past expires.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ExpiryKey {
+    /// When the entry ended.
+    pub until: Stamp,
+    /// Its directory.
+    pub directory: InodeId,
+    /// Its name.
+    pub name: String,
+}
+
 /// A change that ended a [`PastEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {

@@ -92,8 +92,8 @@ async fn every_state_of_a_file_is_reported() {
     assert_eq!(answer.next, "");
     let counts = FileCounts {
         files: 8,
-        healthy: 4, // `corrupt`, whose fourth replica is good, and `empty` among them
-        under_replicated: 1,
+        healthy: 3,
+        under_replicated: 2, // readers do not find the fourth replica of `corrupt`
         missing: 1,
         over_replicated: 1,
         being_written: 1,
@@ -127,7 +127,7 @@ async fn every_state_of_a_file_is_reported() {
         problem(
             "corrupt",
             first,
-            FileState::FileHealthy,
+            FileState::FileUnderReplicated,
             block(1, &[1, 2, 4], &[3], &[3], &[4]),
         ),
         problem(

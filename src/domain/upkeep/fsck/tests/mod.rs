@@ -383,13 +383,16 @@ fn a_missing_replica_counts_only_if_the_report_is_newer_than_the_write() {
 #[test]
 fn a_block_that_only_the_metaservers_have_is_not_lost() {
     let used = UsedRun::inline(run(5, 1, 3, &[1, 2, 3]), 4);
-    for servers in [
-        vec![lacks(1), lacks(2), lacks(3)],
-        vec![down(1), down(2), down(3), lacks(4)],
+    for (servers, unreported) in [
+        (vec![lacks(1), lacks(2), lacks(3)], 1),
+        (vec![down(1), down(2), down(3), lacks(4)], 0),
     ] {
         let plan = plan_with(SETTINGS, servers, vec![used.clone()], &[]);
         assert_eq!((plan.copies.len(), plan.moves.len()), (0, 0));
-        assert_eq!((plan.counts.unreported, plan.counts.unrepairable), (1, 0));
+        assert_eq!(
+            (plan.counts.unreported, plan.counts.unrepairable),
+            (unreported, 0)
+        );
     }
 }
 

@@ -72,7 +72,9 @@ proptest! {
             let mut reported = false;
             for block in part.blocks.clone() {
                 expected.counts.garbage_blocks += 1;
-                for server in holders(block) {
+                let mut damaged_first = holders(block);
+                damaged_first.sort_by_key(|server| !servers[server.0 as usize - 1].corrupt.contains(&block));
+                for server in damaged_first {
                     reported = true;
                     expected.counts.garbage_replicas += 1;
                     expected.removals.push(Replica { server, block: BlockId(block) });
