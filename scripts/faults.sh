@@ -13,6 +13,7 @@
 # The script always removes its processes, network namespaces, mounts and directories, also when it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+[[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/faults.sh "$@"
 
 usage() {
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'
@@ -43,7 +44,7 @@ if [[ "$only" == mounts ]]; then
     MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed \
         exec cargo test --locked "${profile[@]}" --workspace --test cluster -- --ignored --exact --nocapture mount::histories
 fi
-cargo test --locked "${profile[@]}" --test faults --no-run
+cargo test --locked "${profile[@]}" --workspace --test faults --no-run
 
 # The cluster's data are in this directory, which is deleted at the end. Tests lock their ports in a shared directory.
 ports="${TMPDIR:-/tmp}/minfs-test-ports"
@@ -83,20 +84,22 @@ trap clean EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-tests=(histories_are_linearizable repeated_restores)
+tests=(histories_are_linearizable)
 if [[ "$only" == *restore && "$only" != *,* ]]; then
     tests=(repeated_restores)
 elif [[ "$only" == "data disks" ]]; then
     tests=(data_disks)
 elif [[ -z "$only" ]]; then
-    tests+=(data_disks)
+    tests+=(repeated_restores data_disks)
+elif [[ "$only" =~ repeated|restore ]]; then
+    tests+=(repeated_restores)
 fi
 
 echo "faults.sh: --seconds $seconds --seed $seed"
 # The test gets its own process group.
 set -m
 MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed MINFS_FAULT_ONLY=$only TMPDIR=$work \
-    cargo test --locked "${profile[@]}" --test faults -- --nocapture --test-threads "${#tests[@]}" "${tests[@]}" &
+    cargo test --locked "${profile[@]}" --workspace --test faults -- --include-ignored --nocapture --test-threads "${#tests[@]}" "${tests[@]}" &
 run=$!
 set +m
 wait "$run" && status=0 || status=$?

@@ -3,7 +3,7 @@
 #
 #   scripts/mount-suites.sh [--scale N] [--seed S] [SUITE...]
 #
-#   pjdfstest   the rules of POSIX; only a few of its tests with a scale of 1,000 or more
+#   pjdfstest   the rules of POSIX
 #   fsx         a million random reads and writes
 #   kills       the same, while leaders and DataServers are killed
 #   fio         five kinds of writes, verified through both mounts
@@ -20,6 +20,7 @@
 # those in MINFS_BIN_DIR: the full sizes need a release build.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+[[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/mount-suites.sh "$@"
 
 usage() {
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
@@ -43,6 +44,10 @@ while (($# > 0)); do
 done
 ((${#suites[@]} > 0)) || tools+=(exercisers workloads)
 
+tests=()
+[[ "${suites[*]}" == power ]] || tests+=(mount::suites)
+[[ "${suites[*]:-power}" != *power* ]] || tests+=(mount::power_loss)
+
 scripts/setup.sh "${tools[@]}"
 MINFS_MOUNT_ONLY="${suites[*]}" MINFS_MOUNT_SCALE=$scale MINFS_MOUNT_SEED=$seed \
-    cargo test --locked --workspace --test cluster -- --ignored --exact --nocapture --test-threads 1 mount::suites mount::power_loss
+    cargo test --locked --workspace --test cluster -- --ignored --exact --nocapture --test-threads 1 "${tests[@]}"

@@ -4,6 +4,7 @@
 #   scripts/setup.sh                the same as: build etcd
 #   scripts/setup.sh build          a C compiler, the Rust toolchain, protoc
 #   scripts/setup.sh etcd           etcd, for discovery
+#   scripts/setup.sh python         Python, for scripts/test.sh
 #   scripts/setup.sh network        the command ip, for the tests with network partitions
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
 #   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
@@ -19,6 +20,9 @@
 #   scripts/setup.sh buildah        buildah, for scripts/image.sh
 #   scripts/setup.sh image          that, Podman, runc and mmdebstrap, for the test of the container image
 #   scripts/setup.sh package        mmdebstrap and systemd-nspawn, for the test of the Debian package
+#   scripts/setup.sh compose        docker-compose, for the test of the container image; it needs micromamba
+#   scripts/setup.sh helm           Helm, Kubernetes and the AWS CLI, for the test of the chart; it needs micromamba
+#   scripts/setup.sh s3-clients     the Debian packages for scripts/s3-compatibility.sh
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
 # to run. It never installs Rust. The exit code is 0 when nothing is missing.
@@ -31,6 +35,7 @@ s3=
 wheels=()
 npm=
 crates=()
+conda=()
 
 # need COMMAND PACKAGE...
 need() {
@@ -63,6 +68,7 @@ for what in "$@"; do
         need_rust
         ;;
     etcd) need etcd etcd-server ;;
+    python) need python3 python3 ;;
     network) need ip iproute2 ;;
     prometheus) need promtool prometheus ;;
     rsync) need rsync rsync ;;
@@ -126,6 +132,19 @@ for what in "$@"; do
         need strip binutils
         [[ "$what" == image ]] || need systemd-nspawn systemd-container
         ;;
+    compose) conda+=(compose:docker-compose) ;;
+    helm)
+        need etcd etcd-server
+        need ip iproute2
+        need curl curl
+        need openssl openssl
+        conda+=("helm:kubernetes-helm kubernetes-client kubernetes-server awscli")
+        ;;
+    s3-clients)
+        for program in rclone restic curl jq docker-registry skopeo; do need "$program" "$program"; done
+        need fusermount3 fuse3
+        need mvn maven
+        ;;
     *)
         echo "setup.sh: unknown argument '$what': the top of this script lists them" >&2
         exit 2
@@ -183,6 +202,19 @@ for wheel in "${wheels[@]}"; do
     if ! said="$(python3 -m pip install --no-compile --target "$dir" "${wheel#*:}" 2>&1 </dev/null)"; then
         tail -n 20 <<<"$said" >&2
         problems+=("pip could not install $name; its last output is above")
+    fi
+done
+
+# From conda-forge. Each is DIRECTORY:PACKAGES.
+for environment in "${conda[@]}"; do
+    dir="$HOME/.cache/minfs/${environment%%:*}"
+    [[ ! -e "$dir/complete" ]] || continue
+    read -ra names <<<"${environment#*:}"
+    echo "setup.sh: installing ${names[*]} in $dir"
+    if micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$dir" "${names[@]}" </dev/null; then
+        touch "$dir/complete"
+    else
+        problems+=("micromamba (https://mamba.readthedocs.io) could not install ${names[*]}")
     fi
 done
 

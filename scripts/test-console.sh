@@ -11,9 +11,14 @@ set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
 "$root/scripts/setup.sh" browser
-export PYTHONPATH="$root/tests/console:$HOME/.cache/minfs/playwright" PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH="$root/tests/console:$HOME/.cache/minfs/playwright"
 case "${1:-}" in
-quick) exec "$0" -k wreck -k dropped -k odd_names -k printed_link -k another_origin -k metaservers_allow -k dead_dataserver -k made_public ;;
+quick)
+    words=(wreck dropped odd_names printed_link another_origin metaservers_allow dead_dataserver made_public)
+    sed -n 's/^ *def \(test_\w*\).*/\1\tleft to scripts\/test.sh --long console/p' "$root"/tests/console/*.py |
+        grep --invert-match "${words[@]/#/-e}" >>"${MINFS_SKIPS:-/dev/stderr}"
+    exec "$0" "${words[@]/#/-k}"
+    ;;
 large) python3 -m unittest --verbose large "${@:2}" ;;
 screenshots) MINFS_SCREENSHOTS="${2:?name a directory}" python3 -m unittest --verbose test_looks ;;
 *) python3 -m unittest discover --verbose --start-directory "$root/tests/console" "$@" ;;

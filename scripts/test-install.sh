@@ -24,6 +24,7 @@ if [[ -z "${MINFS_BIN_DIR:-}" && "$*" != cargo ]]; then
 fi
 MINFS_BIN_DIR="$(realpath -m "${MINFS_BIN_DIR:-.}")"
 export MINFS_BIN_DIR PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
+PATH="$PATH:$HOME/.cache/minfs/compose/bin:$HOME/.cache/minfs/helm/bin"
 
 for way in "$@"; do
     printf '\n=== %s\n' "$way"

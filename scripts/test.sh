@@ -1,26 +1,24 @@
 #!/usr/bin/env bash
-# Runs every test: unit tests, tests with clusters of real processes, the console in a browser, and the examples in the documentation.
+# Runs the unit tests, the tests with clusters of real processes, a part of the console's, and the examples in the documentation.
 #
 #   scripts/test.sh [ARGUMENT...]                 passes the arguments to cargo test
 #   scripts/test.sh --test cluster disk_full      runs the tests in tests/cluster/disk_full.rs
+#   scripts/test.sh --long [--full] [PART...]     runs all other tests, on the release build (scripts/checks/long.py)
+#   scripts/test.sh --long --list                 lists their parts
 #
-# Some tests need a real etcd. If it is missing and cannot be installed, these tests are skipped, and a message says so
-# before and after the run. With CI=true this is a failure.
+# Some tests need root, or a program such as etcd. If it cannot be installed, they are skipped; with CI=true they fail. The last
+# lines count and name all that did not run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-banner() {
-    local line
-    printf '%s\n' "" "############################################################"
-    for line in "$@"; do printf '#  %s\n' "$line"; done
-    printf '%s\n' "############################################################" ""
-}
+scripts/setup.sh build python
+[[ "${1:-}" != --long ]] || exec scripts/checks/long.py "${@:2}"
+[[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/test.sh "$@"
 
 test_console() {
     if scripts/setup.sh browser || [[ "${CI:-}" == true ]]; then
         scripts/test-console.sh quick
     else
-        banner "THE TESTS OF THE CONSOLE ARE SKIPPED: THEY NEED CHROMIUM."
+        printf 'tests/console\tChromium is missing (scripts/setup.sh browser)\n' >>"$MINFS_SKIPS"
     fi
 }
 
@@ -45,6 +43,7 @@ run_all() {
     # Both the MetaServer's unit tests and those of the other crates must be among them.
     grep -q '/deps/minfs-' "$work/programs"
     grep -q '/deps/minfs_client-' "$work/programs"
+    cut -f 2 "$work/programs" | xargs -d '\n' scripts/checks/long.py --check
     MINFS_BIN_DIR="${MINFS_BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/debug}" test_console >"$work/console" 2>&1 &
     while IFS=$'\t' read -r -u 3 package program; do
         [[ "$program" == "$cluster" ]] || (cd "$package" && set -x && "$program")
@@ -55,36 +54,13 @@ run_all() {
     return "$status"
 }
 
-scripts/setup.sh build
-# The tests with network partitions also need root. Without it they are skipped, and say so. In CI they fail.
-scripts/setup.sh network || true
-# So it is with Prometheus and the tests of the alerts.
-scripts/setup.sh prometheus || true
-# And with rsync and the test of `minfs sync`.
-scripts/setup.sh rsync || true
-# And with the S3 server and the test of backups.
-scripts/setup.sh s3 || true
-# And with FUSE and the tests of the mount.
-scripts/setup.sh fuse || true
-if ! command -v etcd >/dev/null && ! scripts/setup.sh etcd; then
-    if [[ "${CI:-}" == true ]]; then
-        echo "test.sh: etcd is missing, and CI skips no tests" >&2
-        exit 1
-    fi
-    export MINFS_SKIP_ETCD=1
-fi
-if [[ -n "${MINFS_SKIP_ETCD:-}" ]]; then
-    if [[ "${CI:-}" == true ]]; then
-        echo "test.sh: MINFS_SKIP_ETCD is set, and CI skips no tests" >&2
-        exit 1
-    fi
-    banner "THE TESTS WITH A REAL ETCD ARE SKIPPED."
-fi
+# The tests that need what is missing say so themselves.
+for tool in network prometheus rsync s3 fuse etcd; do
+    scripts/setup.sh "$tool" || true
+done
 
 if (($# > 0)); then
     (set -x && cargo test --locked "$@")
 else
     run_all
 fi
-
-[[ -z "${MINFS_SKIP_ETCD:-}" ]] || banner "Passed, but THE TESTS WITH A REAL ETCD WERE SKIPPED."

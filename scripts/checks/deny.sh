@@ -20,5 +20,5 @@ cargo-deny --workspace --locked --config scripts/checks/deny.toml check licenses
 if timeout 10 git ls-remote --quiet https://github.com/rustsec/advisory-db HEAD >/dev/null 2>&1; then
     cargo-deny --workspace --locked --config scripts/checks/deny.toml check advisories
 else
-    echo "deny.sh: known vulnerabilities are NOT checked: their database cannot be reached" >&2
+    printf 'known vulnerabilities\tnot checked: their database cannot be reached\n' >>"${MINFS_SKIPS:-/dev/stderr}"
 fi

@@ -1,6 +1,5 @@
 //! A secured cluster whose servers have only IPv6 addresses works, and shows when its certificates expire.
 
-use std::net::TcpListener;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use minfs_security::{Mode, Role};
@@ -9,12 +8,13 @@ use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::http::get;
 use crate::support::minfs::done;
+use crate::support::skip::ipv6_or_skip;
 
 #[tokio::test]
 async fn servers_are_reached_over_ipv6_and_show_when_certificates_expire() {
     let _turn = shared_turn();
-    if TcpListener::bind("[::1]:0").is_err() {
-        return println!("skipped: this machine has no IPv6");
+    if !ipv6_or_skip() {
+        return;
     }
     let mut cluster = Cluster::new(Setup {
         nodes: 2,

@@ -32,10 +32,7 @@ pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
 /// A Python program that uses the gateway. `None`: Python's modules are not installed.
 pub fn python(gateway: &Gateway, program: &str) -> Option<Command> {
     let mut command = Command::new("python3");
-    command
-        .arg(program)
-        .env("PYTHONPATH", modules()?)
-        .env("PYTHONDONTWRITEBYTECODE", "1");
+    command.arg(program).env("PYTHONPATH", modules()?);
     gateway.for_program(&mut command).env_remove("AWS_ENDPOINT_URL");
     Some(command)
 }

@@ -22,6 +22,7 @@ use crate::standalone::{Standalone, turn};
 use crate::support::blocks::content;
 use crate::support::minfs::{done, got, put};
 use crate::support::process::program;
+use crate::support::skip::root_or_skip;
 
 const NOBODY: u32 = 65534;
 
@@ -33,8 +34,7 @@ struct Machine {
 impl Machine {
     /// `None`: this test cannot act as another account.
     fn new() -> Option<Machine> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: only root can act as another account");
+        if !root_or_skip() {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -19,6 +19,7 @@ use crate::s3_versions::until_the_past_has_expired;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::done;
+use crate::support::process::program;
 use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
 use crate::support::writers::Writers;
@@ -131,7 +132,7 @@ async fn the_versions_of_objects_stay_with_their_ids() {
     done(&cluster.servers(), &["rm", "-r", "/upgraded/dir"]);
 
     cluster.terminate(0).await;
-    cluster.binary(0, Path::new(env!("CARGO_BIN_EXE_metaserver")));
+    cluster.binary(0, &program("metaserver"));
     cluster.start(0);
     let client = cluster.any_client().await;
     until("the versions are adopted", EVENTUALLY, async || {
@@ -170,10 +171,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     };
     let new = Release {
         name: "this release",
-        programs: Path::new(env!("CARGO_BIN_EXE_metaserver"))
-            .parent()
-            .unwrap()
-            .to_owned(),
+        programs: program("metaserver").parent().unwrap().to_owned(),
     };
 
     let mut cluster = Cluster::new(Setup {

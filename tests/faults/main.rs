@@ -68,13 +68,10 @@ struct Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: scripts/faults.sh runs it"]
 async fn histories_are_linearizable_and_no_acknowledged_change_is_lost_under_faults() {
     let _turn = turn();
-    let seconds = setting("MINFS_FAULT_SECONDS", 0);
-    if seconds == 0 {
-        println!("skipped: use scripts/faults.sh to run this test");
-        return;
-    }
+    let seconds = setting("MINFS_FAULT_SECONDS", 30);
     let run = Run {
         length: Duration::from_secs(seconds),
         seed: setting("MINFS_FAULT_SEED", 1),

@@ -20,6 +20,7 @@ use rand::{RngExt, SeedableRng};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::{done, ended, minfs};
+use crate::support::process::program;
 use crate::support::wait::until;
 use crate::{machine, setting};
 
@@ -65,9 +66,8 @@ async fn repeated_restores_give_out_no_number_twice() {
         setting("MINFS_FAULT_ONLY", String::new()),
     );
     let length = match Duration::from_secs(setting("MINFS_FAULT_SECONDS", 0)) {
-        length if only.is_empty() => length / 10,
-        length if only.split(',').any(|word| NAME.contains(word)) => length,
-        _ => return,
+        length if !only.is_empty() => length,
+        length => length / 10,
     };
     let (begun, mut world) = (Instant::now(), World::new(seed).await);
     world.write_and_back_up().await;
@@ -166,7 +166,7 @@ impl World {
         };
         self.last_restore = (Instant::now(), shift);
         self.shift_clock(shift);
-        let restored = Command::new(env!("CARGO_BIN_EXE_metaserver"))
+        let restored = Command::new(program("metaserver"))
             .args(["restore", "--yes", "--config", "config.yaml"])
             .args(["--node-id", &self.cluster.node(0).name, "--data-dir"])
             .args([self.cluster.data_dir(0), &self.place(backup)])

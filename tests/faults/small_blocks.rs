@@ -19,6 +19,7 @@ use super::machine::{self, Machine};
 use super::setting;
 use super::support::cluster::EVENTUALLY;
 use super::support::wait::until;
+use crate::support::process::program;
 
 /// Each client has blocks of its own.
 const CLIENTS: u64 = 6;
@@ -97,7 +98,7 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
 
 fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::PathBuf)]) -> Child {
     meta.state().heartbeats.clear();
-    Command::new(env!("CARGO_BIN_EXE_dataserver"))
+    Command::new(program("dataserver"))
         .args([
             "--port",
             "0",

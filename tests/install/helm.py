@@ -281,10 +281,8 @@ def main():
         return inside(Path(os.environ["MINFS_HELM_WORK"]), sys.argv[1:] or PARTS)
     if set(sys.argv[1:]) - set(PARTS):
         sys.exit(__doc__)
-    need("micromamba create -p DIR -c conda-forge kubernetes-helm kubernetes-client kubernetes-server, and put DIR/bin on PATH",
-         "helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
-    need("apt-get install etcd-server iproute2 curl openssl", "etcd", "ip", "curl", "openssl")
-    need("pip install awscli", "aws")
+    need("Run: scripts/setup.sh helm", "helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler",
+         "etcd", "ip", "curl", "openssl", "aws")
     with tempfile.TemporaryDirectory(prefix="minfs-helm-") as work:
         alone = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
         code = subprocess.call([*alone, sys.executable, *sys.argv], env=os.environ | {"MINFS_HELM_WORK": work})

@@ -42,7 +42,7 @@ def prepare(work):
     """Builds the whole Containerfile, which needs the network for apt-get.
 
     There is no registry, so a clean Debian takes the place of Rust's image, and the programs that of the compiler."""
-    need("Get it with: micromamba create -p DIR -c conda-forge docker-compose; PATH=DIR/bin:$PATH", "docker-compose")
+    need("Run: scripts/setup.sh compose", "docker-compose")
     text = (ROOT / "Containerfile").read_text()
     build = "cargo build --release --locked"
     assert text.count(build) == 1

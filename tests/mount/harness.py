@@ -191,15 +191,15 @@ class Mount:
 
 
 def run_check(function, mounts):
-    """Returns whether it passed. What the function returns is printed: its counts."""
+    """Returns whether it passed, or None if it was skipped. What the function returns is printed: its counts."""
     name, began = function.__name__, time.monotonic()
     try:
         directory = name.replace("_", "-")[:60].strip("-")
         minfs("mkdir", f"/{directory}")
         counts = function(*(mount.path / directory for mount in mounts))
     except Skipped as why:
-        print(f"SKIPPED {name}: {why}", file=sys.stderr)
-        return "CI" not in os.environ
+        ask(f"skip {name}: {why}")
+        return None
     except Exception:
         print(f"FAILED {name}\n{traceback.format_exc()}")
         return False
@@ -223,11 +223,14 @@ def main(*arguments):
         threading.Thread(target=end_with, args=[os.getppid()], daemon=True).start()
     words = os.environ.get("MINFS_MOUNT_ONLY", "").split()
     chosen = [one for one in checks if not words or any(word in one.__name__ for word in words)]
+    if not chosen:
+        ask("skip MINFS_MOUNT_ONLY names none of its checks")
+        return
     with Mount(*arguments) as first, Mount(*arguments) as second:
         passed = [run_check(one, [first, second]) for one in chosen]
         alive = [mount.process.poll() is None for mount in (first, second)]
-    print(f"{sum(passed)} of {len(passed)} passed")
-    if not all(passed + alive):
+    print(f"{passed.count(True)} of {len(passed)} passed")
+    if False in passed + alive:
         for log in sorted(WORK.glob("*.log")):
             print(f"--- the end of {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
         sys.exit(1)

@@ -150,7 +150,9 @@ def stress_ng(a, b):
         elif "skipping" in said:
             skipped.append(name)
     assert not failed, "\n".join(f"{name}:\n{said}" for name, said in failed.items())
-    return f"{len(STRESSORS) - len(skipped)} stressors passed, skipped: {' '.join(skipped) or 'none'}"
+    if skipped:
+        ask(f"skip stress-ng cannot run {' '.join(skipped)}")
+    return f"{len(STRESSORS) - len(skipped)} stressors passed"
 
 
 @check
@@ -203,6 +205,8 @@ def rsync(a, b):
         file.chmod(0o400 | n % 0o100)
         if os.geteuid() == 0:
             os.chown(file, n, n + 1)
+    if os.geteuid() != 0:
+        ask("skip rsync: other owners need root")
     os.mkfifo(source / "fifo")
     (source / os.fsdecode(b"\xff")).write_bytes(os.urandom(9 * MIB))
     # By default, rsync leaves the time of a link or a FIFO that is within the same second.

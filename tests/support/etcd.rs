@@ -2,7 +2,6 @@
 //! process id when the test ends, also when the test fails.
 
 use std::fs::File;
-use std::io::Write;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -12,6 +11,7 @@ use etcd_client::{Client, ConnectOptions};
 use tempfile::TempDir;
 
 use super::process::{self, Signal};
+use super::skip::skip;
 use super::wait::until;
 
 /// An etcd with one member. It keeps its ports and its data when its process stops.
@@ -23,8 +23,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an etcd and waits until it answers. Returns `None` when etcd is not installed and `MINFS_SKIP_ETCD`
-    /// permits that; the test then reports that it is skipped.
+    /// Starts an etcd and waits until it answers. Returns `None` when etcd is not installed; the test is then skipped.
     pub async fn start() -> Option<Etcd> {
         // Another process may take a port before etcd uses it. Then this function chooses new ports.
         for _ in 0..5 {
@@ -39,13 +38,7 @@ impl Etcd {
     /// An etcd that does not run yet: [`run`](Etcd::run) starts it.
     pub fn absent() -> Option<Etcd> {
         if !installed() {
-            assert!(
-                std::env::var_os("MINFS_SKIP_ETCD").is_some(),
-                "etcd is not on the PATH: install etcd-server, or set MINFS_SKIP_ETCD to skip"
-            );
-            let test = std::thread::current().name().unwrap_or("?").to_owned();
-            // `eprintln!` would not work: the test harness captures its output.
-            let _ = writeln!(std::io::stderr(), "SKIPPED {test}: etcd is not installed");
+            skip("etcd is missing (scripts/setup.sh etcd)");
             return None;
         }
         let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());

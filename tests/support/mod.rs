@@ -17,6 +17,7 @@ pub mod process;
 pub mod prometheus;
 pub mod s3;
 pub mod s3_gateway;
+pub mod skip;
 pub mod small_disk;
 pub mod wait;
 pub mod writers;

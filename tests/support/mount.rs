@@ -1,12 +1,13 @@
 //! A directory for the mount points of one test.
 
 use std::fs::{self, File, Permissions};
-use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+
+use super::skip::skip;
 
 /// Everything below it is unmounted when the test ends, also when the test fails.
 pub struct MountPoints {
@@ -28,9 +29,7 @@ impl MountPoints {
                 return Some(MountPoints { dir });
             }
         };
-        assert!(std::env::var_os("CI").is_none(), "FUSE is missing: {why}");
-        let test = std::thread::current().name().unwrap_or("?").to_owned();
-        let _ = writeln!(std::io::stderr(), "SKIPPED {test}: FUSE is missing: {why}");
+        skip(&format!("FUSE is missing: {why}"));
         None
     }
 

@@ -4,10 +4,10 @@
 //! All names contain the process id of the test. Everything is removed when the test ends. When a test was killed,
 //! the next test removes what is left.
 
-use std::io::Write;
 use std::process::Command;
 
 use super::cluster::Place;
+use super::skip::skip;
 
 /// Network namespaces that are connected by one bridge.
 pub struct Network {
@@ -28,16 +28,7 @@ impl Network {
         match network.build(count) {
             Ok(()) => Some(network),
             Err(error) => {
-                assert!(
-                    std::env::var_os("CI").is_none(),
-                    "network namespaces do not work here: {error}"
-                );
-                let test = std::thread::current().name().unwrap_or("?").to_owned();
-                // `eprintln!` would not work: the test harness captures its output.
-                let _ = writeln!(
-                    std::io::stderr(),
-                    "SKIPPED {test}: network namespaces do not work here (root is needed): {error}"
-                );
+                skip(&format!("network namespaces need root: {error}"));
                 None
             }
         }

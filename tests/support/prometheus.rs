@@ -2,7 +2,6 @@
 //! fire at once.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -11,6 +10,7 @@ use tempfile::TempDir;
 
 use super::cluster::{EVENTUALLY, Port};
 use super::http::get;
+use super::skip::skip;
 use super::wait::until;
 
 /// A running Prometheus. It is killed when the test ends, also when the test fails.
@@ -31,13 +31,7 @@ pub fn ops(file: &str) -> String {
 pub fn is_installed() -> bool {
     let installed = Command::new("promtool").arg("--version").output().is_ok();
     if !installed {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "promtool is not on the PATH: scripts/setup.sh prometheus"
-        );
-        let test = std::thread::current().name().unwrap_or("?").to_owned();
-        // `eprintln!` would not work: the test harness captures its output.
-        let _ = writeln!(std::io::stderr(), "SKIPPED {test}: Prometheus is not installed");
+        skip("Prometheus is missing (scripts/setup.sh prometheus)");
     }
     installed
 }

@@ -1,6 +1,5 @@
 //! A real S3 server for one test: that of moto, which `scripts/setup.sh s3` installs.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -8,6 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::cluster::{EVENTUALLY, Port};
+use super::skip::skip;
 use super::wait::until;
 
 /// A running server with one bucket. It is killed when the test ends, also when the test fails.
@@ -23,15 +23,7 @@ pub fn modules() -> Option<PathBuf> {
     if installed.join("complete").exists() {
         return Some(installed);
     }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "there is no S3 server: scripts/setup.sh s3"
-    );
-    let test = std::thread::current().name().unwrap_or("?").to_owned();
-    let _ = writeln!(
-        std::io::stderr(),
-        "SKIPPED {test}: there is no S3 server (scripts/setup.sh s3)"
-    );
+    skip("moto and boto3 are missing (scripts/setup.sh s3)");
     None
 }
 

@@ -5,6 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::skip::skip;
+
 /// The prefix of the tmpfs's name in the list of mounts. The process id of the test follows it.
 const SOURCE: &str = "minfs-test-";
 
@@ -28,11 +30,7 @@ impl SmallDisk {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        assert!(std::env::var_os("CI").is_none(), "cannot mount a tmpfs: {error}");
-        let _ = writeln!(
-            std::io::stderr(),
-            "SKIPPED the full disk: cannot mount a tmpfs (root is needed): {error}"
-        );
+        skip(&format!("a tmpfs needs root: {error}"));
         None
     }
 

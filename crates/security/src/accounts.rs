@@ -185,6 +185,10 @@ fn address_in(field: &str) -> Option<(IpAddr, u16)> {
 }
 
 #[cfg(test)]
+#[path = "../../../tests/support/skip.rs"]
+mod skip;
+
+#[cfg(test)]
 mod tests {
     use std::net::Shutdown;
 
@@ -203,9 +207,7 @@ mod tests {
                 ("127.0.0.1", "::ffff:127.0.0.1"),
                 ("::ffff:127.0.0.1", "127.0.0.1"),
             ] {
-                if (listening.contains(':') || dialed.contains(':'))
-                    && net::TcpListener::bind("[::1]:0").is_err()
-                {
+                if (listening.contains(':') || dialed.contains(':')) && !skip::ipv6_or_skip() {
                     continue;
                 }
                 let listener = TcpListener::bind((listening, 0)).await.unwrap();
@@ -230,8 +232,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_uid_of_the_client_decides() {
-        if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: only root can give a socket to another account");
+        if !skip::root_or_skip() {
+            return;
         }
         with_connections(|root, client, accepted| {
             let anna = Owner { uid: 1234, ..root };

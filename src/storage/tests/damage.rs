@@ -314,12 +314,8 @@ fn a_snapshot_of_a_damaged_state_is_refused() {
 }
 
 /// In the process that [`a_node_recovers_from_any_flipped_byte`] starts: opens the directory and checks the state.
-#[test]
-fn open_the_given_directory() {
-    let Some(dir) = std::env::var_os("MINFS_TEST_DAMAGED") else {
-        return;
-    };
-    let storage = open(Path::new(&dir));
+fn open_and_check(dir: &Path) {
+    let storage = open(dir);
     let applied = storage.progress().unwrap().applied.map_or(0, |last| last.index);
     assert_hashed(&storage);
     // The state has either all files of the test or none.
@@ -336,6 +332,9 @@ fn open_the_given_directory() {
 /// process of its own. After a crash the next start must rebuild the state.
 #[test]
 fn a_node_recovers_from_any_flipped_byte() {
+    if let Some(dir) = std::env::var_os("MINFS_TEST_DAMAGED") {
+        return open_and_check(Path::new(&dir));
+    }
     let dir = tempfile::tempdir().unwrap();
     let storage = filled(dir.path());
     let data = data_of(&storage);
@@ -344,7 +343,7 @@ fn a_node_recovers_from_any_flipped_byte() {
     let relative = data.strip_prefix(dir.path()).unwrap();
     let start = |dir: &Path| {
         Process::new(std::env::current_exe().unwrap())
-            .args(["--exact", "storage::tests::damage::open_the_given_directory"])
+            .args(["--exact", std::thread::current().name().unwrap()])
             .env("MINFS_TEST_DAMAGED", dir)
             .env_remove("RUST_LOG")
             .output()

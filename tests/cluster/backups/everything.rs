@@ -13,6 +13,7 @@ use crate::patched_files::file::PatchedFile;
 use crate::standalone::{Standalone, turn};
 use crate::support::cluster::EVENTUALLY;
 use crate::support::minfs::got;
+use crate::support::skip::root_or_skip;
 use crate::support::wait::until;
 
 const KEY_FILE: &str = "MINFS_BACKUP_KEY_FILE";
@@ -153,7 +154,7 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
         Path::new("../nowhere")
     );
     assert_eq!(out.join("home/patched").metadata().unwrap().mtime(), 1000);
-    if rustix::process::geteuid().is_root() {
+    if root_or_skip() {
         let (folder, file) = (
             out.join("home/0").metadata().unwrap(),
             out.join("home/0/file-0").metadata().unwrap(),

@@ -5,7 +5,6 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::tree::{self, Content, Entry, Tree, assert_same};
 use super::{Scene, User};
+use crate::support::skip::{root_or_skip, skip};
 
 const NAMES: [&[u8]; 16] = [
     b"a",
@@ -186,16 +186,10 @@ fn seeds() -> Range<u64> {
 #[tokio::test]
 async fn random_trees_become_what_rsync_makes() {
     if Command::new("rsync").arg("--version").output().is_err() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "there is no rsync: scripts/setup.sh rsync"
-        );
-        let _ = writeln!(
-            std::io::stderr(),
-            "SKIPPED against_rsync: there is no rsync (scripts/setup.sh rsync)"
-        );
-        return;
+        return skip("rsync is missing (scripts/setup.sh rsync)");
     }
+    // Half of the trees have other owners.
+    root_or_skip();
     let scene = Scene::start().await;
     // Both users could change it.
     scene.shell(

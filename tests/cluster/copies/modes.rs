@@ -2,6 +2,7 @@
 
 use super::Scene;
 use super::User::{Ordinary, Root};
+use crate::support::skip::root_or_skip;
 
 #[tokio::test]
 async fn an_ordinary_user_updates_what_it_may_not_even_read() {
@@ -52,7 +53,7 @@ async fn only_an_archive_has_owners_and_setuid() {
         scene.done(Root, line).await;
     }
     let own = format!("{}:{}", Root.ids().0, Root.ids().1);
-    let kept = if Root.is_root() { "1234:77" } else { &own };
+    let kept = if root_or_skip() { "1234:77" } else { &own };
     let look = "stat -c '%a %u:%g' plain got archive";
     assert_eq!(
         scene.shell(Root, look),

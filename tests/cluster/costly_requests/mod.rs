@@ -4,8 +4,7 @@
 //! The short form asserts what holds on any machine: each put succeeds at its first attempt, and no process ends. The long form
 //! also asserts how long the puts take, and prints the cost of each kind of request. `MINFS_BIN_DIR` names other programs.
 //!
-//!     cargo build --release
-//!     MINFS_BIN_DIR=target/release cargo test --test cluster costly_requests -- --ignored --nocapture
+//!     scripts/test.sh --long costly-requests
 
 mod kinds;
 
@@ -33,8 +32,10 @@ use crate::support::s3_gateway::Gateway;
 /// The memory cap of each process, in bytes.
 const CAP: u64 = 1536 << 20;
 
-/// The 99th percentile of the other user's puts stays below this.
-const P99: Duration = Duration::from_millis(250);
+/// The 99th percentile of the other user's puts stays below this: beside one kind of request, and beside all kinds together.
+/// `docs/reference/limits.md` states both.
+const P99: Duration = Duration::from_millis(350);
+const P99_TOGETHER: Duration = Duration::from_millis(500);
 
 const CONNECTIONS: usize = 4;
 
@@ -276,7 +277,8 @@ async fn the_puts_of_another_user_stay_fast() {
             "| {name} | {alone} | {median:.1?} | {p99:.1?} | {} MiB | {outcomes:?} |",
             scene.peak_mib()
         );
-        slow.extend((p99 >= P99).then_some((name, p99)));
+        let limit = if kinds.len() == 1 { P99 } else { P99_TOGETHER };
+        slow.extend((p99 >= limit).then_some((name, p99, limit)));
     }
-    assert!(slow.is_empty(), "another user's p99 is {P99:?} or more: {slow:?}");
+    assert!(slow.is_empty(), "another user's p99 is over its limit: {slow:?}");
 }

@@ -17,6 +17,7 @@ use crate::support::blocks::DataServers;
 use crate::support::cluster::Cluster;
 use crate::support::mount::MountPoints;
 use crate::support::process::program;
+use crate::support::skip::skip;
 
 /// A cluster, and the place for its mounts.
 pub struct Site {
@@ -40,7 +41,6 @@ impl Site {
         let mut command = Command::new("python3");
         command
             .arg(format!("tests/mount/{file}"))
-            .env("PYTHONDONTWRITEBYTECODE", "1")
             .env("PYTHONUNBUFFERED", "1")
             .env("MINFS_SERVER", self.cluster.servers())
             .env_remove("MINFS_ETCD")
@@ -77,6 +77,7 @@ impl Site {
     async fn answer(&mut self, request: &str) -> u64 {
         let (cluster, data_servers) = (&mut self.cluster, &mut self.data_servers);
         match request.split(' ').collect::<Vec<_>>()[..] {
+            ["skip", ref why @ ..] => skip(&why.join(" ")),
             ["log-index"] => {
                 let leader = cluster.leader().await;
                 return cluster.answers(leader).await.last_log_index.unwrap();

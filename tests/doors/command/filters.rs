@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use super::*;
+use crate::support::skip::skip;
 
 const SOURCE: &str = "a.txt b.tmp .c.tmp build/out src/build src/a.txt src/x/y/z.log src/x/ü.rs cache/1 src/cache/2 {a,b} b\\s log1 logs/d/e.gz";
 /// What the destination has before.
@@ -46,8 +47,7 @@ fn listing(root: &str) -> Vec<String> {
 /// Runs rsync. `false`: this machine has none.
 fn rsync(arguments: &[&str]) -> bool {
     let Ok(status) = Command::new("rsync").arg("-aq").args(arguments).status() else {
-        assert!(std::env::var_os("CI").is_none(), "rsync is missing");
-        eprintln!("SKIPPED: rsync is missing");
+        skip("rsync is missing (scripts/setup.sh rsync)");
         return false;
     };
     assert!(status.success(), "{arguments:?}");

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Runs the test that writes the golden data, and then those that read them. A mount hides tests/golden, so it stays as it is.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+copy="$(mktemp -d)"
+trap 'rm -rf "$copy"' EXIT
+cp -a tests/golden/. "$copy"
+unshare --mount bash -es "$copy" <<'END'
+mount --bind "$1" tests/golden
+cargo test --locked --workspace --test cluster golden_data:: -- --ignored
+cargo test --locked --workspace --test cluster golden_data::
+END

@@ -1,0 +1,107 @@
+#!/usr/bin/env python3
+"""Runs a command, and ends with the number and the names of the tests that did not run.
+
+  scripts/checks/tally.py COMMAND [ARGUMENT...]
+
+Whatever leaves something out appends a line `NAME<tab>REASON` to the file that MINFS_SKIPS names (tests/support/skip.rs).
+Rust's test harness prints "ok" for such a test, so its output is corrected here. Ignored tests are counted from that output.
+"""
+
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+
+def lines_of(process: subprocess.Popen[bytes]) -> Iterator[str]:
+    """Ends with the process, also if a server that it has left keeps the pipe open."""
+    assert process.stdout
+    rest = b""
+    while True:
+        has_ended = process.poll() is not None
+        if select.select([process.stdout], [], [], 0 if has_ended else 1)[0]:
+            if not (read := os.read(process.stdout.fileno(), 1 << 16)):
+                break
+            *lines, rest = (rest + read).split(b"\n")
+            yield from (line.decode(errors="replace") for line in lines)
+        elif has_ended:
+            break
+    if rest:
+        yield rest.decode(errors="replace")
+
+
+class Tally:
+    """What has run and what has not, in any number of commands."""
+
+    def __init__(self) -> None:
+        self.began = time.monotonic()
+        self.file = tempfile.NamedTemporaryFile("a", buffering=1, prefix="minfs-skips-")
+        # The Rust tests that were started.
+        self.ran: list[str] = []
+        self.ignored: list[str] = []
+
+    def skip(self, name: str, why: str) -> None:
+        self.file.write(f"{name}\t{why}\n")
+
+    def skips(self) -> list[tuple[str, str]]:
+        return [line.partition("\t")[::2] for line in Path(self.file.name).read_text().splitlines()]
+
+    def corrected(self, lines: Iterator[str]) -> Iterator[str]:
+        test, skipped = None, 0
+        for line in lines:
+            # With one thread, the output of a test stands between its name and its result.
+            result = line
+            if re.fullmatch(r"running \d+ tests?", line):
+                skipped = 0
+            elif found := re.search(r"\btest (\S+|.* \(line \d+\)) \.\.\. (.*)", line):
+                test, result = found.groups()
+                (self.ignored if result.startswith("ignored") else self.ran).append(test)
+            elif skipped and (found := re.match(r"(test result: \w+\.) (\d+) passed;(.*)", line)):
+                line = f"{found[1]} {int(found[2]) - skipped} passed; {skipped} skipped;{found[3]}"
+            if result == "ok" and test and (why := dict(self.skips()).get(test)):
+                line, test, skipped = f"{line.removesuffix('ok')}SKIPPED: {why}", None, skipped + 1
+            yield line
+
+    def run(self, command: Sequence[str]) -> int:
+        """Returns the exit code. A signal ends the command, and then this program."""
+        environment = os.environ | {"MINFS_SKIPS": self.file.name, "PYTHONUNBUFFERED": "1"}
+        process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE)
+        signals = []
+
+        def stop(number: int, _: object) -> None:
+            signals.append(number)
+            process.send_signal(number)
+
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, stop)
+        for line in self.corrected(lines_of(process)):
+            print(line, flush=True)
+        code = process.wait()
+        if signals:
+            sys.exit(128 + signals[0])
+        return code if code >= 0 else 128 - code
+
+    def report(self, passed: bool) -> None:
+        left = [(test, "left to scripts/test.sh --long") for test in self.ignored if test not in self.ran]
+        skips = dict.fromkeys(left + self.skips())
+        print()
+        for reason in dict.fromkeys(why for _, why in skips):
+            names = [name for name, why in skips if why == reason]
+            print(f"SKIPPED {len(names)}, {reason}: {', '.join(names)}")
+        count = len({name for name, _ in skips})
+        print(f"{'Passed' if passed else 'FAILED'} in {time.monotonic() - self.began:.0f} s; {count} skipped.")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    tally = Tally()
+    status = tally.run(sys.argv[1:])
+    tally.report(status == 0)
+    sys.exit(status)
