@@ -164,10 +164,11 @@ if ((${#packages[@]} > 0)); then
         echo "setup.sh: installing ${packages[*]}"
         log="$(mktemp)"
         trap 'rm -f "$log"' EXIT
-        # Debian starts Prometheus on port 9090, which is that of a MetaServer. The tests start their own.
-        if [[ " ${packages[*]} " == *" prometheus "* && -d /etc/systemd/system ]]; then
-            "${as_root[@]}" ln -s /dev/null /etc/systemd/system/prometheus.service 2>/dev/null || true
-        fi
+        # Debian starts these servers, and Prometheus on the port of a MetaServer. The tests start their own.
+        for server in prometheus docker-registry; do
+            [[ " ${packages[*]} " == *" $server "* && -d /etc/systemd/system ]] || continue
+            "${as_root[@]}" ln -s /dev/null "/etc/systemd/system/$server.service" 2>/dev/null || true
+        done
         apt=("${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get)
         if ! { "${apt[@]}" update && "${apt[@]}" install -y --no-install-recommends "${packages[@]}"; } \
             >"$log" 2>&1 </dev/null; then

@@ -11,6 +11,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 scripts/setup.sh build python
+# Without its bytecode, each start of boto3 or moto takes more than twice as long.
+export PYTHONDONTWRITEBYTECODE='' PYTHONPYCACHEPREFIX="$HOME/.cache/minfs/pycache"
 [[ "${1:-}" != --long ]] || exec scripts/checks/long.py "${@:2}"
 [[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/test.sh "$@"
 
