@@ -91,8 +91,8 @@ class Case(unittest.TestCase):
         session = self.page.context.new_cdp_session(self.page)
         data = {"items": [], "files": [str(path) for path in paths], "dragOperationsMask": 1}
 
-        def send(kind):
-            session.send("Input.dispatchDragEvent", {"type": kind, "x": 300, "y": 300, "data": data})
+        def send(kind, y=300):
+            session.send("Input.dispatchDragEvent", {"type": kind, "x": 300, "y": y, "data": data})
 
         def is_welcome():
             send("dragEnter")
@@ -101,7 +101,8 @@ class Case(unittest.TestCase):
 
         # Chromium ignores input until it has drawn a new page.
         servers.until("the page offers to take the files", is_welcome)
-        send("drop")
+        # On another element, which gets no dragover before the drop.
+        send("drop", y=10)
 
     def drag_back_to(self, mark):
         """Drags the slider from its end to a little behind a mark."""
