@@ -200,6 +200,7 @@ fn start_scheduler(
     let config = &core.settings.config;
     let settings = SchedulerSettings {
         heartbeat_timeout: config.cluster.heartbeat_timeout,
+        permanent_down_threshold: config.cluster.permanent_down_threshold,
         poll_interval: UPKEEP_POLL_INTERVAL,
         fsck_interval: config.scheduler.fsck_interval,
         gc_interval: config.scheduler.gc_interval,

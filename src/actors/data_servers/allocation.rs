@@ -14,6 +14,7 @@
 //! them count again. When etcd stalls, it withdraws every DataServer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use minfs_proto::blocks::QUORUM;
@@ -42,6 +43,8 @@ pub struct Contacts {
     /// DataServers whose key in etcd is gone, and that have sent no heartbeat since. Kept while other nodes lead, too:
     /// a new leader has received no heartbeats yet.
     pub(super) withdrawn: BTreeSet<ServerId>,
+    /// The planner counts here the allocations of this leadership that failed only because DataServers were full.
+    pub(super) refused_for_space: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +88,7 @@ impl Contacts {
     /// This node leads `term` since `since`.
     pub(super) fn begin(&mut self, term: u64, since: Instant) {
         self.leadership = Some(Leadership { term, since });
+        self.refused_for_space = AtomicU64::new(0);
         self.heard.clear();
     }
 
@@ -273,6 +277,12 @@ impl AllocationPlanner {
     /// can name snapshots.
     fn too_few(&mut self, have: usize, full: usize) -> Refusal {
         let replicas = self.settings.replicas;
+        if have + full >= replicas.at_least as usize {
+            self.contacts
+                .borrow()
+                .refused_for_space
+                .fetch_add(1, Ordering::Relaxed);
+        }
         match (full > 0).then(|| self.held_by()).flatten() {
             Some(held) => refusals::space_is_held(replicas.at_least, have, have + full, full, held).into(),
             None => placement::too_few(replicas, have, full),

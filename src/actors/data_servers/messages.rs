@@ -152,6 +152,8 @@ pub struct DataServerReports {
     pub conflicts: Vec<String>,
     /// See [`ReplicaMap::written_replicas`].
     pub written_replicas: Option<usize>,
+    /// How many allocations this leader has refused only because DataServers were full.
+    pub refused_for_space: u64,
 }
 
 impl DataServerReports {

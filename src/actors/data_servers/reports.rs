@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
@@ -108,6 +109,7 @@ impl Handler<GetDataServerReports> for DataServersActor {
             complete: self.is_complete(&servers, view, now),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
+            refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),
             servers: servers
                 .into_iter()
                 .map(|known| self.report_of(known, view, now))

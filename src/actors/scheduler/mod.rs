@@ -3,7 +3,7 @@
 //! | file | upkeep |
 //! |---|---|
 //! | this file | tells `data_servers` to check the health of the DataServers |
-//! | `reclaim`, `heavy_past` | let the past expire, and free its records |
+//! | `reclaim`, `heavy_past`, `free_space` | let the past expire, and free its records |
 //! | `quotas` | reviews the open writes below quotas |
 //! | `sessions` | ends silent sessions, and the forwards that nobody needs |
 //! | `fsck`, `gc` | run the passes of FSCK and of garbage collection |
@@ -21,6 +21,7 @@
 //!   committed when they were taken.
 
 mod abandoned;
+mod free_space;
 mod fsck;
 mod gc;
 mod heavy_past;
@@ -68,6 +69,8 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SchedulerSettings {
     /// `cluster.heartbeat_timeout`. Health is checked five times within it.
     pub heartbeat_timeout: Duration,
+    /// `cluster.permanent_down_threshold`.
+    pub permanent_down_threshold: Duration,
     /// How often to check for upkeep that must not wait for the next pass: expired records, and lost replicas.
     pub poll_interval: Duration,
     /// `scheduler.fsck_interval`: how often to compare all replicas with the records.

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 
+use super::free_space::FreeSpace;
 use super::messages::ReclaimDue;
 use super::{SchedulerActor, heavy_past};
 use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::apply::root_without_time;
 use crate::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
-use crate::domain::history::expiry::{horizon_for, horizon_for_share, is_due, share_for_space};
+use crate::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
 use crate::domain::history::past_shares::Shortage;
 use crate::domain::state::{Stamp, WITH_LIMITS};
 use crate::domain::tables::ReadTables;
@@ -53,6 +54,7 @@ pub(super) struct ReclaimState {
     unrecorded_since: Option<Instant>,
     /// Which share of the past must expire early, because the DataServers lack space: from 0 to 1.
     share_for_space: f64,
+    free_space: FreeSpace,
     /// Something has expired early, and its blocks are not deleted yet.
     space_follows: bool,
     /// The snapshot of a backup is being deleted.
@@ -262,10 +264,12 @@ impl SchedulerActor {
             self.reclaiming.space_follows = self.reclaiming.is_running();
             return;
         }
-        let servers = || reports.servers.iter().filter(|report| report.alive);
-        let capacity = servers().map(|report| report.total_capacity).sum();
-        let free = servers().map(|report| report.free_space).sum();
-        self.reclaiming.share_for_space = share_for_space(free, capacity, self.settings.min_free);
+        self.reclaiming.share_for_space = self.reclaiming.free_space.share_to_expire(
+            reports,
+            self.settings.min_free,
+            self.settings.permanent_down_threshold,
+            Instant::now(),
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds abandoned writes: allocated, not finalized, and without progress for the time of a lease.
 //!
-//! A write makes progress when DataServers report more replicas of its blocks than before. The clients' protocol has
+//! A write makes progress when DataServers report more replicas of its blocks than in the pass before. The clients' protocol has
 //! no other sign. FSCK reports every open run in each pass.
 //!
 //! Invariant: the lease of a write begins when this leader first observes the write, and a monotonic clock measures
@@ -23,9 +23,9 @@ pub struct OpenWrites {
 
 #[derive(Debug)]
 struct OpenRun {
-    /// The most replicas of its blocks that were reported in one pass.
+    /// The replicas of its blocks that were reported in the last complete pass.
     replicas: u64,
-    /// When so many were first reported.
+    /// When they last became more.
     since: Instant,
     /// The last pass in which it was open.
     pass: u64,
@@ -66,9 +66,9 @@ impl OpenWrites {
         self.writes.retain(|_, write| write.pass == pass);
         let mut abandoned = Vec::new();
         for (&first, write) in &mut self.writes {
-            // Fewer replicas than before mean that a DataServer is silent. They say nothing about the client.
-            if write.reported > write.replicas {
-                (write.replicas, write.since) = (write.reported, now);
+            // Fewer replicas than before mean that a DataServer is silent. They must not hide later progress.
+            if write.reported > std::mem::replace(&mut write.replicas, write.reported) {
+                write.since = now;
             } else if now.saturating_duration_since(write.since) >= lease {
                 abandoned.push(first);
             }
@@ -111,12 +111,12 @@ mod tests {
             "a replica that disappears is no progress"
         );
         assert_eq!(
-            pass(&mut writes, at(3700), &[(1, 1), (9, 4)]),
-            [9],
-            "a replica that comes back is no progress"
+            pass(&mut writes, at(3700), &[(1, 1), (9, 3)]),
+            NONE,
+            "write 9 goes on without the DataServers that are silent"
         );
-        assert_eq!(pass(&mut writes, at(5400), &[(1, 1), (9, 4)]), [1, 9]);
-        assert_eq!(pass(&mut writes, at(5400), &[(1, 2), (9, 4)]), [9]);
+        assert_eq!(pass(&mut writes, at(5400), &[(1, 1), (9, 3)]), [1]);
+        assert_eq!(pass(&mut writes, at(7300), &[(1, 2), (9, 3)]), [9]);
     }
 
     #[test]

@@ -45,6 +45,7 @@ async fn servers_that_are_silent_or_full_get_no_blocks() {
         "need 2 healthy DataServers, have 0"
     );
     assert!(harness.reports().await.iter().all(|report| !report.alive));
+    assert_eq!(harness.all_reports().await.refused_for_space, 0);
 
     let harness = Harness::new().with_three();
     harness.becomes(1, Role::Leader).await;
@@ -59,6 +60,7 @@ async fn servers_that_are_silent_or_full_get_no_blocks() {
         harness.plan(1).unwrap_err().message,
         "need 2 healthy DataServers with free space, have 1: 3 are healthy, 2 of them full"
     );
+    assert_eq!(harness.all_reports().await.refused_for_space, 1);
     harness.receive(heartbeat(1, vec![])).await.unwrap();
     assert!(harness.plan(1).is_ok());
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Harness {
-    async fn all_reports(&self) -> DataServerReports {
+    pub(super) async fn all_reports(&self) -> DataServerReports {
         self.actor.send(GetDataServerReports).await.unwrap()
     }
 

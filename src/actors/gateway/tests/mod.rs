@@ -339,6 +339,7 @@ impl Handler<GetDataServerReports> for Neighbour {
             servers: self.reports.clone(),
             conflicts: self.conflicts.clone(),
             written_replicas: None,
+            refused_for_space: 0,
         })
     }
 }

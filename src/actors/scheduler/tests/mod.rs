@@ -21,6 +21,7 @@ use crate::domain::state::{BlockRun, ServerStatus, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::space::SpaceStatus;
 
+mod free_space;
 mod fsck;
 mod gc;
 mod quotas;
@@ -33,6 +34,7 @@ fn settings() -> SchedulerSettings {
     let slow = Duration::from_secs(3600);
     SchedulerSettings {
         heartbeat_timeout: slow,
+        permanent_down_threshold: slow,
         poll_interval: slow,
         fsck_interval: slow,
         gc_interval: slow,

@@ -52,7 +52,7 @@ impl Harness {
     }
 
     /// Creates and deletes a file. Returns when it ended.
-    fn delete_a_file(&self, path: &str) -> Stamp {
+    pub(super) fn delete_a_file(&self, path: &str) -> Stamp {
         self.state.apply(create(path)).unwrap();
         self.state.apply(delete(path)).unwrap();
         self.last_stamp()

@@ -1,0 +1,95 @@
+//! Decides whether the DataServers lack space, also while some of them are away. `reclaim` asks after each pass of garbage collection.
+//!
+//! A DataServer that is away counts with its last report. Without one it may have any amount of space, so nothing is short. One
+//! that is *lost* (down, or its disk has failed) may never return, and stops counting:
+//!
+//! - when a write is refused that only lacks space;
+//! - if at least half of the DataServers are present: after a grace time, or at once if those have at least half of the capacity.
+//!
+//! Invariant: no more expires than the DataServers that are present need.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use minfs_proto::ids::ServerId;
+
+use crate::actors::data_servers::messages::{DataServerReport, DataServerReports};
+use crate::domain::history::expiry::share_for_space;
+use crate::domain::state::ServerStatus;
+
+/// The grace time, as a multiple of `cluster.permanent_down_threshold`. A repair can be undone, and an expiry cannot.
+const GRACE_FACTOR: u32 = 10;
+
+/// What one leader keeps between its checks.
+#[derive(Default)]
+pub(super) struct FreeSpace {
+    lost_since: BTreeMap<ServerId, Instant>,
+    /// [`DataServerReports::refused_for_space`] at the last check.
+    refused: u64,
+    /// Whether the last check kept the past only because of DataServers that are away.
+    is_waiting: bool,
+}
+
+impl FreeSpace {
+    /// Which share of the past must expire so that `min_free` of the space is free: from 0 to 1.
+    pub fn share_to_expire(
+        &mut self,
+        reports: &DataServerReports,
+        min_free: f64,
+        down_threshold: Duration,
+        now: Instant,
+    ) -> f64 {
+        // A DataServer with the blocks of another cluster takes none of this one.
+        let servers = reports.listed().filter(|report| report.own_from.is_some());
+        let (present, mut away): (Vec<_>, Vec<_>) =
+            servers.partition(|report| report.alive && has_known_space(report));
+        let lost = away.iter().filter(|report| is_lost(report));
+        let since = |server| self.lost_since.get(&server).copied().unwrap_or(now);
+        self.lost_since = lost.map(|report| (report.server, since(report.server))).collect();
+
+        let writes_fail = reports.refused_for_space > self.refused;
+        self.refused = reports.refused_for_space;
+        let most_are_present = present.len() >= away.len();
+        let little_is_away =
+            away.iter().copied().all(has_known_space) && capacity(&away) <= capacity(&present);
+        let grace = down_threshold.saturating_mul(GRACE_FACTOR);
+        let is_given_up =
+            |since: &Instant| writes_fail || most_are_present && (little_is_away || now - *since >= grace);
+        away.retain(|report| !self.lost_since.get(&report.server).is_some_and(is_given_up));
+
+        let of_present = shortage(&present, min_free);
+        let share = match away.iter().copied().all(has_known_space) {
+            true => of_present.min(shortage(&[&present[..], &away].concat(), min_free)),
+            false => 0.0,
+        };
+        let was_waiting = std::mem::replace(&mut self.is_waiting, of_present > 0.0 && share == 0.0);
+        if self.is_waiting && !was_waiting {
+            let ids: Vec<_> = away.iter().map(|report| report.id.as_str()).collect();
+            log::warn!(
+                "little space is free, but the history is kept while these DataServers are away: {}. Start them, or run \
+                 `minfs node forget` for those that are gone",
+                ids.join(", ")
+            );
+        }
+        share
+    }
+}
+
+/// A failed disk reports no free space, whatever it has.
+fn has_known_space(report: &DataServerReport) -> bool {
+    report.reported_ms.is_some() && report.disk_failure.is_none() && !report.blank
+}
+
+fn is_lost(report: &DataServerReport) -> bool {
+    report.status == ServerStatus::Down || report.disk_failure.is_some()
+}
+
+fn capacity(servers: &[&DataServerReport]) -> u64 {
+    let each = servers.iter().map(|report| report.total_capacity);
+    each.fold(0, u64::saturating_add)
+}
+
+fn shortage(servers: &[&DataServerReport], min_free: f64) -> f64 {
+    let free = servers.iter().map(|report| report.free_space);
+    share_for_space(free.fold(0, u64::saturating_add), capacity(servers), min_free)
+}
