@@ -87,6 +87,8 @@ wordings! {
         NeedsRewrite: uneven_blocks(path) =
             "its blocks have different sizes until a DataServer has written it anew: {path}";
         WriteMismatch: not_whole_blocks(path) = "only whole blocks can be shared: {path}";
+        WriteMismatch: overwritten_in_place(path) =
+            "written blocks never change, so it cannot be overwritten in place: delete it first: {path}";
         WriteMismatch: patched_in_place(path) =
             "a mount has changed it, so it cannot be overwritten in place: delete it first: {path}";
         NeedsRewrite: nobody_assembles(path) =

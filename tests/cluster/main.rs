@@ -81,3 +81,4 @@ mod upgrade;
 mod watch;
 mod wiped_node;
 mod writer;
+mod written_blocks;

@@ -1,4 +1,4 @@
-//! What a ticket allows in a secured cluster. The services ask here before they touch a block. Each refusal is recorded.
+//! What a client may do with a block. The services ask here before they touch a block. Each refusal is recorded.
 //!
 //! Invariant: a ticket never changes the content of a block. A ticket to write is still valid when its file is finalized, or when
 //! its user has lost the right. So whoever writes a block again must send the same bytes.
@@ -6,15 +6,15 @@
 //! Invariant: a ticket stores no more than its limit, however often it is used. A block that is here is not stored again, and few
 //! calls write one block at once.
 //!
-//! Without tickets, a client may overwrite or delete a block, as old clients expect. Not in a cluster that uses object lock.
+//! Invariant: without a ticket, a block gets other bytes only while the MetaServers say that its write is open. Old clients need
+//! that: an allocation that one of them has given up goes to the next one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, Bytes};
-use minfs_client::Client;
 use minfs_daemon::record::{Author, Recorder};
+use minfs_proto::admin::block_size::State;
 use minfs_proto::direct_reads::MAX_TICKET;
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
@@ -22,15 +22,13 @@ use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::tickets::{Operation, TicketKeys, WriteLimit};
 use tonic::{Code, Status};
 
+use super::block_states::BlockStates;
 use super::block_store::{BlockReader, BlockStore, CHUNK, ReadError};
 use super::service::{block_id, blocking, read_status};
 use super::surplus::Surplus;
 
 /// The most calls that write the same block at once. A client may try again before its last call has ended here.
 pub(super) const MAX_WRITES_OF_A_BLOCK: usize = 4;
-
-/// How long a MetaServer may take to say whether a block is immutable.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of calls that write each block.
 type Writing = Arc<Mutex<HashMap<BlockId, usize>>>;
@@ -42,27 +40,7 @@ pub(super) struct Guard {
     pub record: Recorder,
     pub writing: Writing,
     pub surplus: Surplus,
-    pub immutable: Immutable,
-}
-
-/// Knows the blocks that object lock may need. Clones share the connection.
-#[derive(Clone, Default)]
-pub(super) struct Immutable(Arc<OnceLock<Client>>);
-
-impl Immutable {
-    /// From now on it asks the MetaServers of `client`.
-    pub fn connect(&self, client: &Client) {
-        self.0.get_or_init(|| client.with_timeout(QUESTION_TIMEOUT));
-    }
-
-    /// Without an answer it is not: a DataServer works on while no MetaServer does.
-    pub async fn contains(&self, block: BlockId) -> bool {
-        let Some(client) = self.0.get() else {
-            return false;
-        };
-        let sizes = client.block_sizes(vec![block.0]).await;
-        sizes.is_ok_and(|sizes| sizes.iter().any(|size| size.is_immutable))
-    }
+    pub states: BlockStates,
 }
 
 impl Guard {
@@ -129,12 +107,19 @@ impl Guard {
             .then(|| Claim::new(&self.writing, block))
             .transpose()?;
         let mut stored = None;
-        if store.has(block) && (self.needs_ticket(caller) || self.immutable.contains(block).await) {
+        if store.has(block) {
             let store = store.clone();
             match blocking(move || store.read(block)).await? {
                 Ok(reader) => stored = Some(reader),
-                Err(error @ ReadError::Io { .. }) => return Err(read_status(&error)),
-                Err(ReadError::Missing(_) | ReadError::Corrupt(_) | ReadError::Damaged { .. }) => {}
+                Err(error @ ReadError::Io { .. }) if self.needs_ticket(caller) => {
+                    return Err(read_status(&error));
+                }
+                Err(
+                    ReadError::Missing(_)
+                    | ReadError::Corrupt(_)
+                    | ReadError::Damaged { .. }
+                    | ReadError::Io { .. },
+                ) => {}
             }
         }
         Ok(WriteOnce {
@@ -224,6 +209,7 @@ pub(super) struct WriteOnce<'w> {
     pub block: BlockId,
     pub limit: Option<WriteLimit>,
     _claim: Option<Claim<'w>>,
+    /// The block that is here, while all bytes so far are the same.
     stored: Option<BlockReader>,
     /// What was read of it and not compared yet.
     expected: Bytes,
@@ -232,9 +218,14 @@ pub(super) struct WriteOnce<'w> {
 }
 
 impl WriteOnce<'_> {
-    /// Whether the block is here already. It must not be stored again then.
+    /// Whether the block is here already, with the same bytes so far. It must not be stored again then.
     pub fn is_stored(&self) -> bool {
         self.stored.is_some()
+    }
+
+    /// Whether other bytes may replace the block that is here. [`Self::finish`] decides that.
+    pub fn may_replace(&self) -> bool {
+        !self.guard.needs_ticket(self.caller)
     }
 
     /// Checks that the block may have `length` bytes. One that is here is compared instead.
@@ -264,36 +255,63 @@ impl WriteOnce<'_> {
             if self.expected.is_empty() {
                 let read;
                 (read, reader) = blocking(move || (reader.next(CHUNK), reader)).await?;
-                self.expected = read
-                    .map_err(|error| read_status(&error))?
-                    .pop()
-                    .unwrap_or_default();
+                self.expected = match read {
+                    Ok(mut pieces) => pieces.pop().unwrap_or_default(),
+                    Err(_) if self.may_replace() => return Ok(()),
+                    Err(error) => return Err(read_status(&error)),
+                };
             }
             self.stored = Some(reader);
             let length = self.expected.len().min(data.len());
             if length == 0 || self.expected.split_to(length) != data[..length] {
-                return Err(self.differs());
+                return self.differs();
             }
             data.advance(length);
         }
         Ok(())
     }
 
-    /// Checks that the block may end here.
-    pub fn finish(&self) -> Result<(), Status> {
-        match &self.stored {
-            Some(stored) if stored.length() != self.length => Err(self.differs()),
-            None if self.guard.needs_ticket(self.caller) && self.store.has(self.block) => {
-                let why = format!(
-                    "another call has written block {} meanwhile: try again",
-                    self.block
-                );
-                Err(Status::aborted(why))
-            }
-            Some(_) | None => {
-                self.will_store(self.length);
-                Ok(())
-            }
+    /// Checks that the block may end here, and may be stored. `has_checksum`: the client has declared one, so it is no old client.
+    pub async fn finish(&mut self, has_checksum: bool) -> Result<(), Status> {
+        if self
+            .stored
+            .as_ref()
+            .is_some_and(|stored| stored.length() != self.length)
+        {
+            self.differs()?;
+        }
+        if self.is_stored() {
+            return Ok(());
+        }
+        if self.may_replace() {
+            self.check_open(has_checksum).await?;
+        } else if self.store.has(self.block) {
+            let why = format!(
+                "another call has written block {} meanwhile: try again",
+                self.block
+            );
+            return Err(Status::aborted(why));
+        }
+        self.will_store(self.length);
+        Ok(())
+    }
+
+    /// Checks that new bytes change no file. This comes last, because another client may finalize while they arrive.
+    async fn check_open(&self, has_checksum: bool) -> Result<(), Status> {
+        let block = self.block;
+        // Such a client writes its own allocation, delivers inline content, or restores a block from a backup.
+        if has_checksum && !self.store.has(block) {
+            return Ok(());
+        }
+        let state = self.guard.states.of(block).await.map(|known| known.state());
+        match (state, self.store.has(block)) {
+            // Old clients ignore a refusal, so an outage of the MetaServers must not cost them a new block.
+            (Some(State::Open), _) | (Some(State::Unused) | None, false) => Ok(()),
+            (Some(State::Written | State::Unused), true) => Err(self.refuse("has other content already")),
+            (Some(State::Written), false) => Err(self.refuse("is written already")),
+            (None, true) => Err(Status::unavailable(format!(
+                "block {block} has other content already, and no MetaServer says whether its write is open"
+            ))),
         }
     }
 
@@ -305,8 +323,18 @@ impl WriteOnce<'_> {
         }
     }
 
-    fn differs(&self) -> Status {
-        let status = Status::permission_denied(format!("block {} has other content already", self.block));
+    /// The bytes are not those of the block that is here.
+    fn differs(&mut self) -> Result<(), Status> {
+        self.stored = None;
+        match self.may_replace() {
+            true => Ok(()),
+            false => Err(self.refuse("has other content already")),
+        }
+    }
+
+    fn refuse(&self, why: &str) -> Status {
+        let why = format!("block {} {why}: to overwrite a file, delete it first", self.block);
+        let status = Status::permission_denied(why);
         self.guard
             .refuse(self.caller, Operation::Write, self.block, status)
     }

@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout};
 
 use super::assembler::Assembler;
 use super::blank::Blank;
+use super::block_states::BlockStates;
 use super::block_store::{BlockStore, DiskFailure, Inventory, Space};
-use super::guard::Immutable;
 use super::members::Members;
 use super::meta_servers;
 use super::orders::Orders;
@@ -97,7 +97,7 @@ pub(super) struct HeartbeatSender {
     pub tickets: TicketKeys,
     pub members: Members,
     pub surplus: Surplus,
-    pub immutable: Immutable,
+    pub states: BlockStates,
     pub assembler: Assembler,
     pub store: BlockStore,
     pub orders: Orders,
@@ -117,7 +117,7 @@ impl HeartbeatSender {
             _ = leave.wait_for(|leave| *leave) => return,
         };
         self.assembler.connect(&client);
-        self.immutable.connect(&client);
+        self.states.connect(&client);
         let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
         tokio::select! {
             never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},

@@ -5,7 +5,7 @@
 //! 1. [`settings`]: the command line
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
 //! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
-//! 4. `incoming`, `shares`, `admission`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
+//! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
 //!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
 //!    client in the same process
 //! 5. `identity`, `owning_cluster`, `blank`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
@@ -19,6 +19,7 @@
 mod admission;
 mod assembler;
 mod blank;
+mod block_states;
 pub mod block_store;
 mod direct_reads;
 mod fetch;
@@ -258,7 +259,7 @@ impl DataServer {
         );
         service.blank = blank.clone();
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
-        let immutable = service.guard.immutable.clone();
+        let states = service.guard.states.clone();
         let (stop_serving, stopped) = oneshot::channel();
         let ports = Ports::new();
         if !settings.legacy_networks.is_empty() {
@@ -297,7 +298,7 @@ impl DataServer {
             tickets,
             members,
             surplus,
-            immutable,
+            states,
             assembler,
             store: store.clone(),
             orders,

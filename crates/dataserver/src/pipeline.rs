@@ -135,8 +135,9 @@ impl Pipeline {
         self.add(addr, |feed| forward(peer, metadata, feed));
     }
 
-    /// Adds a destination that has the block already.
+    /// Adds a destination that has the block already. A write to it that has begun is cancelled.
     pub fn add_stored(&mut self, addr: &str) {
+        self.sinks.retain(|sink| sink.addr != addr);
         self.add(addr, |mut feed| async move {
             loop {
                 match feed.recv().await {

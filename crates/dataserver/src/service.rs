@@ -145,7 +145,8 @@ impl Service {
         let own_address = &self.peers.own_address().advertised;
         let mut pipeline = Pipeline::new(self.stall_timeout, self.liveness.clone());
         let accepted = self.blank.check().await;
-        match (!once.is_stored()).then(|| accepted.and_then(|()| self.store.write(block, expected))) {
+        let may_store = !once.is_stored() || once.may_replace();
+        match may_store.then(|| accepted.and_then(|()| self.store.write(block, expected))) {
             None => pipeline.add_stored(own_address),
             Some(Ok(_)) if self.liveness.skips(own_address, &others) => {
                 pipeline.add_failed(own_address, Failure::Hangs)
@@ -226,7 +227,10 @@ impl DataServerService for Service {
             }
         }
         check.finish()?;
-        once.finish()?;
+        once.finish(check.declared_crc.is_some()).await?;
+        if once.is_stored() {
+            pipeline.add_stored(&self.peers.own_address().advertised);
+        }
         let rest = upload.rest();
         if !rest.is_empty() {
             pipeline.feed(&rest).await;
@@ -282,7 +286,14 @@ impl DataServerService for Service {
             .guard
             .check(caller.as_ref(), &ticket, Operation::Delete, id)?;
         let _permit = permit(&self.deletes, "blocks are being deleted")?;
-        if self.store.has(block) && self.guard.immutable.contains(block).await {
+        if self.store.has(block)
+            && self
+                .guard
+                .states
+                .of(block)
+                .await
+                .is_some_and(|known| known.is_immutable)
+        {
             let why = format!("a file has block {block}, and the cluster uses object lock");
             return Err(Status::permission_denied(why));
         }

@@ -160,7 +160,7 @@ impl SmallBlocks {
             .await?;
         let id = once.block;
         once.add(&data).await?;
-        once.finish()?;
+        once.finish(true).await?;
         if data.len() > MAX_BLOCK_BYTES {
             let length = data.len();
             let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");

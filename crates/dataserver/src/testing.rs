@@ -48,6 +48,8 @@ pub struct MetaServerState {
     /// Orders for the next heartbeat of the DataServer with this id.
     pub orders: Vec<(String, Command)>,
     pub cluster_id: String,
+    /// The blocks whose write has ended.
+    pub written: Vec<u64>,
     /// If set, this server is a follower and names this leader.
     pub refers_to: Option<Option<String>>,
 }
@@ -267,8 +269,18 @@ impl AdminService for Handler {
         unsupported()
     }
 
-    async fn get_block_sizes(&self, _: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
-        unsupported()
+    async fn get_block_sizes(&self, request: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
+        let written = &self.0.lock().unwrap().written;
+        let sizes = request.get_ref().block_ids.iter().map(|block| BlockSize {
+            state: match written.contains(block) {
+                true => block_size::State::Written.into(),
+                false => block_size::State::Open.into(),
+            },
+            ..BlockSize::default()
+        });
+        Ok(Response::new(GetBlockSizesResponse {
+            sizes: sizes.collect(),
+        }))
     }
 
     async fn locate_blocks(&self, _: Request<LocateBlocksRequest>) -> Answer<LocateBlocksResponse> {

@@ -19,6 +19,7 @@ use super::backend::Backend;
 use super::call::Call;
 use super::locator::{Locator, check_served, expect_blocks};
 use super::old_clients::{self, old_port};
+use super::overwrites;
 use super::scanner::ScanError;
 use super::status::{Failure, success};
 use crate::actors::raft_node::messages::ProposeError;
@@ -100,6 +101,7 @@ pub(super) async fn finalize(
     request: FinalizeWriteRequest,
 ) -> Result<SimpleResponse, Failure> {
     let op = finalization(request)?;
+    overwrites::check(backend, call, &op).await?;
     match backend.propose(call, op).await? {
         Outcome::Finalized { .. } => Ok(success()),
         other => Err(Failure::reused_request_id(&other)),

@@ -261,7 +261,7 @@ fn file_to_write<T: Tables>(
 }
 
 /// The open plain allocations of a file, oldest first.
-pub(crate) fn open_runs<T: Tables>(tables: &T, file: &Entry) -> Result<Vec<UsedRun>, T::Error> {
+pub(crate) fn open_runs<T: ReadTables>(tables: &T, file: &Entry) -> Result<Vec<UsedRun>, T::Error> {
     let EntryKind::File { open, .. } = &file.kind else {
         return Ok(Vec::new());
     };

@@ -1,7 +1,7 @@
 //! The rules of a file's content. A client allocates blocks, writes them to DataServers and finalizes the write.
 //!
 //! `apply` calls these rules. When a write is finalized, its blocks replace the old ones in one step. FinalizeWrite names
-//! the first block of a staged [allocation](super::allocations). It does not name a plain one: [`plain_run`] finds that.
+//! the first block of a staged [allocation](super::allocations). It does not name a plain one: [`run_to_end`] finds that.
 //!
 //! Invariant: the content of a file is [`WriteState::Written`].
 
@@ -269,7 +269,7 @@ pub(crate) fn set_replicas<T: Tables>(
 /// 1. The open allocation of exactly this size. So a client that writes as much as it asked for always finds its own
 ///    allocation, also if other clients allocated other sizes. (A client that only reads also allocates, and nobody
 ///    writes those blocks.)
-/// 2. None, if the file has blocks and already this size. They were written in place, or the request is a repeat.
+/// 2. None, if the file has blocks and already this size. The request is a repeat, or old DataServers took an overwrite.
 /// 3. The newest open allocation that is large enough: the client wrote less than it asked for.
 /// 4. The newest open allocation. [`check_room`] decides whether the content fits.
 fn plain_run<T: Tables>(
@@ -286,13 +286,20 @@ fn plain_run<T: Tables>(
             refusals::other_inode(target, file.inode, content.inode).into()
         ));
     }
-    let size = content.size;
+    run_to_end(tables, file, content.size).map(Ok)
+}
+
+/// The open allocation of `file` that a plain FinalizeWrite of `size` bytes ends, by the rules of `plain_run`.
+///
+/// # Errors
+/// Those of the tables.
+pub fn run_to_end<T: ReadTables>(tables: &T, file: &Entry, size: u64) -> Result<Option<UsedRun>, T::Error> {
     // `max_by_key` returns the last of equal elements, which is the newest.
     let best = open_runs(tables, file)?
         .into_iter()
         .max_by_key(|run| (requested_size(run) == size, requested_size(run) >= size));
     let stays = !file.pieces().is_empty() && file.size == size;
-    Ok(Ok(best.filter(|best| !stays || requested_size(best) == size)))
+    Ok(best.filter(|best| !stays || requested_size(best) == size))
 }
 
 /// The staged allocation whose first block is `first`, if it has this inode and is for this place.

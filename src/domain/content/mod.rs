@@ -1,7 +1,7 @@
 //! The commands that give a file its bytes.
 //!
 //! - [`allocations`]: begins a write.
-//! - `finalize`: ends it.
+//! - [`finalize`]: ends it.
 //! - [`inline`]: content that comes with the command.
 //! - `compose`: a new file of existing content.
 //! - `layout`: the blocks of a file while a write at an offset changes them.
@@ -10,7 +10,7 @@
 
 pub mod allocations;
 pub(super) mod compose;
-pub(super) mod finalize;
+pub mod finalize;
 pub mod inline;
 pub(super) mod layout;
 pub(super) mod store_layout;

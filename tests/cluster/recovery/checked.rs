@@ -2,14 +2,13 @@
 
 use std::fs;
 
-use minfs_client::proto::dfs::data_server_service_client::DataServerServiceClient;
-use minfs_client::proto::dfs::write_block_request::Content;
-use minfs_client::proto::dfs::{DeleteBlockRequest, WriteBlockMetadata, WriteBlockRequest};
+use minfs_client::proto::dfs::DeleteBlockRequest;
+use minfs_dataserver::testing::{declared, peer, write};
 use serde_json::Value;
 
 use super::restored::restore;
 use crate::support::blocks::{DataServers, content};
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, shared_turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::wait::until;
 
@@ -46,25 +45,24 @@ fn fsck(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     )
 }
 
-/// Stores a replica that is sound for its DataServer.
-async fn write_replica(addr: &str, block_id: u64, bytes: Vec<u8>) {
-    let metadata = WriteBlockMetadata {
+async fn delete_replica(addr: &str, block_id: u64) {
+    let request = DeleteBlockRequest {
         block_id,
         ..Default::default()
     };
-    let messages = [Content::Metadata(metadata), Content::ChunkData(bytes.into())];
-    let messages = messages.map(|content| WriteBlockRequest {
-        content: Some(content),
-    });
-    let mut server = DataServerServiceClient::new(connect(addr));
-    assert!(
-        server
-            .write_block(futures::stream::iter(messages))
+    peer(addr).delete_block(request).await.unwrap();
+}
+
+/// Replaces a replica with one that is sound for its DataServer.
+async fn write_replica(addr: &str, block_id: u64, bytes: Vec<u8>) {
+    // Repair may bring the right one back in between.
+    until("the replica is replaced", EVENTUALLY, async || {
+        delete_replica(addr, block_id).await;
+        write(&peer(addr), declared(block_id, &[], &bytes), &bytes)
             .await
-            .unwrap()
-            .into_inner()
-            .success
-    );
+            .ok()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -96,14 +94,7 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     write_replica(&data.addr(0), present, content(9, SIZE)).await;
     for n in 0..2 {
         write_replica(&data.addr(n), replaced, content(9, SIZE)).await;
-        let request = DeleteBlockRequest {
-            block_id: in_deleted_directory,
-            ..Default::default()
-        };
-        DataServerServiceClient::new(connect(&data.addr(n)))
-            .delete_block(request)
-            .await
-            .unwrap();
+        delete_replica(&data.addr(n), in_deleted_directory).await;
     }
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert_eq!(exit, 10, "{said}");

@@ -6,6 +6,7 @@ mod disks;
 mod leader;
 mod limits;
 mod small_blocks;
+mod written;
 
 use std::time::Duration;
 

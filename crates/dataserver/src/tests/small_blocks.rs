@@ -27,7 +27,7 @@ fn block(id: u64, replicas: &[&str], data: &[u8]) -> NewBlock {
     }
 }
 
-async fn write_all(node: &Node, blocks: Vec<NewBlock>) -> Result<Vec<WriteResult>, tonic::Status> {
+pub(super) async fn write_all(node: &Node, blocks: Vec<NewBlock>) -> Result<Vec<WriteResult>, tonic::Status> {
     let request = stream::iter([WriteRequest { blocks }]);
     let answer = client(node.addr()).write(request).await?;
     Ok(answer.into_inner().results)

@@ -5,6 +5,7 @@ use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse,
 use minfs_proto::ids::BlockId;
 
 use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
 use crate::domain::tables::ReadTables;
@@ -14,9 +15,11 @@ use crate::storage::tables::StateView;
 /// Blocks that are looked up before everything else on this thread gets its turn.
 const BLOCKS_A_TURN: usize = 256;
 
-/// Answers from this node's state. If that is behind, a block counts as open, and the DataServer asks again.
+/// Answers from this node's state. If that is behind, a block counts as open, and the DataServer asks again. A linearizable
+/// call waits for a quorum instead. A written block needs none, because it never becomes open again.
 pub(super) async fn block_sizes(
     backend: &Backend,
+    call: &Call,
     request: GetBlockSizesRequest,
 ) -> Result<GetBlockSizesResponse, Failure> {
     let count = request.block_ids.len();
@@ -24,12 +27,21 @@ pub(super) async fn block_sizes(
         let why = format!("a request can have {MAX_BLOCK_SIZES} blocks, has {count}");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let mut sizes = Vec::with_capacity(count);
-    for blocks in request.block_ids.chunks(BLOCKS_A_TURN) {
+    let mut sizes = read(backend, &request.block_ids).await?;
+    if call.is_linearizable() && sizes.iter().any(|size| size.state() == State::Open) {
+        backend.neighbours.raft_node.await_read(call).await?;
+        sizes = read(backend, &request.block_ids).await?;
+    }
+    Ok(GetBlockSizesResponse { sizes })
+}
+
+async fn read(backend: &Backend, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
+    let mut sizes = Vec::with_capacity(blocks.len());
+    for blocks in blocks.chunks(BLOCKS_A_TURN) {
         sizes.extend(backend.scanner.state.read(|view| sizes_of(view, blocks))?);
         tokio::task::yield_now().await;
     }
-    Ok(GetBlockSizesResponse { sizes })
+    Ok(sizes)
 }
 
 fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {

@@ -148,7 +148,7 @@ impl AdminService for OperatorService {
     ) -> Result<Response<admin::GetBlockSizesResponse>, Status> {
         let (call, message) = self.0.accept(request);
         self.0
-            .respond(&call, block_sizes::block_sizes(&self.0, message).await)
+            .respond(&call, block_sizes::block_sizes(&self.0, &call, message).await)
     }
 
     async fn check_files(

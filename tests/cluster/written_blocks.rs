@@ -1,0 +1,130 @@
+//! An old client cannot change a block after its write has ended, and can until then.
+
+use md5::{Digest, Md5};
+use minfs_dataserver::testing::{metadata, peer, write};
+use minfs_proto::dfs::{
+    BlockLocations, DeleteBlockRequest, DeleteNodeRequest, FinalizeWriteRequest, GetBlockLocationsRequest,
+};
+use tonic::Code;
+
+use crate::support::blocks::{DataServers, content, read_block};
+use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::data_servers::Fleet;
+use crate::support::minfs::{done, got, put};
+use crate::support::wait::until_newest_format;
+
+/// An old client's write of one block, through one MetaServer.
+struct OldWrite<'a> {
+    cluster: &'a Cluster,
+    node: usize,
+    path: &'a str,
+    inode: u64,
+    block: BlockLocations,
+}
+
+impl<'a> OldWrite<'a> {
+    async fn begin(cluster: &'a Cluster, node: usize, path: &'a str, size: usize) -> Self {
+        let request = GetBlockLocationsRequest {
+            path: path.to_owned(),
+            size: size as i64,
+            ..Default::default()
+        };
+        let located = cluster.raw(node).get_block_locations(request).await;
+        let mut located = located.unwrap().into_inner();
+        OldWrite {
+            cluster,
+            node,
+            path,
+            inode: located.inode,
+            block: located.block_locations.remove(0),
+        }
+    }
+
+    async fn send(&self, bytes: &[u8]) -> Result<bool, Code> {
+        let all: Vec<_> = self.block.locations.iter().map(String::as_str).collect();
+        let answer = write(&peer(all[0]), metadata(self.block.block_id, &all), bytes).await;
+        answer
+            .map(|answer| answer.success)
+            .map_err(|status| status.code())
+    }
+
+    async fn finalize(&self, bytes: &[u8]) -> Result<(), Code> {
+        let request = FinalizeWriteRequest {
+            path: self.path.to_owned(),
+            inode: self.inode,
+            size: bytes.len() as i64,
+            md5: format!("{:032x}", u128::from_be_bytes(Md5::digest(bytes).into())),
+            ..Default::default()
+        };
+        let answer = self.cluster.raw(self.node).finalize_write(request).await;
+        answer.map(drop).map_err(|status| status.code())
+    }
+}
+
+#[tokio::test]
+async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup::default()).await;
+    let (servers, _data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    // Inline content, a pack and a block file; the leader and the followers.
+    for (node, size) in [1000, 100_000, 400_000].into_iter().enumerate() {
+        let (path, copy) = (format!("/{size}"), format!("/copy-{size}"));
+        let (old, new, local) = (content(1, size), content(2, size), cluster.dir().join("local"));
+        std::fs::write(&local, &old).unwrap();
+        put(&servers, &local, &path);
+        done(
+            &servers,
+            &["cp", &format!("minfs:{path}"), &format!("minfs:{copy}")],
+        );
+
+        let in_place = OldWrite::begin(&cluster, node, &path, size).await;
+        let BlockLocations {
+            block_id, locations, ..
+        } = in_place.block.clone();
+        assert_eq!(in_place.send(&new).await, Err(Code::PermissionDenied));
+        let lose = DeleteBlockRequest {
+            block_id,
+            ..Default::default()
+        };
+        peer(&locations[0]).delete_block(lose).await.unwrap();
+        assert_eq!(in_place.send(&new).await, Err(Code::PermissionDenied));
+        assert_eq!(in_place.finalize(&new).await, Err(Code::FailedPrecondition));
+        assert!(got(&servers, &path) == old);
+
+        let delete = DeleteNodeRequest {
+            path: path.clone(),
+            ..Default::default()
+        };
+        cluster.raw(node).delete_node(delete).await.unwrap();
+        let abandoned = OldWrite::begin(&cluster, node, &path, size).await;
+        assert_eq!(abandoned.send(&content(3, size)).await, Ok(true));
+        let again = OldWrite::begin(&cluster, node, &path, size).await;
+        assert_eq!(again.block.block_id, abandoned.block.block_id);
+        for _retry in 0..2 {
+            assert_eq!(again.send(&new).await, Ok(true));
+            assert_eq!(again.finalize(&new).await, Ok(()));
+        }
+        assert_eq!(abandoned.finalize(&old).await, Err(Code::FailedPrecondition));
+        for addr in &again.block.locations {
+            assert!(read_block(addr, again.block.block_id).await.as_ref() == Ok(&new));
+        }
+        assert!(got(&servers, &path) == new && got(&servers, &copy) == old);
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_only_old_data_servers_have_gets_the_md5_of_its_new_bytes() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    until_newest_format(&cluster.any_client().await).await;
+    let fleet = Fleet::start(&cluster, 2).await;
+    for bytes in [b"old", b"new"] {
+        let write = OldWrite::begin(&cluster, 0, "/file", bytes.len()).await;
+        assert_eq!(write.finalize(bytes).await, Ok(()));
+    }
+    fleet.stop().await;
+}
