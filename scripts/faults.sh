@@ -6,6 +6,7 @@
 # Faults happen for N seconds (default 120); the start and the checks take additional time. The seed decides which faults
 # happen in which order. The default is a random seed, which is printed. --only selects the faults whose names contain one
 # of the words; commas separate the words ("kill -9,disk full"). Partitions and a full disk need root.
+# Half of the seeds use lease reads. --only lease always does, with a long lease: it cuts the leader off and restarts its followers.
 # Some clients use two mounts, if this machine has FUSE.
 # The fault "repeated restore" has a cluster of its own. It runs for a tenth of the time, or all of it if --only names it.
 # So have the faults of the DataServers' disks. They run beside the others, or alone with --only "data disks".

@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 
 use crate::actors::gateway::{self, GatewayActor, MembershipClient};
 use crate::actors::proposer::Proposer;
+use crate::actors::raft_node::copies::CopyCheck;
 use crate::actors::raft_node::membership::{Membership, MembershipPorts};
 use crate::actors::raft_node::messages::{HandOver, Subscribe};
 use crate::actors::raft_node::peer_service::{PeerServer, PeerServerNeighbours};
@@ -32,6 +33,8 @@ use crate::actors::store::{CloseStore, StoreActor};
 use crate::background;
 use crate::config::NodeSettings;
 use crate::connections::{Grpc, Limited, Port, Routes};
+use crate::domain::state::ServerMode;
+use crate::domain::tables::ReadTables;
 use crate::raft::admission::{MAX_CONNECTIONS, PeerAdmission, connection_limits};
 use crate::raft::identity::Identity;
 use crate::raft::server::{Raft, RaftServer};
@@ -47,7 +50,7 @@ pub mod recover;
 pub mod restore;
 
 use self::actors::{Actors, max_waiting};
-use self::core::{Core, Listeners, lock_data_dir};
+use self::core::{Core, Listeners, listen, lock_data_dir};
 
 /// How long a clean stop may take to hand leadership over.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
@@ -132,11 +135,30 @@ impl Node {
     /// is one. On a full disk it waits, and writes nothing, until there is enough space to start.
     ///
     /// # Errors
-    /// The data directory or an address cannot be used, or the data cannot be read.
+    /// The data directory or an address cannot be used, or the data cannot be read. The directory is a copy.
     pub async fn start(settings: NodeSettings, bootstrap: bool) -> Result<Node, NodeError> {
+        Node::start_as(settings, bootstrap, false).await
+    }
+
+    /// Starts the MetaServer of `minfs server`, whose DataServer is copied and moved together with it.
+    pub(crate) async fn start_standalone(settings: NodeSettings) -> Result<Node, NodeError> {
+        Node::start_as(settings, true, true).await
+    }
+
+    async fn start_as(settings: NodeSettings, bootstrap: bool, standalone: bool) -> Result<Node, NodeError> {
         let identity = lock_data_dir(&settings).await?;
-        let listeners = Listeners::bind(&settings).await?;
+        let mut listeners = Listeners::bind(&settings).await?;
         let (core, unverified) = Core::open(settings, identity).await?;
+        let data = |error| core.data_error(error);
+        let copy_check = copy_check(&core, standalone).await.map_err(data)?;
+        if let Some(check) = copy_check
+            .as_ref()
+            .filter(|check| check.original_address().is_some())
+        {
+            drop(listeners.raft);
+            check.before_start().await.map_err(data)?;
+            listeners.raft = listen(&core.settings.raft_listen).await?;
+        }
         let (failed, fatal) = mpsc::channel(1);
         let (change_members, requests) = mpsc::channel(MAX_MEMBER_CHANGES);
         let membership = MembershipClient::new(change_members);
@@ -163,7 +185,8 @@ impl Node {
             removed,
             format: core.format.clone(),
         };
-        let tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed);
+        let mut tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed.clone());
+        tasks.extend(copy_check.map(|check| actix::spawn(stop_if_copy(check, failed))));
 
         let settings = &core.settings;
         log::info!(
@@ -272,6 +295,24 @@ impl Node {
     }
 }
 
+/// `None`: a copy may run beside its original, because it knows no server outside of its own process.
+async fn copy_check(core: &Core, standalone: bool) -> io::Result<Option<CopyCheck>> {
+    let check = CopyCheck::new(core.raft.clone(), core.peers.clone(), &core.settings).await?;
+    if standalone && check.is_alone() && core.settings.config.etcd.endpoints.is_empty() {
+        let mut servers = core.reader.read(|view| view.servers())?;
+        servers.retain(|server| server.mode != ServerMode::Forgotten);
+        return Ok((servers.len() > 1).then_some(check));
+    }
+    Ok(Some(check))
+}
+
+async fn stop_if_copy(check: CopyCheck, failed: mpsc::Sender<String>) {
+    if let Err(error) = check.while_running().await {
+        // Fails when the node is being stopped.
+        let _ = failed.send(error.to_string()).await;
+    }
+}
+
 /// Sends every change of leadership to the actors that act on it.
 ///
 /// The scheduler comes last, when the whole state is verified. Until then it does not know that this node leads and plans
@@ -320,7 +361,8 @@ fn serve_peers(
     let (identity, raft) = (&core.identity, &core.raft);
     let snapshots = snapshot_dir(&core.settings.data_dir);
     let raft_server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, core.space.subscribe())
-        .map_err(|error| core.data_error(error))?;
+        .map_err(|error| core.data_error(error))?
+        .voting_from(core.lease.ends);
     let peer_server = PeerServer::service(
         identity.clone(),
         (core.settings.peer.clone(), bootstrap),
@@ -380,6 +422,7 @@ fn start_tasks(
     );
     let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());
     let mut tasks = vec![
+        actix::spawn(core.lease.clone().allow_elections(core.raft.clone())),
         actix::spawn(watch_space),
         actix::spawn(membership.run(bootstrap, config.bootstrap_wait)),
         actix::spawn(snapshots),

@@ -64,6 +64,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         "faults": Part(
             "linearizability under random faults, restores, failing disks",
             Step(f"scripts/faults.sh --seconds {size(90, 600)}", "histories_are_linearizable"),
+            Step(f"scripts/faults.sh --only lease --seconds {size(30, 120)}", "histories_are_linearizable"),
             tools="network",
         ),
         "mount-histories": Part(

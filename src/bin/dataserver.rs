@@ -84,7 +84,13 @@ async fn serve(settings: Settings) -> ExitCode {
         return ExitCode::FAILURE;
     };
     loop {
-        let mut server = match DataServer::start(settings.clone()).await {
+        // At a new address, the start waits until the former one is unused.
+        let started = tokio::select! {
+            started = DataServer::start(settings.clone()) => started,
+            _ = terminate.recv() => return ExitCode::SUCCESS,
+            _ = interrupt.recv() => return ExitCode::SUCCESS,
+        };
+        let mut server = match started {
             Ok(server) => server,
             Err(error) => {
                 log::error!("the DataServer cannot start: {error}");

@@ -7,11 +7,12 @@ use std::thread::available_parallelism;
 
 use actix::prelude::*;
 use minfs_daemon::metrics::Durations;
-use minfs_daemon::monitoring;
 use minfs_daemon::record::Recorder;
+use minfs_daemon::{copies, monitoring};
 use minfs_security::old_clients::{OldClients, port_for_old_clients};
 use minfs_security::tickets::TicketOffice;
 use minfs_security::{Mode, Role, Secrets, Tls};
+use openraft::storage::RaftLogReader;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ use crate::connections::{ConnectionMetrics, Threads};
 use crate::raft::channels::Channels;
 use crate::raft::config::{RaftSettings, openraft_config};
 use crate::raft::identity::{Identity, refuse_first_server};
+use crate::raft::lease::GrantedLease;
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::network::Network;
 use crate::raft::read_index::Confirmations;
@@ -48,6 +50,8 @@ pub(super) struct Core {
     pub members: MembersWatch,
     pub peers: GrpcPeers,
     pub raft: Raft,
+    /// Raft stands for no election until this allows it.
+    pub lease: GrantedLease,
     pub confirmations: Confirmations,
     /// How long writes to the Raft log take until they are on the disk.
     pub log_flushes: Durations,
@@ -105,7 +109,7 @@ impl Core {
                 .secured(tls);
         let network = Network::new(identity.clone(), channels.clone());
         let confirmations = network.confirmations();
-        let (raft, log_flushes) = start_raft(&settings, &identity, network, &store).await?;
+        let (raft, lease, log_flushes) = start_raft(&settings, &identity, network, &store).await?;
 
         // An operator may have mounted a file system of its own at each of these directories.
         let dirs = vec![
@@ -123,6 +127,7 @@ impl Core {
             tickets,
             members: MembersWatch::default(),
             raft,
+            lease,
             confirmations,
             log_flushes,
             connections: ConnectionMetrics::default(),
@@ -170,6 +175,7 @@ fn data_error(settings: &NodeSettings, source: io::Error) -> NodeError {
 pub(super) async fn lock_data_dir(settings: &NodeSettings) -> Result<Identity, NodeError> {
     let data = |source| data_error(settings, source);
     refuse_first_server(&settings.data_dir, &settings.config.database.dir).map_err(data)?;
+    copies::check_unmarked(&settings.data_dir.join("raft")).map_err(data)?;
     let needed = match settings.config.raft.peers.len() {
         1 => space::LAST_BYTES,
         _ => space::START_BYTES,
@@ -220,7 +226,7 @@ impl Listeners {
     }
 }
 
-async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
+pub(super) async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
     let bound = match addr.parse() {
         Ok(address) => minfs_daemon::listener::bind(address).await,
         Err(_) => TcpListener::bind(addr).await,
@@ -260,13 +266,14 @@ async fn start_raft(
     identity: &Identity,
     network: Network,
     store: &Addr<StoreActor>,
-) -> Result<(Raft, Durations), NodeError> {
+) -> Result<(Raft, GrantedLease, Durations), NodeError> {
     let timing = settings.config.raft.timing();
     let raft_config = openraft_config(&RaftSettings {
         heartbeat: timing.heartbeat_interval,
         election_min: timing.election_timeout_min,
         election_max: timing.election_timeout_max,
         entries_kept: settings.config.raft.snapshot_threshold,
+        elects: false,
         ..RaftSettings::default()
     })
     .map_err(|error| NodeError::Raft(error.to_string()))?;
@@ -274,12 +281,20 @@ async fn start_raft(
     let limits = LogLimits::keeping(settings.config.raft.snapshot_threshold);
     let data = |source| data_error(settings, source);
     let mut log = LogStore::open(&log_dir, limits).map_err(data)?;
+    let vote = log.read_vote().await.map_err(data)?;
+    let lease = GrantedLease::open(
+        &settings.data_dir,
+        identity.incarnation(),
+        vote,
+        timing.election_timeout_max,
+    )
+    .map_err(data)?;
     let state = state_port(store);
     snapshot_if_ahead_of_log(&mut log, &state).await.map_err(data)?;
     let log_flushes = log.flushes();
     let state_machine = StateMachine::new(state, log.clone());
     Raft::new(identity.incarnation(), raft_config, network, log, state_machine)
         .await
-        .map(|raft| (raft, log_flushes))
+        .map(|raft| (raft, lease, log_flushes))
         .map_err(|error| NodeError::Raft(error.to_string()))
 }

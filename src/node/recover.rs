@@ -115,12 +115,13 @@ impl Remains {
         let me = self.identity.incarnation();
         let mut alive = Vec::new();
         for (id, node) in self.members.iter().filter(|(id, _)| self.voters.contains(id)) {
-            let answer = match *id == me {
-                true => continue,
-                false => find_at(tls, &node.raft_addr, PEER_TIMEOUT).await,
-            };
+            let answer = find_at(tls, &node.raft_addr, PEER_TIMEOUT).await;
             let answer = answer.map_err(|error| io::Error::other(error.0))?;
             if answer.is_some_and(|answer| answer.incarnation == *id) {
+                if *id == me {
+                    let why = format!("{node} runs, so this directory is a copy: see docs/guides/copies.md");
+                    return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+                }
                 alive.push(node.to_string());
             }
         }

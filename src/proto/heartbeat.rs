@@ -300,6 +300,19 @@ fn check(mut bytes: &[u8]) -> Result<(), DecodeError> {
     Ok(())
 }
 
+/// Why the DataServer at `refused` cannot have the `id` of the one at `holder`. DataServers read it with [`holder_of_id`].
+pub fn id_conflict(id: &str, holder: &str, refused: &str) -> String {
+    format!(
+        "two DataServers claim the id {id}, at {holder} and at {refused}: the one at {refused} is refused"
+    )
+}
+
+/// The address of the DataServer that has `id`, if `refusal` has an [`id_conflict`].
+pub fn holder_of_id<'r>(id: &str, refusal: &'r str) -> Option<&'r str> {
+    let (_, addresses) = refusal.split_once(&format!("two DataServers claim the id {id}, at "))?;
+    addresses.split(' ').next()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

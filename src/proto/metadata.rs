@@ -47,6 +47,9 @@ pub const FROM: &str = "minfs-from";
 /// Between MetaServers: the Raft node id that a call is for.
 pub const TARGET: &str = "minfs-target";
 
+/// Between MetaServers, with the responses to append requests: the length of the lease that each one grants, in milliseconds.
+pub const LEASE: &str = "minfs-lease-ms";
+
 /// The value of [`USER`] for what a gateway does for all buckets, such as lifecycle rules. No user can have this name.
 pub const GATEWAY_ITSELF: &str = "(gateway)";
 

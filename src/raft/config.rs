@@ -22,6 +22,8 @@ pub struct RaftSettings {
     /// How long one attempt to send and install a snapshot may take. This is background work with pauses (see `background`),
     /// so it takes long. A dead peer is detected much earlier, by its connection.
     pub snapshot_timeout: Duration,
+    /// Whether the node stands for election from its start on. See [`super::lease`].
+    pub elects: bool,
 }
 
 impl Default for RaftSettings {
@@ -32,6 +34,7 @@ impl Default for RaftSettings {
             election_max: Duration::from_millis(600),
             entries_kept: 1000,
             snapshot_timeout: Duration::from_secs(1800),
+            elects: true,
         }
     }
 }
@@ -46,6 +49,7 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         heartbeat_interval: millis(settings.heartbeat),
         election_timeout_min: millis(settings.election_min),
         election_timeout_max: millis(settings.election_max),
+        enable_elect: settings.elects,
         install_snapshot_timeout: millis(settings.snapshot_timeout),
         // The actor `raft_node` triggers snapshots, by time and by number of entries.
         snapshot_policy: SnapshotPolicy::Never,

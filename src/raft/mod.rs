@@ -6,7 +6,7 @@
 //!
 //! In reading order: [`types`] and [`ports`]; [`identity`] of a node; [`log_store`], [`state_machine`], and [`recovery`]
 //! when the state is ahead of the log; [`epoch`] after a lost majority; [`network`] calls the peers over [`channels`], [`server`] answers them behind
-//! [`admission`]; [`read_index`] confirms that this node leads.
+//! [`admission`]; [`read_index`] confirms that this node leads, or trusts the [`lease`] of its followers.
 //!
 //! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
 
@@ -22,6 +22,7 @@ pub mod epoch;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod identity;
+pub mod lease;
 pub mod log_store;
 pub mod network;
 mod pipeline;

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
+use minfs_proto::metadata::LEASE;
 use minfs_proto::raft as pb;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
@@ -26,7 +27,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, Storag
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
 use super::convert::{DecodeError, FromProto, Span, ToProto, append_result};
@@ -219,12 +220,11 @@ impl PeerClient {
     {
         let (requests, outgoing) = mpsc::channel(pipeline::MAX_REQUESTS);
         let request = self.request(ReceiverStream::new(outgoing))?;
-        let mut service = self.service(ConnectionClass::Replication);
         let responses = self
             .response(
                 RPCTypes::AppendEntries,
                 option.soft_ttl(),
-                service.append_stream(request),
+                self.append_stream(ConnectionClass::Replication, request),
             )
             .await?;
         let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
@@ -240,12 +240,27 @@ impl PeerClient {
         }))
     }
 
+    /// Opens a stream of append requests, and records the lease that its responses grant.
+    async fn append_stream(
+        &self,
+        class: ConnectionClass,
+        requests: Request<ReceiverStream<pb::AppendRequest>>,
+    ) -> Result<Response<Streaming<pb::AppendResponse>>, Status> {
+        let responses = self.service(class).append_stream(requests).await?;
+        let lease = responses.metadata().get(LEASE);
+        if let Some(ms) = lease.and_then(|ms| ms.to_str().ok()?.parse().ok()) {
+            self.network
+                .confirmations
+                .limit_lease(self.target, Duration::from_millis(ms));
+        }
+        Ok(responses)
+    }
+
     async fn open_heartbeats(&self) -> Result<HeartbeatStream, Status> {
         let unavailable = |e: RPCError<TypeConfig>| Status::unavailable(e.to_string());
-        let mut service = self.service(ConnectionClass::Control);
         RequestStream::open(async |requests| {
             let request = self.request(requests).map_err(unavailable)?;
-            service.append_stream(request).await
+            self.append_stream(ConnectionClass::Control, request).await
         })
         .await
     }

@@ -45,7 +45,12 @@ impl Sent {
     }
 }
 
-type Accepted = BTreeMap<NodeId, Sent>;
+#[derive(Default)]
+struct Accepted {
+    newest: BTreeMap<NodeId, Sent>,
+    /// The shortest lease that each peer has named. A longer one after its restart does not hold for earlier requests.
+    leases: BTreeMap<NodeId, Duration>,
+}
 
 /// The newest request that each peer has answered without a higher vote. Clones share them.
 #[derive(Clone, Default)]
@@ -58,8 +63,16 @@ impl Confirmations {
             return;
         }
         self.0.send_modify(|accepted| {
-            let newest = accepted.entry(peer).or_insert(request);
+            let newest = accepted.newest.entry(peer).or_insert(request);
             *newest = request.max(*newest);
+        });
+    }
+
+    /// Records that `peer` grants leases of this length. Without that, it has the timeout of this node.
+    pub(super) fn limit_lease(&self, peer: NodeId, length: Duration) {
+        self.0.send_modify(|accepted| {
+            let shortest = accepted.leases.entry(peer).or_insert(length);
+            *shortest = length.min(*shortest);
         });
     }
 
@@ -86,7 +99,8 @@ impl Confirmations {
             Err(error) => return Err(ReadIndexError::NoQuorum(error.to_string())),
         };
         let mut accepted = self.0.subscribe();
-        let confirmed = accepted.wait_for(|accepted| is_confirmed(raft, accepted, read, began));
+        let confirmed =
+            accepted.wait_for(|accepted| is_confirmed(raft, accepted, read, began, Duration::ZERO));
         match timeout_at(began + timeout, confirmed).await {
             Ok(Ok(_)) => Ok(read.index()),
             Ok(Err(_)) | Err(_) => Err(ReadIndexError::NoQuorum(format!(
@@ -98,16 +112,29 @@ impl Confirmations {
     async fn within_lease(&self, raft: &Raft, now: Instant) -> Option<u64> {
         let recent = LinearizerOption::new(None, false).with_wait_timeout(Duration::ZERO);
         let read = *raft.get_read_linearizer(recent).await.ok()?.read_log_id();
-        let since = now.checked_sub(Duration::from_millis(raft.config().election_timeout_max))?;
-        is_confirmed(raft, &self.0.borrow(), read, since).then(|| read.index())
+        let lease = Duration::from_millis(raft.config().election_timeout_max);
+        is_confirmed(raft, &self.0.borrow(), read, now, lease).then(|| read.index())
     }
 }
 
-/// Whether a majority of each set of voters has accepted a request that was sent after `since`, in the term of `read`.
-fn is_confirmed(raft: &Raft, accepted: &Accepted, read: ReadLogId<TypeConfig>, since: Instant) -> bool {
+/// Whether a majority of each set of voters has accepted a request in the term of `read` that was sent after `now`, or
+/// within `lease` before it.
+fn is_confirmed(
+    raft: &Raft,
+    accepted: &Accepted,
+    read: ReadLogId<TypeConfig>,
+    now: Instant,
+    lease: Duration,
+) -> bool {
     let term = read.log_id().leader_id.term;
-    let is_new = |sent: &Sent| sent.term == term && sent.at > since;
-    let confirms = |voter: &&NodeId| *voter == raft.node_id() || accepted.get(voter).is_some_and(is_new);
+    let confirms = |voter: &&NodeId| {
+        let lease = accepted
+            .leases
+            .get(voter)
+            .map_or(lease, |granted| lease.min(*granted));
+        let is_new = |sent: &Sent| sent.term == term && sent.at + lease > now;
+        *voter == raft.node_id() || accepted.newest.get(voter).is_some_and(is_new)
+    };
     let is_majority = |voters: &BTreeSet<NodeId>| voters.iter().filter(confirms).count() * 2 > voters.len();
     let members = raft.metrics().borrow_watched().membership_config.clone();
     members.membership().get_joint_config().iter().all(is_majority)

@@ -12,10 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use minfs_daemon::durable;
+use minfs_proto::metadata::LEASE;
 use minfs_proto::raft as pb;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call_metadata;
@@ -42,6 +43,7 @@ pub struct RaftServer {
     identity: Identity,
     snapshots: PathBuf,
     space: SpaceCheck,
+    votes_from: Instant,
 }
 
 impl RaftServer {
@@ -62,7 +64,13 @@ impl RaftServer {
             identity,
             snapshots: snapshots.to_owned(),
             space,
+            votes_from: Instant::now(),
         })
+    }
+
+    /// Delays the answers to requests for votes until `votes_from`. See [`super::lease`].
+    pub fn voting_from(self, votes_from: Instant) -> Self {
+        RaftServer { votes_from, ..self }
     }
 
     /// The service for the gRPC server on `raft_addr`.
@@ -213,13 +221,19 @@ impl RaftService for RaftServer {
                 Ok(AppendOutcome::from(result).0)
             });
         let error = futures::stream::iter(std::iter::once_with(move || failure.take()).flatten().map(Err));
-        Ok(Response::new(responses.chain(error).boxed()))
+        let mut response = Response::new(responses.chain(error).boxed());
+        let lease_ms = self.raft.config().election_timeout_max;
+        response.metadata_mut().insert(LEASE, lease_ms.into());
+        Ok(response)
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let request: VoteRequest<TypeConfig> =
             FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
         self.check_term(request.vote)?;
+        if !request.leadership_transfer {
+            sleep_until(self.votes_from).await;
+        }
         let response = self.raft.vote(request).await.map_err(stopped)?;
         Ok(Response::new(response.to_proto()))
     }
@@ -231,6 +245,7 @@ impl RaftService for RaftServer {
         let request: VoteRequest<TypeConfig> =
             FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
         self.check_term(request.vote)?;
+        sleep_until(self.votes_from).await;
         let response = self.raft.pre_vote(request).await.map_err(stopped)?;
         Ok(Response::new(response.to_proto()))
     }

@@ -28,7 +28,7 @@ impl MetaServer {
         let (stop, stopped) = oneshot::channel();
         let (fail, ended) = oneshot::channel();
         let serve = async move {
-            let mut node = match Node::start(settings, true).await {
+            let mut node = match Node::start_standalone(settings).await {
                 Ok(node) => node,
                 Err(error) => return drop(started.send(Err(error))),
             };

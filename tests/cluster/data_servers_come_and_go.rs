@@ -200,8 +200,11 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
         "the copy must not replace the original"
     );
 
-    // The old DataServer has stopped. So the one with the same id counts as moved.
+    // The old DataServer has stopped. Without its mark, the one with the same id counts as moved.
     data.kill(0);
+    data.kill(3);
+    fs::remove_file(data.data_dir(3).join("copy")).unwrap();
+    data.start_with(3, &["--heartbeat-interval", "1s"]);
     until("the moved one is registered", EVENTUALLY, async || {
         let known = client.cluster_info().await.ok()?.data_server;
         known.iter().any(|server| host_port(server) == copy).then_some(())

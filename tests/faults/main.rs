@@ -139,7 +139,13 @@ impl Run {
             bugged,
         } = self;
         let (length, seed) = (*length, *seed);
-        println!("seed {seed}, {length:?}");
+        let tests_lease = only == "lease";
+        let reads = if tests_lease || seed % 4 >= 2 {
+            "lease"
+        } else {
+            "linearizable"
+        };
+        println!("seed {seed}, {length:?}, reads: {reads}");
 
         let network = Network::new(3);
         let mut cluster = Cluster::new(Setup {
@@ -148,6 +154,13 @@ impl Run {
             snapshot_interval: "5s",
             snapshot_threshold: 500,
             database: nemesis::DATABASE,
+            reads,
+            // The lease must be much longer than a restart.
+            election_timeout: if tests_lease {
+                "6s"
+            } else {
+                Setup::default().election_timeout
+            },
             // The seed chooses: one thread for everything, or separate threads for clients.
             server: ["{ grpc_threads: 0 }", "{ grpc_threads: 2 }"][(seed % 2) as usize],
             ..Setup::default()

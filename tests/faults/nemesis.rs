@@ -72,10 +72,11 @@ pub enum Fault {
     PowerLossFollower,
     PowerLossAll,
     PowerLossInTurn,
+    RestartsInLease,
 }
 
 /// Every fault, and how often it occurs in one round.
-const WEIGHTS: [(Fault, usize); 27] = [
+const WEIGHTS: [(Fault, usize); 28] = [
     (Fault::KillLeader, 2),
     (Fault::KillFollower, 1),
     (Fault::KillAll, 1),
@@ -103,6 +104,7 @@ const WEIGHTS: [(Fault, usize); 27] = [
     (Fault::PowerLossFollower, 1),
     (Fault::PowerLossAll, 1),
     (Fault::PowerLossInTurn, 1),
+    (Fault::RestartsInLease, 1),
 ];
 
 impl Fault {
@@ -116,6 +118,7 @@ impl Fault {
             | Fault::FollowerDeaf
             | Fault::OneLinkOneWay
             | Fault::DelayAndLoss
+            | Fault::RestartsInLease
             | Fault::ClientsCutOff => true,
             Fault::KillLeader
             | Fault::KillFollower
@@ -170,6 +173,7 @@ impl Fault {
             | Fault::FollowerDeaf
             | Fault::OneLinkOneWay
             | Fault::ClientsCutOff
+            | Fault::RestartsInLease
             | Fault::PowerLossInTurn => 1500..5000,
             Fault::DelayAndLoss
             | Fault::ClockSkew
@@ -211,6 +215,7 @@ impl fmt::Display for Fault {
             Fault::PowerLossFollower => "power loss: follower",
             Fault::PowerLossAll => "power loss: all",
             Fault::PowerLossInTurn => "power loss: in turn",
+            Fault::RestartsInLease => "lease: followers restart",
         })
     }
 }
@@ -347,6 +352,15 @@ impl Nemesis<'_> {
                 self.kill(self.away);
                 return Some(loses);
             }
+            // The leader still has its clients and its lease.
+            Fault::RestartsInLease => {
+                self.network().cut(leader);
+                for n in self.cluster.others(leader) {
+                    self.kill(n);
+                    self.cluster.start(n);
+                }
+                return Some(leader);
+            }
             Fault::DelayAndLoss => {
                 self.network().impair();
                 return None;
@@ -417,6 +431,7 @@ impl Nemesis<'_> {
             | Fault::DelayAndLoss
             | Fault::DiskFull
             | Fault::PowerLossAll
+            | Fault::RestartsInLease
             | Fault::PowerLossInTurn => {}
         }
         Some(n)

@@ -358,6 +358,20 @@ impl Cluster {
         });
     }
 
+    /// A stopped copy of all data directories, with other ports.
+    pub fn copy(&self) -> Cluster {
+        let mut copy = Cluster::new(Setup {
+            nodes: self.len(),
+            ..Setup::default()
+        });
+        for (node, original) in copy.nodes.iter_mut().zip(&self.nodes) {
+            node.name.clone_from(&original.name);
+            copy_directory(&original.data, &node.data);
+        }
+        copy.write_config("config.yaml", &copy.all());
+        copy
+    }
+
     /// The number of nodes, running or not.
     pub fn len(&self) -> usize {
         self.nodes.len()
@@ -754,6 +768,18 @@ impl Cluster {
             self.applied(n, last).await;
         }
     }
+}
+
+/// Copies a directory with all that is in it.
+pub fn copy_directory(from: &Path, to: &Path) {
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([from, to])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 impl Drop for Cluster {

@@ -1,12 +1,13 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
-//! durable files ([`durable`]) and their modes ([`private`]), what people type
+//! durable files ([`durable`]) and their modes ([`private`]), copied data directories ([`copies`]), what people type
 //! ([`values`], [`times`], [`addresses`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
 pub mod addresses;
 pub mod calls;
 pub mod connections;
+pub mod copies;
 pub mod durable;
 pub mod listener;
 pub mod logging;

@@ -6,12 +6,14 @@
 //!
 //! Invariant: orders are carried out only if they come from the cluster that the blocks belong to.
 
-use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::{self as client, Client, Options, Source};
 use minfs_proto::admin::Role;
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
+use minfs_proto::heartbeat::holder_of_id;
 use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
@@ -21,6 +23,7 @@ use super::assembler::Assembler;
 use super::blank::Blank;
 use super::block_states::BlockStates;
 use super::block_store::{BlockStore, DiskFailure, Inventory, Space};
+use super::copies::CopyCheck;
 use super::members::Members;
 use super::meta_servers;
 use super::orders::Orders;
@@ -92,6 +95,9 @@ pub(super) struct HeartbeatSender {
     /// The addresses in `--metaserver`.
     pub metaservers: Vec<String>,
     pub blank: Blank,
+    pub copies: Arc<CopyCheck>,
+    /// Gets the reason if this DataServer is a copy. The task ends then.
+    pub is_copy: watch::Sender<Option<String>>,
     pub tls: Tls,
     /// The answers to heartbeats have the keys.
     pub tickets: TicketKeys,
@@ -123,22 +129,17 @@ impl HeartbeatSender {
             never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},
             never = self.members.clone().follow(&client) => match never {},
             never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
-            never = self.send_regularly(&client, outage) => match never {},
+            why = self.send_regularly(&client, outage) => {
+                self.is_copy.send_replace(Some(why.to_string()));
+                return;
+            }
             _ = leave.wait_for(|leave| *leave) => (),
         }
-        let leave_message = HeartbeatRequest {
-            data_server_id: self.id,
-            data_server_addr: self.addr,
-            leaving: true,
-            ..HeartbeatRequest::default()
-        };
-        let answer = timeout(LEAVE_TIMEOUT, client.heartbeat(leave_message)).await;
-        if !matches!(answer, Ok(Ok(_))) {
-            log::debug!("no MetaServer accepted the sign-off; the end of the connection has the same effect");
-        }
+        sign_off(async { Ok(client) }, self.id, self.addr).await;
     }
 
-    async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> Infallible {
+    /// Ends only if this DataServer is a copy.
+    async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> io::Error {
         let mut changes = self.store.changes();
         loop {
             let began = Instant::now();
@@ -158,7 +159,14 @@ impl HeartbeatSender {
                     self.handle_answer(client, answer).await;
                 }
                 Err(client::Error::FailedPrecondition(_)) if self.follow_new_epoch(client).await => continue,
-                Err(error) => outage.record_failure(&error),
+                Err(error) => {
+                    outage.record_failure(&error);
+                    if let Some(holder) = holder_of_id(&self.id, &error.to_string())
+                        && let Err(why) = self.copies.ask(holder, &self.addr).await
+                    {
+                        return why;
+                    }
+                }
             }
             if self.blank.is_blank() {
                 self.blank.refuse();
@@ -334,6 +342,20 @@ impl HeartbeatSender {
             }
         }
         false
+    }
+}
+
+/// Tells the leader that the DataServer at `addr` stops. If its id belongs to another address, the leader shows a conflict.
+pub(super) async fn sign_off(client: impl Future<Output = client::Result<Client>>, id: String, addr: String) {
+    let message = HeartbeatRequest {
+        data_server_id: id,
+        data_server_addr: addr,
+        leaving: true,
+        ..HeartbeatRequest::default()
+    };
+    let answer = timeout(LEAVE_TIMEOUT, async { client.await?.heartbeat(message).await }).await;
+    if !matches!(answer, Ok(Ok(_))) {
+        log::debug!("no MetaServer accepted the sign-off; the end of the connection has the same effect");
     }
 }
 

@@ -28,6 +28,7 @@ use tonic_health::pb::health_server::HealthServer;
 
 use super::StartError;
 use super::admission::Admission;
+use super::copies::CopyCheck;
 use super::direct_reads::DirectReads;
 use super::liveness::HealthChecks;
 use super::peers::{CONNECTION_WINDOW, OwnAddress, Peers, STREAM_WINDOW};
@@ -66,6 +67,7 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
 pub(super) struct Ports {
     pub calls: Calls,
     pub connections: ConnectionMetrics,
+    pub copies: Option<Arc<CopyCheck>>,
 }
 
 impl Ports {
@@ -77,6 +79,7 @@ impl Ports {
         Ports {
             calls: Calls::of(&DESCRIPTORS, &services),
             connections: ConnectionMetrics::default(),
+            copies: None,
         }
     }
 
@@ -96,7 +99,10 @@ impl Ports {
                 &self.calls,
             ))
             .with(Measured::new(BlocksServer::new(SmallBlocks(shared)), &self.calls))
-            .with(HealthServer::new(HealthChecks::new(service.store.disk().clone())))
+            .with(HealthServer::new(HealthChecks::new(
+                service.store.disk().clone(),
+                self.copies.clone(),
+            )))
             .with(reflection().build_v1().map_err(grpc_error)?)
             .with(reflection().build_v1alpha().map_err(grpc_error)?);
         let admission = Admission {

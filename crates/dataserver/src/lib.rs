@@ -8,7 +8,7 @@
 //! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
 //!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
 //!    client in the same process
-//! 5. `identity`, `owning_cluster`, `blank`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
+//! 5. `identity`, `owning_cluster`, `blank`, `copies`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
 //! 8. `monitoring`: metrics, and whether this DataServer can serve
@@ -21,6 +21,7 @@ mod assembler;
 mod blank;
 mod block_states;
 pub mod block_store;
+mod copies;
 mod direct_reads;
 mod fetch;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -60,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_client::Source;
+use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::ListenError;
 use minfs_daemon::record::{self, Recorder};
@@ -74,6 +75,7 @@ use tokio::time::{Instant, timeout};
 
 use self::blank::Blank;
 use self::block_store::BlockStore;
+use self::copies::CopyCheck;
 use self::guard::Guard;
 use self::heartbeat::{HeartbeatSchedule, HeartbeatSender};
 use self::incoming::Ports;
@@ -143,6 +145,7 @@ pub struct DataServer {
     stop_timeout: Duration,
     stop_serving: Option<oneshot::Sender<()>>,
     serving: JoinHandle<()>,
+    is_copy: watch::Receiver<Option<String>>,
     stop_reporting: watch::Sender<bool>,
     /// The heartbeat and the registration in etcd. Both sign off at a clean stop.
     reporting: Vec<JoinHandle<()>>,
@@ -155,11 +158,12 @@ impl DataServer {
     ///
     /// # Errors
     /// See [`StartError`].
-    pub async fn start(settings: Settings) -> Result<DataServer, StartError> {
-        DataServer::start_for(settings, None).await
+    pub fn start(settings: Settings) -> BoxFuture<'static, Result<DataServer, StartError>> {
+        Box::pin(Self::starting(settings, None, false))
     }
 
-    /// The same. With an `owner`, all accounts but this one and root need tickets.
+    /// The same for `minfs server`, whose MetaServer decides whether the directory is a copy.
+    /// With an `owner`, all accounts but this one and root need tickets.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -168,7 +172,7 @@ impl DataServer {
         owner: Option<Owner>,
     ) -> BoxFuture<'static, Result<DataServer, StartError>> {
         // Boxed, so that the server is compiled here, and not in each program that starts it.
-        Box::pin(Self::starting(settings, owner))
+        Box::pin(Self::starting(settings, owner, true))
     }
 
     /// For [`Client::with_local`](minfs_client::Client::with_local). Whoever has it can read all blocks.
@@ -180,7 +184,11 @@ impl DataServer {
         })
     }
 
-    async fn starting(settings: Settings, owner: Option<Owner>) -> Result<DataServer, StartError> {
+    async fn starting(
+        settings: Settings,
+        owner: Option<Owner>,
+        standalone: bool,
+    ) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
             (false, _) => Source::Servers(meta_servers::recall(&settings.data_dir, &settings.metaservers)),
             (true, false) => Source::Etcd(settings.etcd.clone()),
@@ -195,21 +203,19 @@ impl DataServer {
             .map(|identity| identity.name)
             .or(settings.id.clone());
         let (store, owning_cluster, id) = open(&settings, given).await?;
+        let copy_check = Arc::new(CopyCheck::new(settings.data_dir.clone(), id.clone(), tls.clone()));
+        if !standalone {
+            refuse_copy(&copy_check, &settings, &id, &source, &tls).await?;
+        }
         let addr = settings.listen;
         let listen_error = |source| StartError::Listen { addr, source };
         let listener = minfs_daemon::listener::bind(addr).await.map_err(listen_error)?;
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
-        let port = local_addr.port();
-        let addr = settings
-            .advertise
-            .clone()
-            .unwrap_or_else(|| match local_addr.ip() {
-                ip if ip.is_unspecified() || ip == minfs_proto::address::localhost() => {
-                    format!("localhost:{port}")
-                }
-                _ => local_addr.to_string(),
-            });
+        let addr = advertised(&settings, local_addr);
+        if !standalone {
+            copy_check.store_address(&addr);
+        }
         log_start(&id, &addr, &store, &owning_cluster);
         if tls.mode() != Mode::Required && !local_addr.ip().is_loopback() {
             log::warn!(
@@ -261,7 +267,10 @@ impl DataServer {
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
         let states = service.guard.states.clone();
         let (stop_serving, stopped) = oneshot::channel();
-        let ports = Ports::new();
+        let ports = Ports {
+            copies: Some(copy_check.clone()),
+            ..Ports::new()
+        };
         if !settings.legacy_networks.is_empty() {
             let old_clients = OldClients {
                 networks: settings.legacy_networks.clone(),
@@ -287,7 +296,10 @@ impl DataServer {
                 ports.connections,
             ));
         }
+        let (found_copy, is_copy) = watch::channel(None);
         let sender = HeartbeatSender {
+            copies: copy_check,
+            is_copy: found_copy,
             id: id.clone(),
             addr: addr.clone(),
             zone: settings.zone.clone(),
@@ -344,6 +356,7 @@ impl DataServer {
             stop_timeout: settings.stop_timeout,
             stop_serving: Some(stop_serving),
             serving,
+            is_copy,
             stop_reporting,
             reporting,
             tasks,
@@ -391,7 +404,11 @@ impl DataServer {
 
     /// Waits until the server ends on its own, and returns the reason.
     pub async fn failed(&mut self) -> String {
-        match (&mut self.serving).await {
+        let ended = tokio::select! {
+            ended = &mut self.serving => ended,
+            Ok(why) = self.is_copy.wait_for(Option::is_some) => return why.clone().unwrap_or_default(),
+        };
+        match ended {
             Ok(()) => "the gRPC server ended".to_owned(),
             Err(e) => format!("the gRPC server ended: {e}"),
         }
@@ -427,6 +444,47 @@ impl Drop for DataServer {
         // Running requests fail because the store is closed.
         self.store.close();
     }
+}
+
+/// The address that a DataServer on the socket `listening` tells the cluster.
+fn advertised(settings: &Settings, listening: SocketAddr) -> String {
+    settings
+        .advertise
+        .clone()
+        .unwrap_or_else(|| match listening.ip() {
+            ip if ip.is_unspecified() || ip == minfs_proto::address::localhost() => {
+                format!("localhost:{}", listening.port())
+            }
+            _ => listening.to_string(),
+        })
+}
+
+/// Fails if the data directory is a copy, and lets the leader show that.
+async fn refuse_copy(
+    check: &CopyCheck,
+    settings: &Settings,
+    id: &str,
+    source: &Source,
+    tls: &Tls,
+) -> Result<(), StartError> {
+    let addr = advertised(settings, settings.listen);
+    // An original without a fixed port does not return to its address.
+    let has_port = settings.listen.port() != 0;
+    let patience = if has_port {
+        copies::RESTART_TIME
+    } else {
+        Duration::ZERO
+    };
+    let checked = check.before_start(&addr, patience).await;
+    // With the address of its original, it would sign that one off.
+    if checked.is_err() && has_port && check.former_address().is_some_and(|former| former != addr) {
+        let options = Options {
+            tls: tls.clone(),
+            ..Options::default()
+        };
+        heartbeat::sign_off(Client::connect(source.clone(), options), id.to_owned(), addr).await;
+    }
+    checked.map_err(StartError::Store)
 }
 
 /// Opens the data directory of the DataServer with the `given` id.

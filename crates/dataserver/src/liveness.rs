@@ -20,6 +20,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
 use super::block_store::Disk;
+use super::copies::CopyCheck;
 use super::peers::Peers;
 
 /// Knows which destinations hang. They are named by their addresses.
@@ -89,16 +90,21 @@ impl Liveness {
     }
 }
 
-/// The gRPC health service, with the service [`DISK`].
+/// The gRPC health service, with the service [`DISK`]. It also answers copies of this DataServer.
 pub(super) struct HealthChecks {
     process: HealthService,
+    copies: Option<Arc<CopyCheck>>,
     disk: Arc<Disk>,
 }
 
 impl HealthChecks {
-    pub fn new(disk: Arc<Disk>) -> HealthChecks {
+    pub fn new(disk: Arc<Disk>, copies: Option<Arc<CopyCheck>>) -> HealthChecks {
         let process = HealthService::from_health_reporter(HealthReporter::new());
-        HealthChecks { process, disk }
+        HealthChecks {
+            process,
+            copies,
+            disk,
+        }
     }
 }
 
@@ -108,7 +114,11 @@ impl Health for HealthChecks {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        if request.get_ref().service != DISK {
+        let service = &request.get_ref().service;
+        if let Some(answer) = self.copies.as_ref().and_then(|copies| copies.answer(service)) {
+            return Ok(answer);
+        }
+        if service != DISK {
             return self.process.check(request).await;
         }
         let status = match self.disk.is_stalled() {

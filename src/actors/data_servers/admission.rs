@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{Context, Handler, ResponseActFuture};
+use minfs_proto::heartbeat::id_conflict;
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 
 use super::DataServersActor;
@@ -35,19 +36,16 @@ const SKIPPED_BELOW: u64 = ID_LIMIT / 2;
 pub struct Conflicts(BTreeMap<String, Instant>);
 
 impl Conflicts {
-    /// Records a refused heartbeat. Returns whether the conflict is new, and deserves a line in the log.
-    fn record(&mut self, conflict: &str, now: Instant, lasts: Duration) -> bool {
+    /// Records a refused heartbeat. Logs the conflict if it is new.
+    pub fn report(&mut self, conflict: &str, now: Instant, lasts: Duration) {
         self.0
             .retain(|_, seen| now.saturating_duration_since(*seen) < lasts);
         if let Some(seen) = self.0.get_mut(conflict) {
             *seen = now;
-            return false;
-        }
-        let room = self.0.len() < MAX_CONFLICTS;
-        if room {
+        } else if self.0.len() < MAX_CONFLICTS {
+            log::error!("{conflict}");
             self.0.insert(conflict.to_owned(), now);
         }
-        room
     }
 
     /// The conflicts whose last refused heartbeat is younger than `lasts`.
@@ -59,6 +57,11 @@ impl Conflicts {
             .map(|(conflict, _)| conflict.clone())
             .collect()
     }
+}
+
+/// The conflict with a second DataServer at `addr` that has the id of `known`.
+pub fn same_id(known: &DataServer, addr: &str) -> String {
+    id_conflict(&known.id, &known.addr, addr) + "; give it an id and a data directory of its own"
 }
 
 /// Refuses a heartbeat if another live DataServer has the same id or the same address.
@@ -82,20 +85,14 @@ pub fn check_unique(
         .find(|known| (known.id == *id) != (known.addr == *addr) && is_present(known));
     let Some(known) = rival else { return Ok(()) };
     let conflict = if known.id == *id {
-        format!(
-            "two DataServers claim the id {id}, at {} and at {addr}: the one at {addr} is refused; give it an id and \
-             a data directory of its own",
-            known.addr
-        )
+        same_id(known, addr)
     } else {
         format!(
             "two DataServers claim the address {addr}, {} and {id}: {id} is refused; give it an address of its own",
             known.id
         )
     };
-    if view.conflicts.record(&conflict, now, timeouts.heartbeat_timeout) {
-        log::error!("{conflict}");
-    }
+    view.conflicts.report(&conflict, now, timeouts.heartbeat_timeout);
     Err(Refusal::about_servers(conflict))
 }
 

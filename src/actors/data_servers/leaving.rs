@@ -3,10 +3,12 @@
 //! Three signs say that a DataServer leaves: its key in etcd is gone, its connection has ended, or it says so itself.
 //! They change nothing else: health and replicas are decided by heartbeats.
 
+use std::time::Instant;
+
 use actix::{Context, Handler};
 
-use super::DataServersActor;
 use super::messages::{DataServerAnnounced, DataServerLeft, DataServerWithdrawn};
+use super::{DataServersActor, admission};
 
 impl Handler<DataServerAnnounced> for DataServersActor {
     type Result = ();
@@ -43,11 +45,15 @@ impl Handler<DataServerLeft> for DataServersActor {
     type Result = ();
 
     fn handle(&mut self, left: DataServerLeft, _: &mut Context<Self>) {
-        let DataServerLeft { id, connection } = left;
-        if let Ok(Some(known)) = self.numbers.find(&id, &self.state)
-            && let Some(view) = &mut self.view
-            && view.left(known.server, connection)
-        {
+        let DataServerLeft { id, addr, connection } = left;
+        let (Ok(Some(known)), Some(view)) = (self.numbers.find(&id, &self.state), &mut self.view) else {
+            return;
+        };
+        if let Some(addr) = addr.filter(|addr| *addr != known.addr) {
+            let conflict = admission::same_id(&known, &addr);
+            view.conflicts
+                .report(&conflict, Instant::now(), self.settings.heartbeat_timeout);
+        } else if view.left(known.server, connection) {
             let why = connection.map_or("stops", |_| "has closed its connection");
             log::info!(
                 "DataServer {id} at {} {why}: no new blocks until its next heartbeat",

@@ -73,6 +73,8 @@ pub struct HeartbeatReceived {
 pub struct DataServerLeft {
     /// The id that it gives itself.
     pub id: String,
+    /// Its address, if it names one with a host. A copy has the id of its original, and does not speak for it.
+    pub addr: Option<String>,
     /// The connection that has ended. It counts only if the last heartbeat came over it. `None`: the DataServer says
     /// itself that it stops.
     pub connection: Option<u64>,

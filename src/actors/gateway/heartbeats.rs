@@ -150,6 +150,7 @@ async fn leave(
         return forward(backend, call, leader, request).await;
     }
     let left = DataServerLeft {
+        addr: reachable_address(&request.data_server_addr, None).ok(),
         id: request.data_server_id,
         connection: Some(request.connection).filter(|&connection| connection != 0),
     };

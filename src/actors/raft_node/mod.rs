@@ -5,7 +5,7 @@
 //! - `reads` has the queue of reads. All reads that wait share one confirmation of leadership.
 //! - [`space`] decides what the leader does when disk space is short.
 //! - [`consensus`] and [`peers`] are the interfaces to openraft and to other nodes.
-//! - [`membership`] forms the cluster and keeps its membership complete.
+//! - [`membership`] forms the cluster and keeps its membership complete. [`copies`] keeps copied data directories out.
 //!
 //! [`watch_raft`] tells the actor who leads. The actor uses this only to route requests, since openraft decides who
 //! leads: a proposal that reaches the wrong node comes back and is sent again.
@@ -25,6 +25,7 @@ use crate::space::SpaceStatus;
 use crate::storage::costs::ApplyCosts;
 
 pub mod consensus;
+pub mod copies;
 mod following;
 mod leadership;
 mod leading;

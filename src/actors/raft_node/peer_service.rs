@@ -14,9 +14,12 @@ use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use minfs_proto::state_hash::StateHash;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::copies::objection;
 use super::messages::{GetReadIndex, Leader, Propose, ProposeError, ReadError};
+use super::peers::GrpcPeers;
 use crate::config::Peer;
 use crate::domain::command::Applied;
 use crate::encoding::{FORMAT, applied_to_proto, command_from_proto, refusal_to_proto};
@@ -24,6 +27,7 @@ use crate::raft::call_metadata::check;
 use crate::raft::channels::{Channels, MAX_MESSAGE_BYTES};
 use crate::raft::identity::{ClaimOutcome, ClusterId, Identity};
 use crate::raft::server::Raft;
+use crate::raft::types::NodeId;
 use crate::space::SpaceWatch;
 use crate::storage::StateReader;
 
@@ -42,6 +46,8 @@ pub struct PeerServer {
     state: StateReader,
     /// For refused claims: a misconfigured peer repeats them.
     claim_log: LogThrottle,
+    /// Likewise for copies.
+    copy_log: LogThrottle,
 }
 
 /// The actors that handle the requests of other nodes.
@@ -60,6 +66,10 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest time limit that a request may have.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long an announcement waits for an answer at the former address. A machine that is off gives none, and the caller waits
+/// only half a second.
+const ORIGINAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl PeerServer {
     /// The service, ready to be added to the server on `raft_addr`.
@@ -81,10 +91,21 @@ impl PeerServer {
             space,
             state,
             claim_log: LogThrottle::default(),
+            copy_log: LogThrottle::default(),
         };
         PeerServiceServer::new(server)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// Why the caller `id` is a copy, if it is one. Logs that.
+    async fn objection(&self, id: NodeId, caller: &pb::CheckCopyRequest) -> Option<String> {
+        let peers = GrpcPeers::new(self.identity.clone(), self.channels.clone());
+        let why = objection(&self.raft, &peers, &self.me, id, caller).await?;
+        if self.copy_log.is_due() {
+            log::warn!("{why}. It is refused: remove that copy");
+        }
+        Some(why)
     }
 }
 
@@ -135,11 +156,26 @@ impl PeerService for PeerServer {
             return Err(Status::failed_precondition(format!("{from} is no member")));
         };
         let raft_addr = request.into_inner().raft_addr;
-        if HostPort::split(&raft_addr).is_none() {
-            return Err(Status::invalid_argument(format!("not an address: {raft_addr:?}")));
+        check_address(&raft_addr)?;
+        let caller = pb::CheckCopyRequest {
+            raft_addr,
+            ..Default::default()
+        };
+        if let Ok(Some(why)) = timeout(ORIGINAL_TIMEOUT, self.objection(from, &caller)).await {
+            return Err(Status::failed_precondition(why));
         }
-        self.channels.announce(&node.name, &raft_addr);
+        self.channels.announce(&node.name, &caller.raft_addr);
         Ok(Response::new(pb::AnnounceResponse {}))
+    }
+
+    async fn check_copy(
+        &self,
+        request: Request<pb::CheckCopyRequest>,
+    ) -> Result<Response<pb::CheckCopyResponse>, Status> {
+        let from = check(&self.identity, request.metadata().as_ref())?;
+        check_address(&request.get_ref().raft_addr)?;
+        let objection = self.objection(from, request.get_ref()).await;
+        Ok(Response::new(pb::CheckCopyResponse { objection }))
     }
 
     async fn claim(&self, request: Request<pb::ClaimRequest>) -> Result<Response<pb::ClaimResponse>, Status> {
@@ -254,6 +290,13 @@ async fn read_index(of: &Recipient<GetReadIndex>, deadline: Instant) -> pb::Read
         Err(error) => P::Unavailable(error.to_string()),
     };
     pb::ReadIndexResponse { result: Some(result) }
+}
+
+fn check_address(address: &str) -> Result<(), Status> {
+    match HostPort::split(address) {
+        Some(_) => Ok(()),
+        None => Err(Status::invalid_argument(format!("not an address: {address:?}"))),
+    }
 }
 
 /// When the caller stops waiting, by its `grpc-timeout`.

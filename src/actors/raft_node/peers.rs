@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use minfs_daemon::copies::{PROBE_TIMEOUT, Probe, probe};
 use minfs_proto::metadata::MEMBER_OF;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
@@ -145,6 +146,32 @@ impl GrpcPeers {
     ) -> Result<pb::IdentifyResponse, PeerError> {
         let client = client_at(self.channels.tls(), address)?;
         identify(client, None, within).await
+    }
+
+    /// Looks for the incarnation `id` at `address`. If it answers, returns the address that it has by its own configuration.
+    pub async fn locate(&self, id: NodeId, address: &str) -> Probe<Option<String>> {
+        let question = async {
+            let answer = self.identify_at(address, 2 * PROBE_TIMEOUT).await.ok()?;
+            (answer.incarnation == id).then_some(answer.raft_addr)
+        };
+        probe(address, question).await
+    }
+
+    /// Asks the member `target` at `address` whether this node is a copy. Returns the reason if so.
+    ///
+    /// # Errors
+    /// It did not answer in time, or its version does not know this request.
+    pub async fn check_copy(
+        &self,
+        target: NodeId,
+        address: &str,
+        message: pb::CheckCopyRequest,
+    ) -> Result<Option<String>, PeerError> {
+        // The member may wait for a probe of its own.
+        let within = 2 * PROBE_TIMEOUT;
+        let mut client = client_at(self.channels.tls(), address)?;
+        let request = self.request(target, message, within)?;
+        Ok(answered(within, client.check_copy(request)).await?.objection)
     }
 
     /// Another node answered instead of this peer.

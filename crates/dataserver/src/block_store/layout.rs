@@ -24,10 +24,12 @@ pub(super) enum Kind {
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
 /// What a data directory has.
-pub(super) const ENTRIES: [&str; 8] = [
+pub(super) const ENTRIES: [&str; 10] = [
     "lock",
     "id",
     "cluster",
+    "address",
+    minfs_daemon::copies::MARK,
     "metaservers",
     super::disk::PROBE,
     "blocks",

@@ -34,6 +34,13 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     harness.receive(at("a:1", 1, vec![])).await.unwrap();
     harness.proposed().await;
     for _ in 0..2 {
+        // The second one does not sign the first one off.
+        let stops = DataServerLeft {
+            id: "ds-1".to_owned(),
+            addr: Some("b:1".to_owned()),
+            connection: None,
+        };
+        harness.actor.send(stops).await.unwrap();
         let why = refused(harness.receive(at("b:1", 1, vec![])).await);
         assert!(
             why.starts_with("two DataServers claim the id ds-1, at a:1 and at b:1"),
@@ -48,6 +55,7 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     // The first one has left: the second one replaces it.
     let gone = DataServerLeft {
         id: "ds-1".to_owned(),
+        addr: None,
         connection: Some(1),
     };
     harness.actor.send(gone).await.unwrap();
@@ -184,6 +192,7 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
         harness.receive(heartbeat(n, vec![5, 15])).await.unwrap();
         let left = DataServerLeft {
             id: format!("ds-{n}"),
+            addr: None,
             connection: None,
         };
         harness.actor.send(left).await.unwrap();
@@ -201,6 +210,7 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
     // Block 20 was never allocated: it is another disk.
     let left = DataServerLeft {
         id: "new-1".to_owned(),
+        addr: None,
         connection: None,
     };
     harness.actor.send(left).await.unwrap();

@@ -68,6 +68,7 @@ async fn a_server_with_a_new_address_or_status_is_registered_again() {
     harness.becomes(1, Role::Leader).await;
     let left = DataServerLeft {
         id: "ds-1".to_owned(),
+        addr: None,
         connection: None,
     };
     harness.actor.send(left).await.unwrap();

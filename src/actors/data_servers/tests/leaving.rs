@@ -26,7 +26,14 @@ impl Harness {
 
     async fn left(&self, n: u32, connection: Option<u64>) {
         let id = format!("ds-{n}");
-        self.actor.send(DataServerLeft { id, connection }).await.unwrap();
+        self.actor
+            .send(DataServerLeft {
+                id,
+                addr: None,
+                connection,
+            })
+            .await
+            .unwrap();
     }
 
     async fn withdrawn(&self, n: u32) {

@@ -289,7 +289,11 @@ async fn a_copy_that_cannot_arrive_is_ordered_again_at_once() {
             match way {
                 "it stops" => harness
                     .actor
-                    .send(DataServerLeft { id, connection })
+                    .send(DataServerLeft {
+                        id,
+                        addr: None,
+                        connection,
+                    })
                     .await
                     .unwrap(),
                 "it restarts" => drop(harness.receive(restarted).await.unwrap()),

@@ -460,7 +460,14 @@ async fn the_leader_learns_when_the_connection_of_a_data_server_ends() {
         let connection = beats.last().unwrap().connection;
         assert_ne!(connection, 0);
         let connection = Some(connection);
-        assert_eq!(left[way], DataServerLeft { id, connection });
+        assert_eq!(
+            left[way],
+            DataServerLeft {
+                id,
+                addr: None,
+                connection
+            }
+        );
     }
     // A DataServer that stops sends `leaving`.
     let goodbye = HeartbeatRequest {
@@ -472,6 +479,7 @@ async fn the_leader_learns_when_the_connection_of_a_data_server_ends() {
     let left = rig.with(|neighbour, _| neighbour.left.clone()).await;
     let said = DataServerLeft {
         id: "ds-7".into(),
+        addr: None,
         connection: None,
     };
     assert_eq!(left.last(), Some(&said));

@@ -1,0 +1,75 @@
+//! What both servers need to tell a copied data directory from one that has moved.
+//!
+//! Invariant: a directory that was found to be a copy does not start until an operator removes its mark. Otherwise a service
+//! manager would start it again and again, and it would take the place of its original at the next restart of that one.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::durable;
+
+/// The file that marks a copy. It has the reason.
+pub const MARK: &str = "copy";
+
+/// How long a server may take to accept a connection, and then to say who it is.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Marks `dir` as a copy. Returns the error with which its server stops.
+pub fn mark(dir: &Path, why: &str) -> io::Error {
+    if let Err(error) = durable::replace_file(&dir.join(MARK), format!("{why}\n").as_bytes()) {
+        log::warn!("the data directory is not marked as a copy: {error}");
+    }
+    refusal(dir, why)
+}
+
+/// Checks that `dir` is not marked.
+///
+/// # Errors
+/// It is. The message has the reason.
+pub fn check_unmarked(dir: &Path) -> io::Result<()> {
+    fs::read_to_string(dir.join(MARK)).map_or(Ok(()), |why| Err(refusal(dir, why.trim())))
+}
+
+fn refusal(dir: &Path, why: &str) -> io::Error {
+    io::Error::other(format!(
+        "this is a copy of another server's data directory: {why}. Remove this copy, and keep the other server. If that one is \
+         gone for good, docs/guides/copies.md says when you may delete {}",
+        dir.join(MARK).display()
+    ))
+}
+
+/// What a question to an address has found.
+#[derive(Debug)]
+pub enum Probe<T> {
+    /// Nothing accepts connections there.
+    Off,
+    /// A process accepts connections and does not answer: it is frozen, or it is starting.
+    Silent,
+    /// The result of the question.
+    Answered(T),
+}
+
+/// Waits for the `question` to the server at `address`, if one listens there.
+pub async fn probe<T>(address: &str, question: impl Future<Output = T>) -> Probe<T> {
+    if !matches!(
+        timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await,
+        Ok(Ok(_))
+    ) {
+        return Probe::Off;
+    }
+    timeout(PROBE_TIMEOUT, question)
+        .await
+        .map_or(Probe::Silent, Probe::Answered)
+}
+
+/// The log line of a server that waits because its `former` address is [`Probe::Silent`].
+pub fn waits_for(former: &str) -> String {
+    format!(
+        "this data directory was last used at {former}, where a process listens and does not answer. It may be the original of \
+         this server: waiting until it answers or ends"
+    )
+}

@@ -1,0 +1,258 @@
+//! Tells a node that has moved from a copy of its data directory. Both have the same incarnation.
+//!
+//! A node with a new address asks its recorded address and the other members before it serves anybody ([`CopyCheck`]). Each
+//! member answers with [`objection`]. The wiring stops a node that is a copy.
+//!
+//! Invariant: of two processes with one incarnation, the one at the address in the newest membership stays.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io};
+
+use futures::future::join_all;
+use minfs_daemon::copies::{self, Probe};
+use minfs_daemon::durable;
+use minfs_daemon::logging::LogThrottle;
+use minfs_proto::address::HostPort;
+use minfs_proto::raft::CheckCopyRequest;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::peers::GrpcPeers;
+use crate::config::{NodeSettings, Peer};
+use crate::raft::server::Raft;
+use crate::raft::types::{Node, NodeId};
+
+/// The time between two checks: while the new address is not recorded, and otherwise.
+const WHILE_MOVING: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the former address must stay unused: the original may have been started at the same time.
+const START_TIME: Duration = Duration::from_secs(2);
+
+/// The file with `raft.peers` of the last start at the recorded address.
+const FORMER_PEERS: &str = "peers";
+
+/// Finds out whether this node is a copy.
+pub struct CopyCheck {
+    raft: Raft,
+    peers: GrpcPeers,
+    /// `<data dir>/raft`.
+    dir: PathBuf,
+    me: Peer,
+    /// The entries of other nodes in `raft.peers` that have changed together with that of this node.
+    changed: Vec<Peer>,
+    /// The membership at the start, with its log index.
+    members: Vec<(NodeId, Node)>,
+    membership_index: u64,
+    /// The address of this node in that membership, if it has another one now.
+    former: Option<String>,
+    last_log_index: u64,
+}
+
+impl CopyCheck {
+    /// For a node whose Raft has neither sent nor received anything.
+    ///
+    /// # Errors
+    /// Raft has stopped, or the data directory takes no writes.
+    pub async fn new(raft: Raft, peers: GrpcPeers, settings: &NodeSettings) -> io::Result<Self> {
+        // Raft has published its first metrics when it answers.
+        raft.is_initialized().await.map_err(io::Error::other)?;
+        let metrics = raft.metrics().borrow_watched().clone();
+        let membership = &metrics.membership_config;
+        let (me, dir) = (settings.peer.clone(), settings.data_dir.join("raft"));
+        let former = recorded_address(&raft, metrics.id).filter(|recorded| *recorded != me.raft_addr);
+
+        let others = settings.config.raft.peers.iter().filter(|peer| peer.id != me.id);
+        let line = |peer: &Peer| format!("{} {}", peer.id, peer.raft_addr);
+        let before = fs::read_to_string(dir.join(FORMER_PEERS)).unwrap_or_default();
+        let now: String = others.clone().map(|peer| line(peer) + "\n").collect();
+        if former.is_none() && now != before {
+            durable::replace_file(&dir.join(FORMER_PEERS), now.as_bytes())?;
+        }
+        let changed = others.filter(|peer| before.lines().all(|known| known != line(peer)));
+        Ok(CopyCheck {
+            changed: changed.cloned().collect(),
+            members: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
+            membership_index: membership.log_id().map_or(0, |id| id.index),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            raft,
+            peers,
+            dir,
+            me,
+            former,
+        })
+    }
+
+    /// Whether the cluster has no other member.
+    pub fn is_alone(&self) -> bool {
+        self.members.len() <= 1
+    }
+
+    /// Where the original of this node would be. A cloned machine may still have the host name of its original in `raft.peers`.
+    pub fn original_address(&self) -> Option<&str> {
+        let own = HostPort::split(&self.me.raft_addr);
+        let may_be_elsewhere = !self.members.is_empty() && own.is_some_and(|own| !own.is_loopback());
+        self.former
+            .as_deref()
+            .or(may_be_elsewhere.then_some(&*self.me.raft_addr))
+    }
+
+    /// The check before the node serves. It must not listen for peers meanwhile: two names may stand for one address.
+    ///
+    /// # Errors
+    /// This node is a copy.
+    pub async fn before_start(&self) -> io::Result<()> {
+        let Some(original) = self.original_address() else {
+            return Ok(());
+        };
+        let (log, began) = (LogThrottle::default(), Instant::now());
+        let is_alive = loop {
+            match self.peers.locate(*self.raft.node_id(), original).await {
+                Probe::Answered(found) => break found.is_some(),
+                Probe::Silent if self.former.is_some() => {
+                    if log.is_due() {
+                        log::warn!("{}", copies::waits_for(original));
+                    }
+                }
+                Probe::Off if self.former.is_some() && began.elapsed() < START_TIME => {
+                    sleep(WHILE_MOVING).await
+                }
+                Probe::Silent | Probe::Off => break false,
+            }
+        };
+        // The members log what they find, so they are asked also if the original has answered.
+        if is_alive || self.former.is_some() {
+            self.ask(&self.members, Some(self.last_log_index)).await?;
+        }
+        if is_alive {
+            return Err(copies::mark(
+                &self.dir,
+                &runs_at(&self.me.id, original, &self.me.raft_addr),
+            ));
+        }
+        self.check_site().await
+    }
+
+    /// Goes on with the check while the node runs, because its original or the members may start later. Also finds a directory
+    /// that a move has left behind. Ends when no question is left.
+    ///
+    /// # Errors
+    /// This node is a copy.
+    pub async fn while_running(self) -> io::Result<()> {
+        let me = *self.raft.node_id();
+        if self.former.is_some() {
+            while recorded_address(&self.raft, me) == self.former {
+                tokio::try_join!(self.ask(&self.members, None), self.check_site())?;
+                sleep(WHILE_MOVING).await;
+            }
+            return Ok(());
+        }
+        let mut silent = self.members.clone();
+        while !silent.is_empty() {
+            silent.retain(|(id, node)| {
+                *id != me && recorded_address(&self.raft, *id).as_ref() == Some(&node.raft_addr)
+            });
+            silent = self.ask(&silent, None).await?;
+            sleep(INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Asks `members` for objections. Returns those that did not answer.
+    async fn ask(
+        &self,
+        members: &[(NodeId, Node)],
+        last_log_index: Option<u64>,
+    ) -> io::Result<Vec<(NodeId, Node)>> {
+        let request = CheckCopyRequest {
+            raft_addr: self.me.raft_addr.clone(),
+            recorded_at: self.former.is_none().then_some(self.membership_index),
+            last_log_index,
+        };
+        let answers = members
+            .iter()
+            .map(|(id, node)| self.peers.check_copy(*id, &node.raft_addr, request.clone()));
+        let mut silent = Vec::new();
+        for (member, answer) in members.iter().zip(join_all(answers).await) {
+            match answer {
+                Ok(Some(why)) => return Err(copies::mark(&self.dir, &why)),
+                Ok(None) => {}
+                Err(_) => silent.push(member.clone()),
+            }
+        }
+        Ok(silent)
+    }
+
+    /// Refuses to move together with a member that has stayed. So a copied cluster does not fill the place of one original that
+    /// is off. The directory is not marked, because the configuration may be what is wrong.
+    async fn check_site(&self) -> io::Result<()> {
+        if self.former.is_none() {
+            return Ok(());
+        }
+        let stayed = self.members.iter().map(async |(id, node)| {
+            let has_moved = |peer: &&Peer| peer.id == node.name && peer.raft_addr != node.raft_addr;
+            let Peer { id: name, raft_addr: new, .. } = self.changed.iter().find(has_moved)?;
+            let Probe::Answered(Some(old)) = self.peers.locate(*id, &node.raft_addr).await else {
+                return None;
+            };
+            let is_alias = matches!(self.peers.locate(*id, new).await, Probe::Answered(Some(same)) if same == old);
+            (!is_alias && old != *new).then(|| format!(
+                "raft.peers gives this node and {name} new addresses, but {name} still runs at {old}. If this is a copy of that \
+                 cluster, remove the copy at {} (docs/guides/copies.md). To move only this node, change only its own entry",
+                self.me.raft_addr
+            ))
+        });
+        let why = join_all(stayed).await.into_iter().flatten().next();
+        why.map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+}
+
+fn recorded_address(raft: &Raft, id: NodeId) -> Option<String> {
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    Some(membership.membership().get_node(&id)?.raft_addr.clone())
+}
+
+fn runs_at(name: &str, original: &str, copy: &str) -> String {
+    match original == copy {
+        true => format!(
+            "{name} runs at {original}, so a second one with this address in its raft.peers is a copy"
+        ),
+        false => format!("{name} runs at {original}, so the one at {copy} is a copy"),
+    }
+}
+
+/// Why the caller with the incarnation `id` is a copy, as far as the member `me` can tell.
+pub(super) async fn objection(
+    raft: &Raft,
+    peers: &GrpcPeers,
+    me: &Peer,
+    id: NodeId,
+    caller: &CheckCopyRequest,
+) -> Option<String> {
+    let metrics = raft.metrics().borrow_watched().clone();
+    let address = &caller.raft_addr;
+    if id == metrics.id {
+        // A running node reaches itself if its former address is another name for the new one.
+        let is_another = *address != me.raft_addr || caller.last_log_index.is_some();
+        return is_another.then(|| runs_at(&me.id, &me.raft_addr, address));
+    }
+    let membership = &metrics.membership_config;
+    let Node {
+        name,
+        raft_addr: recorded,
+        ..
+    } = membership.membership().get_node(&id)?;
+    if recorded == address || caller.recorded_at >= membership.log_id().map(|id| id.index) {
+        return None;
+    }
+    if let Probe::Answered(Some(original)) = peers.locate(id, recorded).await
+        && original != *address
+    {
+        return Some(runs_at(name, &original, address));
+    }
+    let acknowledged = metrics.replication?.get(&id).copied().flatten()?.index;
+    (caller.last_log_index? < acknowledged).then(|| {
+        format!("{name} at {recorded} has log entries that the one at {address} lacks, so the one at {address} is a copy")
+    })
+}

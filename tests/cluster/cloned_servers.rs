@@ -1,0 +1,181 @@
+//! A copy of a server's data directory does not take the place of its original. `members` has the real moves of MetaServers.
+
+use std::fs;
+
+use minfs_proto::dfs::FileType;
+
+use crate::support::blocks::DataServers;
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
+use crate::support::minfs::done;
+use crate::support::wait::until;
+
+/// Starts a node, which must end with `why` in its last error.
+async fn refused(cluster: &mut Cluster, n: usize, config: &str, why: &str) {
+    cluster.start_with(n, config, &["--bootstrap"]);
+    ends(cluster, n, why).await;
+}
+
+async fn ends(cluster: &mut Cluster, n: usize, why: &str) {
+    let exit = until("the copy ends", EVENTUALLY, async || cluster.ended(n)).await;
+    let log = cluster.log(n);
+    let error = log.lines().rfind(|line| line.contains("ERROR"));
+    assert!(
+        exit.code() == Some(1) && error.unwrap().contains(why),
+        "{exit}: {log}"
+    );
+}
+
+/// A stopped cluster.
+async fn stopped(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::formed(Setup {
+        nodes,
+        ..Setup::default()
+    })
+    .await;
+    cluster.all().into_iter().for_each(|n| cluster.kill(n));
+    cluster
+}
+
+fn names(copy: &Cluster, n: usize) -> String {
+    format!("the one at {} is a copy", copy.node(n).raft_addr)
+}
+
+#[tokio::test]
+async fn copies_of_meta_servers_stop_and_stay_stopped() {
+    let _turn = shared_turn();
+    for nodes in [1, 3] {
+        let mut original = stopped(nodes).await;
+        let mut copy = original.copy();
+        (0..nodes).for_each(|n| original.start(n));
+        original.complete().await;
+        // A frozen original is not taken for one that is off.
+        original.pause(0);
+        copy.start(0);
+        copy.logged(0, "waiting until it answers").await;
+        copy.kill(0);
+        original.resume(0);
+        for n in 0..nodes {
+            let why = names(&copy, n);
+            refused(&mut copy, n, "config.yaml", &why).await;
+        }
+        let why = names(&copy, 0);
+        original.logged(0, &why).await;
+        original
+            .any_client()
+            .await
+            .create("/after", FileType::File)
+            .await
+            .unwrap();
+        drop(original);
+        refused(&mut copy, 0, "config.yaml", &why).await;
+    }
+}
+
+#[tokio::test]
+async fn a_copied_cluster_or_an_old_copy_does_not_replace_a_node_that_is_off() {
+    let _turn = shared_turn();
+    let mut original = stopped(3).await;
+    let mut copy = original.copy();
+    (0..2).for_each(|n| original.start(n));
+    original.leader_of(&[0, 1]).await;
+    refused(&mut copy, 2, "config.yaml", "still runs at").await;
+
+    original.start(2);
+    let leader = original.complete().await;
+    let off = original.others(leader)[0];
+    let has_all = |status: &minfs_proto::admin::GetNodeStatusResponse| {
+        status
+            .members
+            .iter()
+            .all(|member| member.matched_index == status.last_log_index)
+    };
+    original
+        .until_status(leader, "has replicated its log", has_all)
+        .await;
+    original.kill(off);
+    copy.write_config("alone.yaml", &[off]);
+    refused(&mut copy, off, "alone.yaml", "has log entries that").await;
+}
+
+#[tokio::test]
+async fn a_copy_that_starts_first_and_a_directory_left_by_a_move_stop() {
+    let _turn = shared_turn();
+    let mut original = stopped(3).await;
+    let mut copy = original.copy();
+    copy.start(0);
+    copy.answers(0).await;
+    original.start(0);
+    let why = names(&copy, 0);
+    ends(&mut copy, 0, &why).await;
+
+    original.start(1);
+    copy.write_config("alone.yaml", &[2]);
+    copy.start_with(2, "alone.yaml", &[]);
+    let moved = &copy.node(2).raft_addr;
+    for n in 0..2 {
+        original
+            .until_status(n, "knows of the move", |status| {
+                status.members.iter().any(|member| member.raft_addr == *moved)
+            })
+            .await;
+    }
+    let why = names(&original, 2);
+    refused(&mut original, 2, "config.yaml", &why).await;
+    copy.client(2)
+        .await
+        .create("/after", FileType::File)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    let client = cluster.any_client().await;
+    let mut data = DataServers::new(cluster.servers(), 3);
+    let logged = async |data: &DataServers, n, text: &str, times| {
+        until(text, EVENTUALLY, async || {
+            (data.log(n).matches(text).count() >= times).then_some(())
+        })
+        .await;
+    };
+    data.start(0);
+    data.alive(&client, 1).await;
+    data.terminate(0).await;
+    (1..3).for_each(|n| copy_directory(data.data_dir(0), data.data_dir(n)));
+
+    data.start_with(1, &[]);
+    logged(&data, 1, "was last used at", 1).await;
+    data.start(0);
+    logged(&data, 1, "Remove this copy", 1).await;
+    logged(&data, 0, &format!("{}: remove that copy", data.addr(1)), 1).await;
+    let shown = done(&cluster.servers(), &["cluster"]);
+    assert!(
+        shown.contains(&format!("the one at {} is refused", data.addr(1))),
+        "{shown}"
+    );
+
+    // Release 0.4.0 stores no address. Then the leader names the original.
+    let ready = async || {
+        crate::support::http::get(&data.monitoring(0), "/ready")
+            .await
+            .filter(|answer| answer.0 == 200)
+    };
+    until("the original has reported", EVENTUALLY, ready).await;
+    fs::remove_file(data.data_dir(2).join("address")).unwrap();
+    data.start_with(2, &[]);
+    logged(&data, 2, "Remove this copy", 1).await;
+
+    data.terminate(0).await;
+    for n in 1..3 {
+        data.kill(n);
+        data.start_with(n, &[]);
+        logged(&data, n, "Remove this copy", 2).await;
+    }
+    assert_eq!(client.upkeep().await.unwrap().data_servers[0].addr, data.addr(0));
+}
