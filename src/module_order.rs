@@ -1,6 +1,7 @@
-//! Checks the module lists in the documentation of `lib.rs` and of the domain: they are complete, and every module imports only
-//! modules above it.
+//! Checks the module lists in the documentation of `lib.rs`, the domain and the command: they are complete, and every module
+//! imports only modules above it.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +53,39 @@ fn source_files(path: &Path, files: &mut Vec<PathBuf>) {
 fn every_module_imports_only_modules_above_it_in_the_list() {
     check_order("src/lib.rs", "crate::");
     check_order("src/domain/mod.rs", "domain::");
+    check_order("crates/cli/src/lib.rs", "crate::");
+}
+
+#[test]
+fn the_modules_in_a_folder_of_the_command_import_each_other_in_no_circle() {
+    let mut files = Vec::new();
+    source_files(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/cli/src"),
+        &mut files,
+    );
+    let name = |path: &Path| path.file_stem().unwrap().to_str().unwrap().to_owned();
+    for folder in files
+        .iter()
+        .filter(|file| file.ends_with("mod.rs"))
+        .filter_map(|file| file.parent())
+    {
+        let mut imports = BTreeSet::new();
+        for below in files.iter().filter_map(|file| file.strip_prefix(folder).ok()) {
+            let source = fs::read_to_string(folder.join(below)).unwrap();
+            let module = name(below.iter().next().unwrap().as_ref());
+            let depth = below.iter().filter(|part| *part != "mod.rs").count();
+            for prefix in [format!("{}::", name(folder)), "super::".repeat(depth.max(1))] {
+                let found = imported_modules(&source, &prefix).into_iter();
+                imports.extend(found.map(|(_, import)| (module.clone(), import)));
+            }
+        }
+        // An import of a module that imports nothing is in no circle.
+        for _ in &files {
+            let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
+            imports.retain(|(from, to)| from != to && importers.contains(to));
+        }
+        assert!(imports.is_empty(), "a circle in {folder:?}: {imports:?}");
+    }
 }
 
 /// `list` is the file with the list, and `prefix` is what stands before its modules in a path.
@@ -63,7 +97,7 @@ fn check_order(list: &str, prefix: &str) {
         let declaration = line.trim_start_matches("pub ").strip_prefix("mod ");
         if let Some(name) = declaration.and_then(|rest| rest.strip_suffix(';')) {
             assert!(
-                modules.contains(&name) || name == "module_order",
+                modules.contains(&name) || ["module_order", "tests"].contains(&name),
                 "`{name}` is missing in the module list of {list}"
             );
         }

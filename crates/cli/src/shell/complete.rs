@@ -15,10 +15,11 @@ use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 use tokio::runtime::Handle;
 
+use super::BUILT_IN;
 use super::paths::resolve;
 use super::words::{quoted, split};
-use super::{Arguments, BUILT_IN};
-use crate::arguments::REMOTE;
+use crate::arguments::Arguments;
+use crate::shared::paths::REMOTE;
 
 /// How long a listing is cached, and its timeout.
 const CACHE_TIME: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ mod paths;
 mod words;
 
 use std::io::{self, BufRead, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use clap::{CommandFactory, FromArgMatches};
@@ -28,12 +28,12 @@ use serde_json::json;
 
 use self::complete::LineCompleter;
 use self::paths::resolve;
-use super::arguments::{Arguments, Command, parse_words};
-use super::connection::Environment;
-use super::output::{Output, print_error};
-use super::paths::cluster_path;
-use super::transfer::local_failure;
-use super::{Exit, Failure, Session, print_failure};
+use crate::arguments::{Arguments, Command, parse_words};
+use crate::session::Session;
+use crate::shared::environment::Environment;
+use crate::shared::failure::{Exit, Failure, local_failure, print_failure};
+use crate::shared::output::{Output, print_error, printable};
+use crate::shared::paths::cluster_path;
 
 /// The built-in commands.
 const BUILT_IN: [&str; 5] = ["cd", "pwd", "help", "exit", "quit"];
@@ -49,12 +49,12 @@ Cluster paths can be relative, also after minfs: in cp.
 ";
 
 /// Whether stdin is a terminal.
-pub(super) fn is_interactive() -> bool {
+pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal()
 }
 
 /// Runs the lines of stdin until it ends.
-pub(super) async fn run(
+pub(crate) async fn run(
     session: &Session,
     environment: &Environment,
     out: &mut Output,
@@ -90,7 +90,7 @@ impl Input {
         directory: &Arc<Mutex<String>>,
         history: Option<PathBuf>,
     ) -> Result<Self, Failure> {
-        let failed = |error| local_failure(Path::new("the terminal"), io::Error::other(error));
+        let failed = |error| local_failure("the terminal", io::Error::other(error));
         let config = Config::builder()
             .completion_type(rustyline::CompletionType::List)
             .history_ignore_space(true)
@@ -169,7 +169,7 @@ async fn run_lines(
         let current = directory.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let read;
         (input, read) = input.next(format!("minfs:{current}> ")).await;
-        let line = match read.map_err(|error| local_failure(Path::new("the input"), error))? {
+        let line = match read.map_err(|error| local_failure("the input", error))? {
             Read::Line(line) => line,
             Read::Interrupted => continue,
             Read::End => return Ok(Exit::Ok),
@@ -188,7 +188,7 @@ async fn run_lines(
         };
         out.set_style(style);
         let finished = out.finish();
-        finished.map_err(|error| local_failure(Path::new("the output"), error))?;
+        finished.map_err(|error| local_failure("the output", error))?;
         if out.closed() || (exit != Exit::Ok && !interactive) {
             return Ok(exit);
         }
@@ -227,10 +227,7 @@ async fn run_line(
         [] => return Ok(Step::Done(Exit::Ok)),
         ["exit" | "quit"] => return Ok(Step::Exit),
         ["pwd"] => {
-            match out.json() {
-                true => out.document(&json!({"path": current})),
-                false => out.line(super::output::printable(&current)),
-            }
+            out.result(&json!({"path": current}), printable(&current));
             return Ok(Step::Done(Exit::Ok));
         }
         ["cd"] => *directory.lock().unwrap_or_else(PoisonError::into_inner) = "/".to_string(),
@@ -286,7 +283,7 @@ async fn run_command(
             ));
         }
     };
-    out.follow(&arguments);
+    out.follow(arguments.style);
     let Arguments {
         connection,
         mut command,

@@ -12,16 +12,17 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use minfs_client::testing::{Cluster, DeadAddress, Fault, Server};
+use minfs_client::{Kind, Source};
 use minfs_proto::admin::{GetNodeStatusResponse, Member, Role};
 use minfs_proto::dfs::{ClusterInfo, MetaServerMsg};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use client::Kind;
-
 use super::*;
+use crate::shared::walk;
 
 #[derive(Clone, Default)]
 struct Sink(Arc<Mutex<Vec<u8>>>);
@@ -158,7 +159,6 @@ fn the_command_line_has_priority_over_the_environment() {
 
 #[test]
 fn the_argument_definition_is_valid_and_help_lists_the_exit_codes() {
-    use clap::CommandFactory;
     let mut command = Arguments::command();
     command.clone().debug_assert();
     let help = command.render_long_help().to_string();

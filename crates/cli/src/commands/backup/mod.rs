@@ -1,0 +1,316 @@
+//! `backup`: backups in a directory or in S3.
+//!
+//! Only `create`, `repair` and the deletion of a backup without content need the cluster: it may be lost.
+
+mod arguments;
+mod report;
+
+use std::path::PathBuf;
+
+use minfs_backup::catalog::NewCatalog;
+use minfs_backup::{Error as BackupError, Extraction, Job, Keep, Place};
+use minfs_client::files::Files;
+use minfs_client::view::Statuses;
+use minfs_client::{Client, Error};
+use serde_json::json;
+
+pub(crate) use self::arguments::Backup;
+use self::arguments::BackupCommand;
+use self::report::{description, outcome};
+use crate::shared::content;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::output::{Output, human, printable};
+use crate::shared::paths::cluster_path;
+use crate::shared::progress::Progress;
+
+/// The blocks in transfer that may have a call of their own.
+const JOBS: usize = 8;
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Cluster(error) => Failure::Client(error),
+            BackupError::Usage(why) => Failure::Usage(why),
+            BackupError::Place { place, why } => local_failure(place, std::io::Error::other(why)),
+            BackupError::NotMoved(why) => Failure::NotMoved(why),
+            BackupError::Key(why) => Failure::Client(Error::Denied(why)),
+            BackupError::NotFound(why) => Failure::Client(Error::NotFound(why)),
+            error @ BackupError::Damaged { .. } => Failure::Damaged(error.to_string()),
+        }
+    }
+}
+
+impl Backup {
+    pub(crate) async fn run(
+        self,
+        client: &Client,
+        catalog: NewCatalog,
+        out: &mut Output,
+    ) -> Result<Exit, Failure> {
+        let Self { key_file, command } = self;
+        let backups = Backups {
+            client,
+            key_file,
+            catalog,
+        };
+        Box::pin(backups.run(out, command)).await
+    }
+}
+
+/// What all commands of `backup` need.
+struct Backups<'c> {
+    client: &'c Client,
+    key_file: Option<PathBuf>,
+    catalog: NewCatalog,
+}
+
+impl Backups<'_> {
+    async fn run(self, out: &mut Output, command: BackupCommand) -> Result<Exit, Failure> {
+        match command {
+            BackupCommand::Create {
+                with_content,
+                bandwidth,
+                place,
+            } => {
+                let place = self.only_place(place).await?;
+                if with_content {
+                    return self
+                        .create(out, &place, bandwidth.limit(content::files(self.client, JOBS)))
+                        .await;
+                }
+                let manifest = place.create(self.client).await?;
+                let lines = description(&manifest, &format!("made and read back, in {place}"));
+                Ok(outcome(out, &manifest, &lines, json!({}), &[]))
+            }
+            BackupCommand::List { place } => {
+                let place = self.only_place(place).await?;
+                report::list(out, &place, place.list().await?);
+                Ok(Exit::Ok)
+            }
+            BackupCommand::Verify {
+                read_data,
+                read_data_subset,
+                backup,
+            } => {
+                self.verify(out, backup, read_data_subset.or(read_data.then_some(1.0)))
+                    .await
+            }
+            BackupCommand::Extract {
+                snapshot,
+                keep_damaged,
+                backup,
+                path,
+                local,
+            } => {
+                let extraction = Extraction {
+                    path: cluster_path(&path)?,
+                    snapshot,
+                    to: local,
+                    keeps_damaged: keep_damaged,
+                };
+                self.extract(out, backup, extraction).await
+            }
+            BackupCommand::Repair { backup } => self.repair(out, backup).await,
+            BackupCommand::Prune {
+                rules,
+                dry_run,
+                place,
+            } => self.prune(out, place, &rules.into(), dry_run).await,
+            BackupCommand::Delete { backup } => {
+                let (place, name) = self.open(Some(backup)).await?;
+                let name =
+                    name.ok_or_else(|| Failure::Usage(format!("which backup in {place}? Add /NAME")))?;
+                let freed = place.delete(self.client, &name).await?.freed_bytes;
+                match (out.json(), freed) {
+                    (true, _) => out.document(&json!({"deleted": name, "freed_bytes": freed})),
+                    (false, 0) => out.line(format!("{name} is deleted")),
+                    (false, _) => out.line(format!("{name} is deleted; {} are freed", human(freed))),
+                }
+                Ok(Exit::Ok)
+            }
+        }
+    }
+
+    fn job<'p>(&self, progress: &'p Progress) -> Job<'p> {
+        Job {
+            catalog: self.catalog,
+            scratch: std::env::temp_dir(),
+            progress,
+        }
+    }
+
+    async fn create(&self, out: &mut Output, place: &Place, files: Files) -> Result<Exit, Failure> {
+        let progress = Progress::new(out);
+        let (manifest, damage) = place.create_with_content(&files, &self.job(&progress)).await?;
+        let rate = progress.finish(manifest.added_bytes());
+        let lines = description(&manifest, &format!("made {rate}, in {place}"));
+        let exit = outcome(out, &manifest, &lines, json!({}), &damage);
+        let users = self.client.users().await.unwrap_or_default();
+        if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
+            out.note("after a restore, the keys of users need the cluster's secrets.key: keep a copy, or encrypt with backup.key_file");
+        }
+        // Whoever has deleted a file forever does not miss it.
+        Ok(if manifest.unreadable_files() > 0 {
+            exit
+        } else {
+            Exit::Ok
+        })
+    }
+
+    async fn verify(
+        &self,
+        out: &mut Output,
+        backup: Option<String>,
+        share: Option<f64>,
+    ) -> Result<Exit, Failure> {
+        let (place, name) = self.open(backup).await?;
+        let manifest = match share {
+            Some(_) => place.find_with_content(name).await?,
+            None => place.find(name).await?,
+        };
+        if manifest.content.is_none() {
+            place.verify(&manifest).await?;
+            return Ok(outcome(
+                out,
+                &manifest,
+                &description(&manifest, &format!("sound, in {place}")),
+                json!({}),
+                &[],
+            ));
+        }
+        let progress = Progress::new(out);
+        let report = place
+            .verify_content(&manifest, share.unwrap_or(0.0), &self.job(&progress))
+            .await?;
+        let rate = progress.finish(report.bytes);
+        let verdict = if report.damage.is_empty() {
+            "sound"
+        } else {
+            "NOT SOUND"
+        };
+        let mut lines = description(&manifest, &format!("{verdict}, in {place}"));
+        lines.push(match share {
+            Some(_) => format!("read {} of content {rate}", human(report.bytes)),
+            None => "the content was not read: --read-data does that".to_owned(),
+        });
+        Ok(outcome(
+            out,
+            &manifest,
+            &lines,
+            json!({"read_bytes": report.bytes}),
+            &report.damage,
+        ))
+    }
+
+    async fn extract(
+        &self,
+        out: &mut Output,
+        backup: String,
+        extraction: Extraction,
+    ) -> Result<Exit, Failure> {
+        let (place, name) = self.open(Some(backup)).await?;
+        let (manifest, progress) = (place.find_with_content(name).await?, Progress::new(out));
+        let (report, names, refused) = place.extract(&manifest, extraction, &self.job(&progress)).await?;
+        let (bytes, rate) = (human(report.bytes), progress.finish(report.bytes));
+        let line = format!(
+            "{}: extracted {names} files, directories and links; {bytes} {rate}",
+            manifest.name
+        );
+        refused.iter().for_each(|why| out.remark(printable(why)));
+        let fields = json!({"extracted_files": names, "read_bytes": report.bytes, "refused": refused});
+        Ok(match outcome(out, &manifest, &[line], fields, &report.damage) {
+            Exit::Ok if !refused.is_empty() => Exit::LocalIo,
+            exit => exit,
+        })
+    }
+
+    async fn repair(&self, out: &mut Output, backup: Option<String>) -> Result<Exit, Failure> {
+        let (place, name) = self.open(backup).await?;
+        let (manifest, progress) = (place.find_with_content(name).await?, Progress::new(out));
+        let report = place
+            .repair(
+                &manifest,
+                &content::files(self.client, JOBS),
+                &self.job(&progress),
+            )
+            .await?;
+        let (name, blocks, rate) = (&manifest.name, report.blocks, progress.finish(report.bytes));
+        let line = match blocks == 0 && report.damage.is_empty() {
+            true => format!("{name}: the cluster has lost none of its blocks"),
+            false => format!("{name}: restored {blocks} blocks, {} {rate}", human(report.bytes)),
+        };
+        let fields = json!({"restored_blocks": blocks, "restored_bytes": report.bytes});
+        Ok(outcome(out, &manifest, &[line], fields, &report.damage))
+    }
+
+    async fn prune(
+        &self,
+        out: &mut Output,
+        place: Option<String>,
+        keep: &Keep,
+        dry_run: bool,
+    ) -> Result<Exit, Failure> {
+        let place = self.only_place(place).await?;
+        let (mut names, mut freed) = (place.outdated(keep).await?, 0);
+        if !dry_run {
+            let deleted = place.delete_all(self.client, &names).await?;
+            (names, freed) = (deleted.names, deleted.freed_bytes);
+        }
+        if out.json() {
+            out.document(&json!({"deleted": names, "freed_bytes": freed, "dry_run": dry_run}));
+            return Ok(Exit::Ok);
+        }
+        let done = if dry_run { "would be deleted" } else { "is deleted" };
+        names.iter().for_each(|name| out.line(format!("{name} {done}")));
+        match dry_run {
+            true => out.summary(format!("{} backups would be deleted", names.len())),
+            false => out.summary(format!(
+                "{} backups are deleted; {} are freed",
+                names.len(),
+                human(freed)
+            )),
+        }
+        Ok(Exit::Ok)
+    }
+
+    /// Opens what a user typed. Without a place it is that of the cluster.
+    async fn open(&self, typed: Option<String>) -> Result<(Place, Option<String>), Failure> {
+        let name = typed
+            .as_deref()
+            .filter(|typed| minfs_backup::time_of(typed).is_some());
+        let text = match (&typed, name) {
+            (Some(place), None) => place.clone(),
+            (_, Some(name)) => format!("{}/{name}", configured(self.client).await?),
+            (None, None) => configured(self.client).await?,
+        };
+        let (place, name) = Place::open(&text)?;
+        Ok((place.with_key_file(self.key_file.as_deref())?, name))
+    }
+
+    async fn only_place(&self, typed: Option<String>) -> Result<Place, Failure> {
+        match self.open(typed).await? {
+            (place, None) => Ok(place),
+            (place, Some(name)) => Err(Failure::Usage(format!(
+                "name a place, not a backup: {place} without /{name}"
+            ))),
+        }
+    }
+}
+
+/// `backup.to` of the MetaServers.
+async fn configured(client: &Client) -> Result<String, Failure> {
+    let mut answers = Statuses::default();
+    answers.ask(client, client.addresses()).await;
+    let mut statuses = answers.answered().peekable();
+    if statuses.peek().is_none() {
+        return Err(
+            Error::Unavailable("no MetaServer answers: name the place of the backups".to_owned()).into(),
+        );
+    }
+    let place = statuses
+        .map(|status| &status.backup_to)
+        .find(|place| !place.is_empty());
+    place.cloned().ok_or_else(|| {
+        Failure::Usage("the cluster has no backup.to: name a directory or s3://bucket/path".to_owned())
+    })
+}

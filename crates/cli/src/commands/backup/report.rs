@@ -1,0 +1,145 @@
+//! What `backup` prints.
+
+use minfs_backup::{Damage, Listed, Manifest, NO_CONTENT, Place};
+use serde_json::{Value, json};
+
+use crate::shared::failure::Exit;
+use crate::shared::output::{Output, human, printable};
+
+/// A manifest for `--json`.
+fn document(manifest: &Manifest) -> Value {
+    let mut document = json!(manifest);
+    document["has_content"] = manifest.content.is_some().into();
+    document["encrypted"] = manifest.key_id.is_some().into();
+    document
+        .as_object_mut()
+        .map(|fields| fields.remove("sealed_secret"));
+    document
+}
+
+/// Prints what was done with a backup: `lines`, or the manifest with these `fields`. Then the damage.
+pub(super) fn outcome(
+    out: &mut Output,
+    manifest: &Manifest,
+    lines: &[String],
+    fields: Value,
+    damage: &[Damage],
+) -> Exit {
+    if out.json() {
+        let mut document = document(manifest);
+        for (name, value) in fields.as_object().into_iter().flatten() {
+            document[name] = value.clone();
+        }
+        if manifest.content.is_some() {
+            document["damage"] = json!(damage);
+        }
+        out.document(&document);
+    } else {
+        lines.iter().for_each(|line| out.line(printable(line)));
+        damage.iter().for_each(|damage| print_damage(out, damage));
+    }
+    if damage.is_empty() {
+        Exit::Ok
+    } else {
+        Exit::Damaged
+    }
+}
+
+fn print_damage(
+    out: &mut Output,
+    Damage {
+        bundle, what, files, ..
+    }: &Damage,
+) {
+    let affected = match files.len() {
+        0 => "Only deleted files and earlier versions are affected".to_owned(),
+        1 => "1 file is affected:".to_owned(),
+        count => format!("{count} files are affected:"),
+    };
+    out.line(printable(&match bundle {
+        Some(bundle) => format!("DAMAGED: the bundle {bundle} {what}. {affected}"),
+        None => format!("INCOMPLETE: the backup lacks blocks, because {what}. {affected}"),
+    }));
+    files
+        .iter()
+        .for_each(|file| out.line(printable(&format!("    {file}"))));
+}
+
+/// Says what a backup holds, after what was `done` with it.
+pub(super) fn description(manifest: &Manifest, done: &str) -> Vec<String> {
+    let Manifest {
+        name,
+        files,
+        log_index,
+        state_hash,
+        bytes,
+        ..
+    } = manifest;
+    let encrypted = if manifest.key_id.is_some() {
+        "encrypted"
+    } else {
+        "not encrypted"
+    };
+    let content = match &manifest.content {
+        Some(content) => format!(
+            "{} of content in {} blocks, of which it copied {}; {encrypted}",
+            human(content.bytes),
+            content.blocks,
+            human(content.copied_bytes)
+        ),
+        None if manifest.key_id.is_some() => format!("{encrypted}; {NO_CONTENT}"),
+        None => NO_CONTENT.to_owned(),
+    };
+    let state = format!(
+        "{files} files, directories and links; {}; log entry {log_index} with state hash {state_hash}",
+        human(*bytes)
+    );
+    vec![format!("{name}: {done}"), state, content]
+}
+
+pub(super) fn list(out: &mut Output, place: &Place, backups: Vec<Listed>) {
+    if out.json() {
+        let backups = backups.iter().map(|backup| match &backup.manifest {
+            Ok(manifest) => document(manifest),
+            Err(error) => json!({"name": backup.name, "problem": error.to_string()}),
+        });
+        return out.document(&json!({"place": place.to_string(), "backups": backups.collect::<Vec<_>>()}));
+    }
+    let mut lines = vec![["NAME", "FILES", "SIZE", "LOG ENTRY", "CONTENT", "COPIED"].map(str::to_owned)];
+    for Listed { name, manifest } in backups {
+        let found = match manifest {
+            Ok(found) => found,
+            Err(error) => {
+                out.remark(printable(&error.to_string()));
+                continue;
+            }
+        };
+        if let count @ 1.. = found.unreadable_files() {
+            out.remark(format!(
+                "{name} lacks blocks of {count} files: `minfs backup verify` names them"
+            ));
+        }
+        let sizes = found
+            .content
+            .map(|content| [content.bytes, content.copied_bytes].map(human));
+        let [content, copied] = sizes.unwrap_or_else(|| ["-", "-"].map(str::to_owned));
+        lines.push([
+            name,
+            found.files.to_string(),
+            human(found.bytes),
+            found.log_index.to_string(),
+            content,
+            copied,
+        ]);
+    }
+    if lines[1..].iter().any(|line| line[4] != "-") {
+        return out.table(&lines);
+    }
+    let lines: Vec<_> = lines
+        .into_iter()
+        .map(|[name, files, size, entry, ..]| [name, files, size, entry])
+        .collect();
+    out.table(&lines);
+    // Not a line of the table, which scripts read.
+    out.remark(NO_CONTENT);
+}

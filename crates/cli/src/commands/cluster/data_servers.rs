@@ -1,0 +1,71 @@
+//! The DataServers, as `cluster` shows them.
+
+use std::time::Duration;
+
+use minfs_client::view::{DataServer, DataServerState};
+use serde_json::{Value, json};
+
+use crate::shared::output::{Output, fields, human, printable};
+
+/// In one word, or two.
+fn state(server: &DataServer) -> String {
+    let words = match server.state {
+        DataServerState::EmptyDirectory => "empty directory",
+        DataServerState::DiskFailed => "disk failed",
+        DataServerState::Drained => "drained",
+        DataServerState::Draining => "draining",
+        DataServerState::Maintenance { left_ms } => {
+            let left = Duration::from_secs(left_ms.div_ceil(60_000) * 60);
+            &format!("maintenance, {} left", humantime::format_duration(left))
+        }
+        DataServerState::Alive => "alive",
+        DataServerState::Down => "down",
+        DataServerState::Silent => "silent",
+    };
+    words.to_owned()
+}
+
+pub(crate) fn document(server: &DataServer) -> Value {
+    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent";
+    let mut document = fields(server, shown);
+    document["state"] = json!(state(server));
+    document
+}
+
+pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
+    if servers.is_empty() {
+        return out.line("no DataServers");
+    }
+    let header = [
+        "DATASERVER",
+        "ADDRESS",
+        "ZONE",
+        "STATE",
+        "BLOCKS",
+        "SIZE",
+        "FREE",
+        "USED",
+    ];
+    let mut rows = vec![header.map(str::to_owned)];
+    rows.extend(servers.iter().map(|server| {
+        let zone = if server.zone.is_empty() { "-" } else { &server.zone };
+        // Nobody knows this of a DataServer that is away.
+        let known = |text: String| if server.alive { text } else { "-".to_owned() };
+        [
+            printable(&server.id),
+            printable(&server.address),
+            printable(zone),
+            state(server),
+            server.blocks.to_string(),
+            known(human(server.block_bytes)),
+            known(human(server.free_bytes)),
+            known(format!("{:.1}%", server.used_percent)),
+        ]
+    }));
+    out.table(&rows);
+    if moving > 0 {
+        out.line(format!(
+            "balance: replicas on their way to other DataServers: {moving}"
+        ));
+    }
+}

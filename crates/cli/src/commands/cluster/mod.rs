@@ -1,0 +1,133 @@
+//! `cluster` and `leader`: the servers of the cluster.
+//!
+//! `cluster` prints its table even when there is no leader and most nodes do not answer.
+
+mod data_servers;
+mod verify;
+
+use clap::Args;
+use minfs_client::view::{self, Health, MetaServer};
+use minfs_client::{Client, host_port};
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure, exit_of};
+use crate::shared::options::server_name;
+use crate::shared::output::{Output, fields, printable, word};
+
+pub(crate) async fn leader(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+    let answer = client.leader().await?;
+    let leader = answer.leader.as_ref().map(host_port).unwrap_or_default();
+    let followers: Vec<String> = answer.followers.iter().map(host_port).collect();
+    let document = json!({"leader": leader, "followers": followers});
+    out.result(&document, printable(&leader));
+    Ok(Exit::Ok)
+}
+
+/// `cluster --admit`: allows these DataServers (ids or addresses) to take new blocks.
+async fn admit(client: &Client, out: &mut Output, names: &[String]) -> Result<Exit, Failure> {
+    for name in names {
+        client.admit_data_server(name).await?;
+        if !out.json() {
+            out.line(printable(&format!(
+                "DataServer {name} takes new blocks from now on"
+            )));
+        }
+    }
+    out.if_json(&json!({"admitted": names}));
+    Ok(Exit::Ok)
+}
+
+/// Show all MetaServers and DataServers
+///
+/// The exit code is 1 when a MetaServer does not answer or accepts no writes.
+///
+/// With --verify every MetaServer reads its whole state and compares it with the hash of the state; then
+/// the hashes of all MetaServers are compared. The exit code is 0 when all agree, 1 when some differ, 10
+/// when a state is damaged, and 6 when a MetaServer did not answer.
+#[derive(Debug, Args)]
+pub(crate) struct Cluster {
+    /// Verify the state of every MetaServer and compare them
+    #[arg(long)]
+    verify: bool,
+    /// Instead, allow these DataServers (ids or addresses, separated by commas) to take new blocks
+    /// although they have a new, empty disk, or hold blocks of another cluster
+    #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "verify", value_parser = server_name)]
+    admit: Vec<String>,
+}
+
+impl Cluster {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        if self.verify {
+            return verify::verify(client, out).await;
+        }
+        if !self.admit.is_empty() {
+            return admit(client, out, &self.admit).await;
+        }
+        let view = view::cluster(client).await;
+        let notices = view.advice.iter().map(|advice| printable(&advice.to_string()));
+        let (exit, error) = match view.health {
+            Health::Healthy => (Exit::Ok, None),
+            Health::Degraded => (Exit::Differences, None),
+            Health::Unavailable(error) => (exit_of(&error), Some(Failure::from(error))),
+        };
+        if out.json() {
+            let shown = "name role grpc raft term applied incarnation voter reachable free_space writes_refused problem";
+            let mut document = json!({
+                "cluster_id": view.cluster_id,
+                "leader": view.leader,
+                "nodes": Vec::from_iter(view.meta_servers.iter().map(|node| fields(node, shown))),
+                "data_servers": view.data_servers.map(|all| Vec::from_iter(all.iter().map(data_servers::document))),
+                "notices": Vec::from_iter(notices),
+            });
+            if let Some(error) = error {
+                document["error"] = error.document();
+            }
+            out.document(&document);
+            return Ok(exit);
+        }
+        print_nodes(out, &view.meta_servers);
+        out.line("");
+        match &view.data_servers {
+            Some(servers) => data_servers::print(out, servers, view.relocations),
+            None => out.line("DataServers: unknown, the cluster does not answer"),
+        }
+        notices.for_each(|notice| out.line(notice));
+        if let Some(error) = error {
+            out.remark(printable(&error.to_string()));
+        }
+        Ok(exit)
+    }
+}
+
+fn print_nodes(out: &mut Output, nodes: &[MetaServer]) {
+    let unknown = || "-".to_string();
+    let number = |number: Option<u64>| number.map_or_else(unknown, |number| number.to_string());
+    let heading = [
+        "NODE",
+        "ROLE",
+        "GRPC",
+        "RAFT",
+        "TERM",
+        "APPLIED",
+        "INCARNATION",
+        "REACHABLE",
+    ];
+    let mut rows = vec![heading.map(str::to_string)];
+    for node in nodes {
+        let mut reachable = if node.reachable { "yes" } else { "no" }.to_owned();
+        if let Some(problem) = node.problem.as_ref().or(node.writes_refused.as_ref()) {
+            reachable += &format!(": {problem}");
+        }
+        rows.push([
+            node.name.clone().map_or_else(unknown, |name| printable(&name)),
+            node.role.map_or_else(unknown, word),
+            printable(&node.grpc),
+            node.raft.clone().map_or_else(unknown, |raft| printable(&raft)),
+            number(node.term),
+            number(node.applied),
+            node.incarnation.clone().unwrap_or_else(unknown),
+            printable(&reachable),
+        ]);
+    }
+    out.table(&rows);
+}

@@ -1,0 +1,75 @@
+//! `console`: the web console of a cluster.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use minfs_client::Client;
+use minfs_console::{PORT_OFFSET, Settings};
+use minfs_daemon::addresses;
+use minfs_security::{Mode, Role};
+use serde_json::json;
+
+use crate::shared::door;
+use crate::shared::endpoint::Endpoint;
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::Output;
+use crate::shared::paths::clean;
+
+/// Run the web console
+///
+/// People sign in with their S3 key, and can do what their user may. In a secured cluster the console needs the certificate
+/// of a gateway, and serves HTTPS. In an open cluster, the key comes from MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The console is
+/// stateless: run as many as you like, also behind a proxy and below any path.
+#[derive(Debug, Args)]
+pub(crate) struct Console {
+    /// Where the console listens. 13000: only on this machine; :13000: on all networks; port 0: any free one
+    #[arg(long, value_name = "ADDRESS", default_value = "localhost:13000")]
+    listen: String,
+    /// The URL of the S3 gateway, for the commands that the console shows [default: port 9000 on the console's host]
+    #[arg(long, alias = "endpoint-url", value_name = "URL")]
+    endpoint: Option<String>,
+    /// The --root of that gateway
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(crate) s3_root: String,
+    /// Audit log: this file gets a line for each refused connection, sign-in and link; it is rotated
+    #[arg(long, value_name = "FILE")]
+    record: Option<PathBuf>,
+}
+
+impl Console {
+    pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let tls = &client.options().tls;
+        // With any other identity, whoever signs in would have the rights of that one.
+        let is_gateway = tls
+            .identity()
+            .is_some_and(|identity| identity.role == Role::Gateway);
+        if client.options().token.is_some() || (tls.mode() != Mode::Off && !is_gateway) {
+            let why = "the console acts for its users: it takes no token, and in a secured cluster it needs the certificate of a \
+                       gateway (`minfs security issue gateway NAME --host HOST`)";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        let mut settings = Settings::default();
+        settings.s3_endpoint = self
+            .endpoint
+            .as_deref()
+            .map(Endpoint::parse)
+            .transpose()?
+            .map(|it| it.url());
+        settings.s3_root = clean(&self.s3_root)?;
+        let keys = door::keys(client, "console")?;
+        let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
+        let record = door::record(self.record.as_deref())?;
+        settings.record = record.clone();
+        if tls.mode() != Mode::Required && !address.ip().is_loopback() {
+            log::warn!(
+                "{address} takes requests without encryption: others on the network can read secrets and files"
+            );
+        }
+        let line = format!("serving the console on {}://{address}/", tls.mode().http_scheme());
+        let stop = door::announce(out, &json!({"address": address.to_string()}), line)?;
+        let console = minfs_console::Console::new(client.clone(), keys, settings);
+        console.serve(listener, stop).await;
+        record.flush();
+        Ok(Exit::Ok)
+    }
+}

@@ -1,0 +1,166 @@
+//! The attributes of what exists at the destination: directories, and files whose content stays.
+//!
+//! While a copy runs, the owner of a local directory may change it, and others may do no more than they finally may. Each
+//! directory gets its attributes at the end, because each new entry changes its time.
+
+use std::sync::PoisonError;
+
+use futures::future::join_all;
+use minfs_client::proto::v1::{Require, SetAttributes};
+use minfs_client::{AttributeChange, Error, Operation};
+
+use super::local_tree::{self, blocking};
+use super::location::Place;
+use super::{Copying, Found, Location, Report};
+use crate::shared::batch::MAX_CHANGES;
+use crate::shared::failure::Failure;
+use crate::shared::local::Kind;
+
+/// New attributes for a file whose content stays.
+pub(super) struct FileChange {
+    pub(super) location: Location,
+    pub(super) attributes: AttributeChange,
+    /// In the cluster: the version that was compared.
+    pub(super) version: u64,
+}
+
+impl Copying<'_> {
+    /// Gives the directory these attributes when the copy ends.
+    pub(super) fn set_at_end(&self, directory: &Location, attributes: AttributeChange) {
+        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        directories.insert(directory.key(), (directory.clone(), attributes));
+    }
+
+    /// Makes a directory that exists ready for changes. `has`: its mode, if it is known. With `archive` it gets the attributes
+    /// of `source`; else it keeps its own.
+    pub(super) async fn prepare(
+        &self,
+        directory: &Location,
+        has: Option<u32>,
+        source: &Found,
+    ) -> Result<(), Failure> {
+        let allowed = if self.archive { source.mode } else { 0o7777 };
+        if self.archive {
+            self.set_at_end(directory, source.attributes(self.owners));
+        }
+        match directory {
+            Location::Local(local) => {
+                let had = blocking(local, move |it| Ok(local_tree::unlock(it, allowed))).await?;
+                if had.is_some() && !self.archive {
+                    let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+                    let restore = || (directory.clone(), only_mode(had));
+                    directories.entry(directory.key()).or_insert_with(restore);
+                }
+            }
+            Location::Remote(place) if has.is_some_and(|has| has & !allowed != 0) => {
+                let set = set_attributes(place, only_mode(Some(allowed)));
+                self.target.client().change(set).await?;
+            }
+            Location::Remote(_) => (),
+        }
+        Ok(())
+    }
+
+    /// Sets the attributes of directories, those below before those above.
+    pub(super) async fn finish_directories(&self, report: &mut Report) {
+        let directories =
+            std::mem::take(&mut *self.directories.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut remote = Vec::new();
+        for (location, attributes) in directories.into_values().rev() {
+            match &location {
+                Location::Local(local) => {
+                    let set = blocking(local, move |it| {
+                        local_tree::set_attributes(it, Kind::Directory, &attributes)
+                    });
+                    if let Err(failure) = set.await {
+                        report.fail(location.shown(), &failure);
+                    }
+                }
+                Location::Remote(place) => remote.push((set_attributes(place, attributes), location)),
+            }
+        }
+        self.change_each(remote, report).await;
+    }
+
+    /// Sends changes of entries in the cluster. One that another client deleted meanwhile needs none. Returns how many
+    /// were carried out.
+    pub(super) async fn change_each(&self, changes: Vec<(Operation, Location)>, report: &mut Report) -> u64 {
+        let mut done = 0;
+        for changes in changes.chunks(MAX_CHANGES) {
+            if report.stopped {
+                break;
+            }
+            let operations = changes.iter().map(|(operation, _)| operation.clone());
+            let results = self.target.client().change_each(operations.collect()).await;
+            let results = results.unwrap_or_else(|error| vec![Err(error); changes.len()]);
+            for ((_, location), result) in changes.iter().zip(results) {
+                match result {
+                    Ok(_) => done += 1,
+                    Err(Error::NotFound(_)) => (),
+                    Err(error) => report.fail_at(location.shown(), location, &error.into()),
+                }
+            }
+        }
+        done
+    }
+
+    pub(super) async fn change_files(&self, changes: Vec<FileChange>, report: &mut Report) {
+        let mut remote = Vec::new();
+        for FileChange {
+            location,
+            attributes,
+            version,
+        } in changes
+        {
+            match &location {
+                Location::Local(local) => {
+                    let set = blocking(local, move |it| {
+                        local_tree::set_attributes(it, Kind::File, &attributes)
+                    });
+                    if let Err(failure) = set.await {
+                        report.fail(location.shown(), &failure);
+                    }
+                }
+                Location::Remote(place) => {
+                    // The servers would follow a link that has taken the file's place.
+                    let target = Some(place.target.clone());
+                    let require = Operation::Require(Require { target, version });
+                    remote.push(([require, set_attributes(place, attributes)], location));
+                }
+            }
+        }
+        let client = self.target.client();
+        for changes in remote.chunks(MAX_CHANGES) {
+            if report.stopped {
+                break;
+            }
+            let all = changes.iter().flat_map(|(operations, _)| operations.clone());
+            let results = match client.change_all(all.collect()).await {
+                Ok(_) => continue,
+                Err(error) if error.is_user_mistake() => {
+                    join_all(changes.iter().map(|(each, _)| client.change_all(each.to_vec()))).await
+                }
+                Err(error) => vec![Err(error); changes.len()],
+            };
+            for ((_, location), result) in changes.iter().zip(results) {
+                if let Err(error) = result {
+                    report.fail_at(location.shown(), location, &error.into());
+                }
+            }
+        }
+    }
+}
+
+fn only_mode(mode: Option<u32>) -> AttributeChange {
+    AttributeChange {
+        mode,
+        ..AttributeChange::default()
+    }
+}
+
+pub(super) fn set_attributes(place: &Place, attributes: AttributeChange) -> Operation {
+    Operation::SetAttributes(SetAttributes {
+        target: Some(place.target.clone()),
+        attributes: Some(attributes),
+    })
+}

@@ -1,0 +1,267 @@
+//! Compares two trees for `sync`, and lists what has to be done.
+//!
+//! Invariant: nothing is deleted because its source could not be read, or because it is excluded, unless that is asked for.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::ControlFlow;
+
+use minfs_client::Error;
+use minfs_client::files::{Files, TransferError, md5_of_local};
+
+use super::attributes::FileChange;
+use super::location::kind_of;
+use super::{Copying, Done, Found, Location, Task, There};
+use crate::shared::failure::Failure;
+use crate::shared::local::Kind;
+use crate::shared::walk;
+
+/// How two trees are compared.
+pub(super) struct Comparison<'a> {
+    pub(super) copying: &'a Copying<'a>,
+    pub(super) checksum: bool,
+    pub(super) delete: bool,
+    pub(super) delete_excluded: bool,
+    pub(super) dry_run: bool,
+}
+
+/// An entry of the source, and the entry of the same name at the destination.
+pub(super) struct Pair {
+    pub(super) from: Location,
+    pub(super) to: Location,
+    pub(super) new: Found,
+    pub(super) old: Found,
+    /// For the filter.
+    pub(super) way: String,
+}
+
+/// What has to be done in some directories.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) copies: Vec<Task>,
+    pub(super) deletes: Vec<(Location, Kind)>,
+    /// The directories that exist and change, those above first.
+    pub(super) directories: Vec<Pair>,
+    pub(super) files: Vec<FileChange>,
+    pub(super) unchanged: u64,
+    /// What cannot be copied.
+    pub(super) problems: Done,
+}
+
+impl Comparison<'_> {
+    /// Compares everything below two directories, `jobs` directories at once.
+    pub(super) async fn trees(&self, root: Pair, jobs: usize) -> Result<Plan, Failure> {
+        let mut plan = Plan::default();
+        let visit = |pair: Pair| async move {
+            let shown = pair.from.shown();
+            match self.directories(pair).await {
+                Err(failure) if !failure.is_cluster_unavailable() => {
+                    let mut plan = Plan::default();
+                    plan.problems.failed.push((shown, failure));
+                    Ok((plan, Vec::new()))
+                }
+                compared => compared,
+            }
+        };
+        walk::in_order(root, jobs, visit, |found| {
+            plan.copies.extend(found.copies);
+            plan.deletes.extend(found.deletes);
+            plan.directories.extend(found.directories);
+            plan.files.extend(found.files);
+            plan.unchanged += found.unchanged;
+            plan.problems.failed.extend(found.problems.failed);
+            plan.problems.skipped.add(found.problems.skipped);
+            ControlFlow::Continue(())
+        })
+        .await?;
+        Ok(plan)
+    }
+
+    /// Compares the entries of two directories. Also returns the pairs of directories among them.
+    async fn directories(&self, mut pair: Pair) -> Result<(Plan, Vec<Pair>), Failure> {
+        let copying = self.copying;
+        pair.to = pair.to.entered(&pair.old);
+        if pair.to.is_local() && pair.old.mode & 0o500 != 0o500 && !self.dry_run {
+            // Its owner could not list it.
+            copying.prepare(&pair.to, None, &pair.new).await?;
+        }
+        let (there, here) = futures::try_join!(
+            pair.from.list(copying.source.client()),
+            pair.to.list(copying.target.client())
+        )?;
+        let mut here: BTreeMap<_, _> = here.into_iter().collect();
+        let (mut plan, mut below) = (Plan::default(), Vec::new());
+        for (name, new) in there {
+            let way = copying.filter.below(&pair.way, &name);
+            if copying.filter.excludes(&way, kind_of(&new)) {
+                continue;
+            }
+            let (from, to) = (pair.from.child(&name), pair.to.child(&name));
+            match (new, here.remove(&name).transpose()) {
+                (Err(failure), _) | (_, Err(failure)) => plan.problems.failed.push((from.shown(), failure)),
+                // The servers copy special files inside the cluster.
+                (Ok(new), _) if new.kind == Kind::Special && (from.is_local() || to.is_local()) => {
+                    plan.problems.skip_special(&from)
+                }
+                (Ok(new), Ok(None)) => plan
+                    .copies
+                    .push(Task::new(from, to, new, There::Seen(None)).by(way)),
+                (Ok(new), Ok(Some(old))) if (new.kind, old.kind) == (Kind::Directory, Kind::Directory) => {
+                    below.push(Pair {
+                        from,
+                        to,
+                        new,
+                        old,
+                        way,
+                    });
+                }
+                (Ok(new), Ok(Some(old))) => {
+                    self.entries(
+                        Pair {
+                            from,
+                            to,
+                            new,
+                            old,
+                            way,
+                        },
+                        &mut plan,
+                    )
+                    .await
+                }
+            }
+        }
+        for (name, old) in here.into_iter().filter(|_| self.delete) {
+            let (to, way) = (pair.to.child(&name), copying.filter.below(&pair.way, &name));
+            match self.unprotected(to.clone(), old, &way).await {
+                Ok((deletes, _)) => plan.deletes.extend(deletes),
+                Err(failure) if failure.is_cluster_unavailable() => return Err(failure),
+                Err(failure) => plan.problems.failed.push((to.shown(), failure)),
+            }
+        }
+        // Each change in a directory changes its time.
+        if !self.has_same_attributes(&pair) || !plan.copies.is_empty() || !plan.deletes.is_empty() {
+            plan.directories.push(pair);
+        }
+        Ok((plan, below))
+    }
+
+    /// What may be deleted of an entry of the destination, and whether that is all of it. A directory stays with what is excluded.
+    async fn unprotected(
+        &self,
+        to: Location,
+        old: Result<Found, Failure>,
+        way: &str,
+    ) -> Result<(Vec<(Location, Kind)>, bool), Failure> {
+        let filter = &self.copying.filter;
+        let protects = !self.delete_excluded && !filter.is_empty();
+        if protects && filter.excludes(way, kind_of(&old)) {
+            return Ok((Vec::new(), false));
+        }
+        let (old, mut deletes, mut is_all) = (old?, Vec::new(), true);
+        if protects && old.kind == Kind::Directory {
+            let directory = to.entered(&old);
+            for (name, found) in directory.list(self.copying.target.client()).await? {
+                let way = filter.below(way, &name);
+                let (below, is_whole) =
+                    Box::pin(self.unprotected(directory.child(&name), found, &way)).await?;
+                deletes.extend(below);
+                is_all &= is_whole;
+            }
+        }
+        Ok(if is_all {
+            (vec![(to, old.kind)], true)
+        } else {
+            (deletes, false)
+        })
+    }
+
+    /// Compares two entries that are not both directories.
+    async fn entries(&self, pair: Pair, plan: &mut Plan) {
+        let same = match self.has_same_content(&pair).await {
+            Ok(same) => same,
+            Err(error) => return plan.problems.failed.push((pair.from.shown(), error.into())),
+        };
+        if same && self.has_same_attributes(&pair) {
+            plan.unchanged += 1;
+            return;
+        }
+        let Pair {
+            from,
+            to,
+            new,
+            old,
+            way,
+        } = pair;
+        match (new.kind, old.kind) {
+            // A change of attributes would also change the other names of a file, or what a link points to.
+            (Kind::File, _) if same && !old.has_hard_links => {
+                plan.unchanged += 1;
+                plan.files.push(FileChange {
+                    location: to,
+                    attributes: new.attributes(self.copying.owners),
+                    version: old.version,
+                });
+            }
+            (Kind::Directory, _) | (_, Kind::Directory) | (Kind::File, Kind::Special) => {
+                let why = match self.delete {
+                    true => match self.unprotected(to.clone(), Ok(old), &way).await {
+                        Ok((deletes, true)) => {
+                            plan.deletes.extend(deletes);
+                            return plan
+                                .copies
+                                .push(Task::new(from, to, new, There::Seen(None)).by(way));
+                        }
+                        Ok((_, false)) => "it has what is excluded",
+                        Err(failure) => return plan.problems.failed.push((to.shown(), failure)),
+                    },
+                    false => "--delete replaces it",
+                };
+                let message = format!("{} has another type ({why})", to.shown());
+                let failure = Error::AlreadyExists(message).into();
+                plan.problems.failed.push((from.shown(), failure));
+            }
+            _ => plan
+                .copies
+                .push(Task::new(from, to, new, There::Seen(Some(Box::new(old))))),
+        }
+    }
+
+    async fn has_same_content(
+        &self,
+        Pair {
+            from, to, new, old, ..
+        }: &Pair,
+    ) -> Result<bool, TransferError> {
+        if new.kind != old.kind || new.link_to != old.link_to {
+            return Ok(false);
+        }
+        if new.kind == Kind::Symlink {
+            return Ok(true);
+        }
+        if new.size != old.size {
+            return Ok(false);
+        }
+        if !self.checksum {
+            return Ok(new.mtime_ms == old.mtime_ms);
+        }
+        let digest = async |files: &Files, location: &Location, found: &Found| match location {
+            Location::Local(local) => md5_of_local(local).await,
+            // A file that a mount wrote, or that was changed in part. A copy inside the cluster costs less than a read.
+            Location::Remote(place) if found.md5.is_empty() && (from.is_local() || to.is_local()) => {
+                let read = files.read_to(&place.path, io::sink(), place.path.as_ref(), &|_| ());
+                Ok(read.await?.md5)
+            }
+            Location::Remote(_) => Ok(found.md5.clone()),
+        };
+        // A copy that cannot be read is replaced.
+        let (new, old) = (
+            digest(self.copying.source, from, new).await?,
+            digest(self.copying.target, to, old).await.unwrap_or_default(),
+        );
+        Ok(!new.is_empty() && new.eq_ignore_ascii_case(&old))
+    }
+
+    fn has_same_attributes(&self, Pair { new, old, .. }: &Pair) -> bool {
+        new.attributes(self.copying.owners) == old.attributes(self.copying.owners)
+    }
+}

@@ -1,0 +1,225 @@
+//! `cp`: its arguments, and where each source goes. The rules are those of coreutils' `cp`.
+
+use std::collections::{HashMap, VecDeque};
+use std::ffi::OsString;
+
+use clap::Args;
+use minfs_client::proto::refusals;
+use minfs_client::{Client, Error, Moment};
+
+use super::location::remote_path;
+use super::real_path::below;
+use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::local::Kind;
+use crate::shared::moment::At;
+use crate::shared::output::{Output, printable};
+use crate::shared::paths::REMOTE;
+use crate::shared::progress::Progress;
+use crate::shared::{content, glob};
+
+/// Copy files and directories to, from and inside the cluster
+///
+/// Write paths in the cluster as minfs:/path, for example `minfs cp -r docs minfs:/docs` or `minfs cp -r
+/// minfs:/docs out`.
+///
+/// The rules are those of coreutils' cp: if DESTINATION is a directory, the copy goes into it; if it does
+/// not exist, the copy gets this name. `docs/.` means the content of docs. Permissions, modification times and
+/// symbolic links are kept.
+///
+/// Inside the cluster no data is moved: both files have the same blocks. A directory is copied as it was at one
+/// moment, also while others change it.
+///
+/// If a file cannot be copied, the others are still copied; the exit code is that of the first error.
+/// A pipe or device is streamed if you name it, and is an error in a directory. Links below DESTINATION are never
+/// followed.
+#[derive(Debug, Args)]
+pub(crate) struct Cp {
+    /// Copy directories and everything below them; symbolic links stay links
+    #[arg(short, long, visible_short_alias = 'R')]
+    recursive: bool,
+    /// Like -r, and keep the whole mode, also of what exists already; as root, keep owners
+    #[arg(short, long)]
+    archive: bool,
+    /// Do not replace existing files
+    #[arg(short, long)]
+    no_clobber: bool,
+    #[command(flatten)]
+    patterns: Patterns,
+    #[command(flatten)]
+    at_once: AtOnce,
+    #[command(flatten)]
+    at: At,
+    /// What to copy, and as the last argument the destination
+    #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
+    pub(crate) places: Vec<OsString>,
+}
+
+/// Replaces the patterns in cluster paths.
+async fn expand(client: &Client, sources: &[OsString]) -> Result<Vec<OsString>, Failure> {
+    let mut expanded = Vec::new();
+    for source in sources {
+        let Some(path) = remote_path(source) else {
+            expanded.push(source.clone());
+            continue;
+        };
+        match glob::expand(client, &[path]).await {
+            Ok(found) => expanded.extend(found.iter().map(|path| format!("{REMOTE}{path}").into())),
+            Err(failure) if failure.is_cluster_unavailable() => return Err(failure),
+            // As a path it fails by itself, and stops no other source.
+            Err(_) => expanded.push(source.clone()),
+        }
+    }
+    Ok(expanded)
+}
+
+impl Cp {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let Some((to, sources)) = self.places.split_last() else {
+            return Err(Failure::Usage("nothing to copy".to_string()));
+        };
+        let source = self.at.client(client).await?;
+        let (sources, mut to) = (expand(&source, sources).await?, PathArgument::parse(to)?);
+        if to.location.is_local() && sources.iter().any(|from| remote_path(from).is_none()) {
+            let message = format!("at least one path must be in the cluster: write it as {REMOTE}/path");
+            return Err(Failure::Usage(message));
+        }
+        let (source, target) = (self.at_once.transfers(&source), self.at_once.transfers(client));
+        let there = to.location.stat_followed(client).await?;
+        match (&there, &sources[..]) {
+            (Some(there), _) if there.kind == Kind::Directory => {
+                to.location = to.location.entered(there).held().await?;
+            }
+            (_, [only]) => {
+                let from = PathArgument::parse(only)?.location;
+                if let (Location::Remote(from), Location::Local(to)) = (from, &to.location)
+                    && content::is_output(&to.path())
+                {
+                    return content::print_content(&source, out, &[from.path]).await;
+                }
+            }
+            _ => {
+                let shown = to.location.shown();
+                let message = format!("several sources need a directory as destination: {shown}");
+                return Err(Failure::Usage(message));
+            }
+        }
+        let existing = match self.no_clobber {
+            true => Existing::Keep,
+            false => Existing::Replace,
+        };
+        let mut copying = Copying::new(&source, &target, existing, self.at_once, Progress::new(out));
+        copying.filter = self.patterns.filter()?;
+        if self.archive {
+            copying = copying.archiving();
+        }
+        let (mut report, mut tasks, mut made) = (Report::default(), VecDeque::new(), HashMap::new());
+        let (there, recursive) = (there.map(|there| there.kind), self.recursive || self.archive);
+        for typed in &sources {
+            let planned = async {
+                copying
+                    .plan(&PathArgument::parse(typed)?, &to, there, recursive)
+                    .await
+            };
+            match planned
+                .await
+                .and_then(|task| match copying.filter.excludes(&task.way, task.found.kind) {
+                    true => Ok(None),
+                    false => unless_repeated(task, &mut made, out),
+                }) {
+                Ok(task) => tasks.extend(task),
+                Err(failure) => report.fail(typed.to_string_lossy().into_owned(), &failure),
+            }
+        }
+        copying.run(tasks, &mut report).await;
+        let rate = copying.progress.finish(report.bytes());
+        Ok(report.print(out, rate))
+    }
+}
+
+/// A file must not replace the copy of another source. `made` has, for each destination, its source and that source's kind.
+fn unless_repeated(
+    task: Task,
+    made: &mut HashMap<String, (Location, Kind)>,
+    out: &Output,
+) -> Result<Option<Task>, Failure> {
+    match made.get(&task.to.key()) {
+        Some((earlier, _)) if earlier.key() == task.from.key() => {
+            let shown = printable(&task.from.shown());
+            out.note(format!("{shown}: given more than once, copied once"));
+            Ok(None)
+        }
+        Some((earlier, kind)) if *kind != Kind::Directory && task.found.kind != Kind::Directory => {
+            let (to, earlier) = (task.to.shown(), earlier.shown());
+            Err(Error::AlreadyExists(format!("{to} is already the copy of {earlier}")).into())
+        }
+        Some(_) | None => {
+            made.insert(task.to.key(), (task.from.clone(), task.found.kind));
+            Ok(Some(task))
+        }
+    }
+}
+
+impl Copying<'_> {
+    /// Decides where one source goes. `there`: what `to` leads to. A directory has been entered.
+    pub(super) async fn plan(
+        &self,
+        from: &PathArgument,
+        to: &PathArgument,
+        there: Option<Kind>,
+        recursive: bool,
+    ) -> Result<Task, Failure> {
+        // With -r, a link is copied as a link. With a slash at its end, the path means the directory behind it.
+        let (client, follow) = (self.source.client(), !recursive || from.directory);
+        let (mut source, found) = match follow {
+            true => (from.location.clone(), from.location.stat_followed(client).await?),
+            false => (from.location.itself(), from.location.itself().stat(client).await?),
+        };
+        let found = found.ok_or_else(|| source.missing())?;
+        let directory = found.kind == Kind::Directory;
+        if from.directory && !directory {
+            return Err(source.not_a_directory());
+        }
+        if directory && !recursive {
+            return Err(Error::from(refusals::needs_recursion(source.shown())).into());
+        }
+        let (target, there) = match (there, found.kind) {
+            (Some(Kind::Directory), _) if from.content => (to.location.clone(), There::Unknown),
+            (Some(Kind::Directory), _) => (to.location.child(&source.name()), There::Unknown),
+            (Some(_), Kind::Directory) => return Err(to.location.not_a_directory()),
+            _ if to.directory && !directory => return Err(to.location.not_a_directory()),
+            (_, Kind::Directory | Kind::Symlink) => (to.location.itself().held().await?, There::Unknown),
+            (_, Kind::File | Kind::Special) => (to.location.clone(), There::Named),
+        };
+        if let (Location::Remote(from), Location::Remote(to)) = (&mut source, &target) {
+            // The servers copy a link as a link.
+            let real = self.real_paths.of(client, &from.path, follow).await?;
+            if client.moment() == Moment::PRESENT {
+                let is_entered = to.target.path.is_empty();
+                let to = self.real_paths.of(client, &to.path, is_entered).await?;
+                // A link must not replace what it points to. One that leads nowhere cannot.
+                let followed = self
+                    .real_paths
+                    .of(client, &real, found.kind == Kind::Symlink)
+                    .await;
+                if to == real
+                    || below(&to, &real).is_some()
+                    || followed.is_ok_and(|it| it == to && found.kind == Kind::Symlink)
+                {
+                    let message = format!("{} cannot be copied into itself: {to}", from.path);
+                    return Err(Failure::Usage(message));
+                }
+            }
+            *from = real.as_str().into();
+        }
+        match &source {
+            Location::Local(local) if directory => self.progress.expect_tree(local.path()),
+            Location::Local(_) | Location::Remote(_) => self.progress.expect(found.size),
+        }
+        let way = match from.content {
+            true => String::new(),
+            false => self.filter.below("", &from.location.name()),
+        };
+        Ok(Task::new(source, target, found, there).by(way))
+    }
+}

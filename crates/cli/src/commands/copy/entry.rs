@@ -1,0 +1,265 @@
+//! Copies one file, link or directory.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use minfs_client::files::{self, Content, Destination, LocalPath, Preserve};
+use minfs_client::proto::blocks::MAX_BLOCK_BYTES;
+use minfs_client::proto::v1::{Condition, Create};
+use minfs_client::{Error, Kind as RemoteKind, Operation, Outcome};
+
+use super::local_tree::{self, blocking};
+use super::location::{Place, destination, kind_of, listed};
+use super::{Copying, Done, Existing, Found, Location, Task, There};
+use crate::shared::batch::replace_by_link;
+use crate::shared::content::{download, open_stream};
+use crate::shared::failure::Failure;
+use crate::shared::local::Kind;
+use crate::shared::output::{name_of, printable};
+use crate::shared::paths::clean;
+
+impl Copying<'_> {
+    pub(super) async fn perform(&self, mut task: Task) -> (Task, Result<Done, Failure>) {
+        let done = self.copy_entry(&mut task).await;
+        (task, done)
+    }
+
+    async fn copy_entry(&self, task: &mut Task) -> Result<Done, Failure> {
+        if let Location::Remote(to) = &task.to {
+            // By inodes the servers would take a path that is too long to be read.
+            clean(&to.path)?;
+        }
+        match (&task.from, &task.to) {
+            (Location::Remote(from), Location::Remote(to)) if self.inside => {
+                // Each has many requests under way.
+                match self.large_files.acquire().await {
+                    Ok(_permit) => Box::pin(self.copy_inside(&task.found, &from.path, to, &task.way)).await,
+                    Err(_stopped) => Ok(Done::default()),
+                }
+            }
+            _ => match task.found.kind {
+                Kind::Directory => self.directory(task).await,
+                Kind::Symlink => self.link(task).await,
+                Kind::File | Kind::Special => self.file(task).await,
+            },
+        }
+    }
+
+    async fn file(&self, task: &Task) -> Result<Done, Failure> {
+        let size = task.found.size;
+        let is_large = size > MAX_BLOCK_BYTES as u64;
+        let Ok(_permit) = self.large_files.acquire_many(is_large.into()).await else {
+            // The whole copy has stopped, and its report says so.
+            return Ok(Done::default());
+        };
+        self.progress.name(&printable(name_of(&task.from.shown())));
+        let moved = AtomicI64::new(0);
+        let count = |bytes| {
+            moved.fetch_add(bytes, Ordering::Relaxed);
+            self.progress.moved(bytes);
+        };
+        let done = match (&task.from, &task.to) {
+            (_, Location::Remote(to)) => self.store(task, to, &count).await,
+            (Location::Remote(from), Location::Local(to)) => self.fetch(task, from, to, &count).await,
+            (Location::Local(_), Location::Local(_)) => Err(Failure::Usage(format!(
+                "{} is not in the cluster",
+                task.from.shown()
+            ))),
+        };
+        // The bar expected the whole file, also if it was skipped or could not be copied.
+        let size = i64::try_from(size).unwrap_or(i64::MAX);
+        self.progress.moved(size.saturating_sub(moved.into_inner()));
+        done
+    }
+
+    /// What is at the destination itself.
+    async fn there(&self, task: &Task) -> Result<Option<Found>, Failure> {
+        match &task.there {
+            There::Named => task.to.itself().stat(self.target.client()).await,
+            There::Unknown => task.to.stat(self.target.client()).await,
+            There::Seen(there) => Ok(there.as_deref().cloned()),
+        }
+    }
+
+    /// Writes a file to the cluster.
+    async fn store(&self, task: &Task, place: &Place, moved: files::Progress<'_>) -> Result<Done, Failure> {
+        let there = self.there(task).await?;
+        let keep = match (self.existing, &there) {
+            (Existing::Replace, _) | (_, None) => false,
+            (Existing::Keep, Some(_)) => true,
+            (Existing::Compare { replace }, Some(there)) => {
+                self.is_copied(task, there, replace, moved).await?
+            }
+        };
+        if keep {
+            return Ok(Done::entry(false));
+        }
+        let to = match task.there {
+            There::Named if !self.keeps_existing() => Destination::path(&place.path),
+            There::Named | There::Unknown | There::Seen(_) => destination(place, there.as_ref()),
+        };
+        let stored = match &task.from {
+            Location::Remote(from) => self.target.copy_to(self.source, &from.path, &to, moved).await,
+            Location::Local(from) => {
+                let mut content = match task.found.kind {
+                    Kind::Special => open_stream(&from.path()).await?,
+                    _ => Content::open_local(from, self.owners).await?,
+                };
+                content.condition = self.keeps_existing().then_some(Condition::MISSING);
+                self.target.put_to(content, &to, moved).await
+            }
+        };
+        match stored.map_err(Failure::from) {
+            Err(Failure::Client(Error::AlreadyExists(_))) if self.keeps_existing() => Ok(Done::entry(false)),
+            Err(failure) => Err(failure),
+            Ok(stored) => Ok(Done {
+                bytes: stored.size,
+                under_replicated_blocks: stored.under_replicated_blocks,
+                ..Done::entry(true)
+            }),
+        }
+    }
+
+    /// Writes a local file.
+    async fn fetch(
+        &self,
+        task: &Task,
+        from: &Place,
+        to: &LocalPath,
+        moved: files::Progress<'_>,
+    ) -> Result<Done, Failure> {
+        if self.keeps_existing() && self.there(task).await?.is_some() {
+            return Ok(Done::entry(false));
+        }
+        let preserve = match (self.archive, self.owners) {
+            (false, _) => Preserve::Time,
+            (true, false) => Preserve::Mode,
+            (true, true) => Preserve::Owner,
+        };
+        let fetched = download(self.source, &from.path, to, preserve, moved).await?;
+        Ok(Done {
+            bytes: fetched.size,
+            unverified: !fetched.verified,
+            ..Done::entry(true)
+        })
+    }
+
+    async fn link(&self, task: &Task) -> Result<Done, Failure> {
+        let (link, owners, replace) = (task.found.clone(), self.owners, !self.keeps_existing());
+        let made = match &task.to {
+            Location::Local(local) => {
+                blocking(local, move |it| local_tree::make_link(it, &link, owners, replace)).await?
+            }
+            Location::Remote(place) => {
+                let (client, create) = (
+                    self.target.client(),
+                    self.creation(place, RemoteKind::Symlink, &link),
+                );
+                match client.change(Operation::Create(create.clone())).await {
+                    Err(Error::AlreadyExists(_)) if replace => replace_by_link(client, &place.path, create)
+                        .await
+                        .map(|()| true)?,
+                    Err(Error::AlreadyExists(_)) => false,
+                    created => created.map(|_| true)?,
+                }
+            }
+        };
+        Ok(Done::entry(made))
+    }
+
+    fn creation(&self, place: &Place, kind: RemoteKind, source: &Found) -> Create {
+        Create {
+            target: Some(place.target.clone()),
+            kind: kind.into(),
+            link_to: source.link_to.clone(),
+            attributes: Some(source.attributes(self.owners)),
+        }
+    }
+
+    pub(super) fn keeps_existing(&self) -> bool {
+        match self.existing {
+            Existing::Keep => true,
+            Existing::Replace | Existing::Compare { .. } => false,
+        }
+    }
+
+    /// Creates the directory and lists what to copy into it.
+    async fn directory(&self, task: &mut Task) -> Result<Done, Failure> {
+        let mut done = Done::default();
+        if task.rest.is_none() {
+            (task.to, task.there) = self.make(&task.to, &task.found).await?;
+            done.directories = 1;
+        }
+        let (entries, rest) = match &task.from {
+            Location::Local(_) => (task.from.list(self.source.client()).await?, None),
+            Location::Remote(place) => {
+                let mut pages = match task.rest.take() {
+                    Some(pages) => pages,
+                    None => self.source.client().pages(&place.path, "")?,
+                };
+                let Some(nodes) = pages.next().await? else {
+                    return Ok(done);
+                };
+                let entries = nodes.into_iter().map(|node| listed(&place.path, node));
+                (entries.collect(), Some(pages))
+            }
+        };
+        for (name, found) in entries {
+            let (from, to) = (task.from.child(&name), task.to.child(&name));
+            let way = self.filter.below(&task.way, &name);
+            match found {
+                _ if self.filter.excludes(&way, kind_of(&found)) => (),
+                Ok(found) if found.kind == Kind::Special => done.skip_special(&from),
+                Ok(found) => done
+                    .below
+                    .push(Task::new(from, to, found, task.there.clone()).by(way)),
+                Err(failure) => done.failed.push((from.shown(), failure)),
+            }
+        }
+        if rest.is_some() {
+            let (from, to) = (task.from.clone(), task.to.clone());
+            let same = Task::new(from, to, task.found.clone(), task.there.clone()).by(task.way.clone());
+            done.below.push(Task { rest, ..same });
+        }
+        // The last entry leaves the stack first.
+        done.below.reverse();
+        Ok(done)
+    }
+
+    /// Creates the copy of a directory, unless a directory is there; a link to one is not enough. Returns it, and what is known
+    /// of the names in it.
+    async fn make(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+        let made = match to {
+            Location::Local(local) => {
+                // The permissions of the group are not for the group that it has until the end.
+                let mode = if self.owners { 0 } else { source.mode };
+                if !blocking(local, move |it| local_tree::make_directory(it, mode)).await? {
+                    self.prepare(to, None, source).await?;
+                    return Ok((to.clone(), There::Unknown));
+                }
+                to.clone()
+            }
+            Location::Remote(place) => {
+                let create = Operation::Create(self.creation(place, RemoteKind::Directory, source));
+                match self.target.client().change(create).await {
+                    Ok(Outcome::Created(created)) => Location::Remote(place.entered(created.inode)),
+                    Ok(_) | Err(Error::AlreadyExists(_)) => return self.reuse(to, source).await,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        };
+        self.set_at_end(&made, source.attributes(self.owners));
+        Ok((made, There::Seen(None)))
+    }
+
+    /// The same in the cluster, when the name is taken.
+    async fn reuse(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+        let there = to.stat(self.target.client()).await?;
+        let Some(there) = there.filter(|there| there.kind == Kind::Directory) else {
+            let message = format!("already exists, and is not a directory: {}", to.shown());
+            return Err(Error::AlreadyExists(message).into());
+        };
+        let directory = to.entered(&there);
+        self.prepare(&directory, Some(there.mode), source).await?;
+        Ok((directory, There::Unknown))
+    }
+}

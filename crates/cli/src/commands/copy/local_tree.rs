@@ -1,0 +1,255 @@
+//! Reads and changes the entries of a local tree. All functions but [`blocking`] may block.
+//!
+//! Invariant: each call names an entry by its open directory, and follows no link. A mode is changed only through an open file.
+
+use std::ffi::OsStr;
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use minfs_client::AttributeChange;
+use minfs_client::files::{self, LocalPath};
+use minfs_client::names::{escape, unescape};
+use rustix::fs::{self, AtFlags, Dir, FileType, Gid, Mode, Stat, Timespec, Timestamps, Uid};
+use rustix::io::Errno;
+
+use super::found::{Found, Listed};
+use crate::shared::failure::{Failure, local_failure};
+use crate::shared::local::Kind;
+
+/// What the owner of a directory needs to change its content.
+const OWNER: u32 = 0o700;
+
+/// Does `work` on a separate thread. Its error names `local`.
+pub(super) async fn blocking<T: Send + 'static>(
+    local: &LocalPath,
+    work: impl FnOnce(&LocalPath) -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let path = local.clone();
+    let done = tokio::task::spawn_blocking(move || work(&path)).await;
+    done.unwrap_or_else(|died| Err(io::Error::other(died)))
+        .map_err(|error| local_failure(local.path(), error))
+}
+
+/// What is there; `None` when nothing is.
+pub(super) fn stat(local: &LocalPath) -> io::Result<Option<Found>> {
+    let found = match local.is_root() {
+        true => fs::stat(local.path()).map(found_of).map_err(io::Error::from),
+        false => local
+            .open_parent()
+            .and_then(|(directory, name)| stat_in(directory, name)),
+    };
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn stat_in(directory: impl AsFd, name: &OsStr) -> io::Result<Found> {
+    let mut found = found_of(fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)?);
+    if found.kind == Kind::Symlink {
+        let to = fs::readlinkat(&directory, name, Vec::new())?;
+        found.link_to = escape(OsStr::from_bytes(to.as_bytes()));
+    }
+    Ok(found)
+}
+
+#[allow(
+    clippy::unnecessary_cast,
+    reason = "the types of the fields differ between systems"
+)]
+fn found_of(stat: Stat) -> Found {
+    let kind = match FileType::from_raw_mode(stat.st_mode) {
+        FileType::Directory => Kind::Directory,
+        FileType::RegularFile => Kind::File,
+        FileType::Symlink => Kind::Symlink,
+        _ => Kind::Special,
+    };
+    let whole_ms = (stat.st_mtime as i64).saturating_mul(1000);
+    Found {
+        kind,
+        size: stat.st_size as u64,
+        mode: stat.st_mode as u32 & 0o7777,
+        owner: (stat.st_uid, stat.st_gid),
+        mtime_ms: whole_ms.saturating_add(stat.st_mtime_nsec as i64 / 1_000_000),
+        link_to: String::new(),
+        has_hard_links: kind != Kind::Directory && stat.st_nlink > 1,
+        md5: String::new(),
+        inode: 0,
+        version: 0,
+    }
+}
+
+/// The entries of a directory, in the order of the servers' listings.
+pub(super) fn list(local: &LocalPath) -> io::Result<Vec<Listed>> {
+    let directory = local.open()?;
+    let mut entries = Vec::new();
+    for entry in Dir::new(directory.try_clone()?)? {
+        let entry = entry?;
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        if name == "." || name == ".." {
+            continue;
+        }
+        match stat_in(&directory, name) {
+            // It was deleted meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+            found => {
+                let found = found.map_err(|error| local_failure(local.path().join(name), error));
+                entries.push((escape(name), found));
+            }
+        }
+    }
+    entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(entries)
+}
+
+/// Creates a directory with at most the permissions of `mode` for others. Returns false if one is there.
+pub(super) fn make_directory(local: &LocalPath, mode: u32) -> io::Result<bool> {
+    if local.is_root() {
+        return Ok(false);
+    }
+    let (directory, name) = local.open_parent()?;
+    match fs::mkdirat(&directory, name, Mode::from_raw_mode((mode & 0o777 | OWNER) as _)) {
+        Ok(()) => Ok(true),
+        Err(Errno::EXIST) if stat_in(&directory, name)?.kind == Kind::Directory => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Lets the owner of a directory change its content, and takes from others what `allowed` does not give them. Returns the
+/// mode that it had, if that was changed. A directory of another user stays as it is: each change in it reports its own error.
+pub(super) fn unlock(local: &LocalPath, allowed: u32) -> Option<u32> {
+    let (directory, had) = open_for_attributes(local, Kind::Directory).ok()?;
+    let mode = had & (allowed | 0o7000) | OWNER;
+    (mode != had && directory.set_permissions(Permissions::from_mode(mode)).is_ok()).then_some(had)
+}
+
+/// Changes the attributes of a file or directory.
+pub(super) fn set_attributes(local: &LocalPath, kind: Kind, attributes: &AttributeChange) -> io::Result<()> {
+    files::set_attributes(&open_for_attributes(local, kind)?.0, attributes)
+}
+
+/// Opens a file or directory, also if its mode forbids that to its owner. Also returns the mode that it had.
+fn open_for_attributes(local: &LocalPath, kind: Kind) -> io::Result<(File, u32)> {
+    match local.open() {
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let had = let_owner_read(local, kind).map_err(|_| error)?;
+            let file = local.open()?;
+            mode_of(&file, kind)?;
+            Ok((file, had))
+        }
+        opened => {
+            let file = opened?;
+            let had = mode_of(&file, kind)?;
+            Ok((file, had))
+        }
+    }
+}
+
+/// The mode of an open entry, if it may be changed: another name of a file may be outside the tree.
+fn mode_of(file: &File, kind: Kind) -> io::Result<u32> {
+    let there = file.metadata()?;
+    match Kind::of(there.file_type()) == kind && (there.is_dir() || there.nlink() <= 1) {
+        true => Ok(there.mode() & 0o7777),
+        false => Err(io::Error::other("something else has taken its place")),
+    }
+}
+
+/// Returns the mode that it had. `chmod` by name would follow a link, and `fchmod` does not take a handle without read access.
+#[cfg(target_os = "linux")]
+fn let_owner_read(local: &LocalPath, kind: Kind) -> io::Result<u32> {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::OFlags;
+
+    let (directory, name) = local.open_parent()?;
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let handle = File::from(match local.is_root() {
+        true => directory,
+        false => fs::openat(directory, name, flags, Mode::empty())?,
+    });
+    let had = mode_of(&handle, kind)?;
+    let more = if kind == Kind::Directory { OWNER } else { 0o400 };
+    let opened = format!("/proc/self/fd/{}", handle.as_raw_fd());
+    std::fs::set_permissions(opened, Permissions::from_mode(had | more))?;
+    Ok(had)
+}
+
+/// Creates a symbolic link. With `replace` it takes the place of anything but a directory, in one step. Returns false if
+/// something is there and stays.
+pub(super) fn make_link(local: &LocalPath, link: &Found, owner: bool, replace: bool) -> io::Result<bool> {
+    static TEMPORARY: AtomicU64 = AtomicU64::new(0);
+    let (directory, name) = local.open_parent()?;
+    let to = unescape(&link.link_to);
+    match fs::symlinkat(&to, &directory, name) {
+        Err(Errno::EXIST) if !replace => return Ok(false),
+        Err(Errno::EXIST) => {
+            let number = TEMPORARY.fetch_add(1, Ordering::Relaxed);
+            let temporary = format!(".link.minfs-{}-{number}", std::process::id());
+            fs::symlinkat(&to, &directory, &temporary)?;
+            if let Err(error) = fs::renameat(&directory, &temporary, &directory, name) {
+                fs::unlinkat(&directory, &temporary, AtFlags::empty())?;
+                return Err(error.into());
+            }
+        }
+        made => made?,
+    }
+    let time = Timespec {
+        tv_sec: link.mtime_ms.div_euclid(1000),
+        tv_nsec: (link.mtime_ms.rem_euclid(1000) * 1_000_000) as _,
+    };
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    fs::utimensat(&directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    if owner {
+        let (uid, gid) = link.owner;
+        if uid == u32::MAX || gid == u32::MAX {
+            return Err(io::Error::other(format!("cannot set the owner {uid}:{gid}")));
+        }
+        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+        fs::chownat(&directory, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
+    }
+    Ok(true)
+}
+
+/// Deletes an entry with everything below it, also in read-only directories. Goes on after an error, and returns the first.
+pub(super) fn delete(local: &LocalPath, kind: Kind) -> Result<(), Failure> {
+    enum Step {
+        Empty,
+        Remove(AtFlags),
+    }
+    let first_step = |kind| match kind {
+        Kind::Directory => Step::Empty,
+        Kind::File | Kind::Symlink | Kind::Special => Step::Remove(AtFlags::empty()),
+    };
+    let (mut steps, mut result) = (vec![(local.clone(), first_step(kind))], Ok(()));
+    while let Some((local, step)) = steps.pop() {
+        let done = match step {
+            Step::Empty => {
+                unlock(&local, 0o777);
+                list(&local).map(|entries| {
+                    steps.push((local.clone(), Step::Remove(AtFlags::REMOVEDIR)));
+                    for (name, found) in entries {
+                        let kind = found.map_or(Kind::File, |found| found.kind);
+                        steps.push((local.join(&unescape(&name)), first_step(kind)));
+                    }
+                })
+            }
+            Step::Remove(flags) => local
+                .open_parent()
+                .and_then(|(directory, name)| Ok(fs::unlinkat(directory, name, flags)?)),
+        };
+        if let Err(error) = done
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            result = result.and(Err(local_failure(local.path(), error)));
+        }
+    }
+    result
+}

@@ -1,0 +1,254 @@
+//! Local paths and cluster paths, and what is there. As in coreutils' `cp`, the end of an argument matters.
+//!
+//! Invariant: links are followed in what the user typed, and nowhere below a destination. There, a local entry is opened from
+//! the open root, and an entry in the cluster is named by the inode of its directory.
+
+use std::ffi::OsStr;
+use std::io;
+
+use minfs_client::files::{Destination, LocalPath};
+use minfs_client::names::{escape, escape_typed, unescape};
+use minfs_client::proto::refusals;
+use minfs_client::{self as client, Client, Error, Node, Target};
+
+use super::found::{Found, Listed};
+use super::local_tree::{self, blocking};
+use crate::shared::failure::{Failure, local_failure};
+use crate::shared::local::Kind;
+use crate::shared::output::{join, name_of};
+use crate::shared::paths::{REMOTE, clean, existing};
+
+/// A local path or a cluster path.
+#[derive(Debug, Clone)]
+pub(super) enum Location {
+    Local(LocalPath),
+    Remote(Place),
+}
+
+/// Where something is in the cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    /// For changes.
+    pub(super) target: Target,
+    /// A clean path: for messages, and to read a source.
+    pub(super) path: String,
+}
+
+impl From<&str> for Place {
+    fn from(path: &str) -> Self {
+        let (target, path) = (path.into(), path.to_owned());
+        Place { target, path }
+    }
+}
+
+impl Place {
+    /// The directory with this inode, which is at this place now.
+    pub(super) fn entered(&self, directory: u64) -> Self {
+        let path = String::new();
+        Place {
+            target: Target { directory, path },
+            path: self.path.clone(),
+        }
+    }
+
+    pub(super) fn child(&self, name: &str) -> Self {
+        let path = match self.target.path.as_str() {
+            "" => name.to_owned(),
+            above => join(above, name),
+        };
+        let directory = self.target.directory;
+        Place {
+            target: Target { directory, path },
+            path: join(&self.path, name),
+        }
+    }
+
+    /// A message of the servers, with the path in place of the directory's inode.
+    pub(super) fn explain(&self, message: &str) -> String {
+        let Target { directory, path } = &self.target;
+        message.replace(&format!("{path} in directory {directory}"), &self.path)
+    }
+}
+
+/// A path as it was given.
+#[derive(Debug)]
+pub(super) struct PathArgument {
+    pub(super) location: Location,
+    /// The path ends with a slash or means a content, so it must be a directory.
+    pub(super) directory: bool,
+    /// See [`names_content`].
+    pub(super) content: bool,
+}
+
+/// Whether a path means the content of a directory and not the directory itself: its last part is `.` or
+/// `..`, or it has no parts (`/`).
+pub(crate) fn names_content(path: &[u8]) -> bool {
+    let mut parts = path.split(|byte| *byte == b'/').rev();
+    matches!(parts.find(|part| !part.is_empty()), None | Some(b"." | b".."))
+}
+
+/// The cluster path in an argument; `None` if it is a local path.
+pub(super) fn remote_path(typed: &OsStr) -> Option<String> {
+    escape_typed(typed).strip_prefix(REMOTE).map(str::to_owned)
+}
+
+impl PathArgument {
+    pub(super) fn parse(typed: &OsStr) -> Result<Self, Failure> {
+        let remote = remote_path(typed);
+        let (location, path) = match &remote {
+            None => (Location::Local(LocalPath::new(typed)), typed.as_encoded_bytes()),
+            Some(path) => (Location::Remote(clean(path)?.as_str().into()), path.as_bytes()),
+        };
+        let content = names_content(path);
+        Ok(Self {
+            location,
+            directory: content || path.ends_with(b"/"),
+            content,
+        })
+    }
+}
+
+impl Location {
+    pub(super) fn shown(&self) -> String {
+        match self {
+            Location::Local(local) => local.path().to_string_lossy().into_owned(),
+            Location::Remote(place) => format!("{REMOTE}{}", place.path),
+        }
+    }
+
+    /// Another text for each path. That of a directory sorts before those below it.
+    pub(super) fn key(&self) -> String {
+        match self {
+            Location::Local(local) => escape(local.path().as_os_str()),
+            Location::Remote(_) => self.shown(),
+        }
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self, Location::Local(_))
+    }
+
+    /// `name` is a name as the cluster has it.
+    pub(super) fn child(&self, name: &str) -> Self {
+        match self {
+            Location::Local(local) => Location::Local(local.join(&unescape(name))),
+            Location::Remote(place) => Location::Remote(place.child(name)),
+        }
+    }
+
+    /// The last part of the path, as the cluster has it.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Location::Remote(place) => name_of(&place.path).to_string(),
+            Location::Local(local) => escape(local.path().file_name().unwrap_or_default()),
+        }
+    }
+
+    /// For an argument: the entry itself, also if it is a link.
+    pub(super) fn itself(&self) -> Self {
+        match self {
+            Location::Local(local) => Location::Local(LocalPath::entry(&local.path())),
+            Location::Remote(_) => self.clone(),
+        }
+    }
+
+    /// For an argument that is written to: what is below it stays there, whatever its path comes to mean.
+    pub(super) async fn held(self) -> Result<Self, Failure> {
+        match &self {
+            Location::Local(local) => Ok(Location::Local(blocking(local, |it| it.clone().held()).await?)),
+            Location::Remote(_) => Ok(self),
+        }
+    }
+
+    /// The directory that was found here, to write into it.
+    pub(super) fn entered(&self, found: &Found) -> Self {
+        match self {
+            Location::Local(_) => self.clone(),
+            Location::Remote(place) => Location::Remote(place.entered(found.inode)),
+        }
+    }
+
+    /// What is there; `None` when nothing is.
+    pub(super) async fn stat(&self, client: &Client) -> Result<Option<Found>, Failure> {
+        match self {
+            Location::Remote(place) => found(client.stat_link(place.target.clone()).await),
+            Location::Local(local) => blocking(local, local_tree::stat).await,
+        }
+    }
+
+    /// For an argument: what it leads to.
+    pub(super) async fn stat_followed(&self, client: &Client) -> Result<Option<Found>, Failure> {
+        match self {
+            Location::Remote(place) => found(client.stat(place.target.clone()).await),
+            Location::Local(_) => self.stat(client).await,
+        }
+    }
+
+    /// The entries of this directory.
+    pub(super) async fn list(&self, client: &Client) -> Result<Vec<Listed>, Failure> {
+        match self {
+            Location::Remote(place) => {
+                let nodes = client.list(place.target.clone()).await?.into_iter();
+                Ok(nodes.map(|node| listed(&place.path, node)).collect())
+            }
+            Location::Local(local) => blocking(local, local_tree::list).await,
+        }
+    }
+
+    pub(super) fn missing(&self) -> Failure {
+        match self {
+            Location::Remote(place) => Error::NotFound(format!("not found: {}", place.path)).into(),
+            Location::Local(local) => local_failure(local.path(), io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    pub(super) fn not_a_directory(&self) -> Failure {
+        Error::from(refusals::not_a_directory(self.shown())).into()
+    }
+
+    /// Why a pipe, socket or device in a tree is not copied.
+    pub(super) fn special(&self) -> Failure {
+        let why = io::Error::other("a pipe, socket or device is copied only through a mount");
+        local_failure(self.shown(), why)
+    }
+}
+
+fn found(node: Result<Node, Error>) -> Result<Option<Found>, Failure> {
+    Ok(existing(node)?.map(Found::from))
+}
+
+/// The kind of a listed entry, for a filter. What cannot be read counts as a file.
+pub(super) fn kind_of(found: &Result<Found, Failure>) -> Kind {
+    found.as_ref().map_or(Kind::File, |found| found.kind)
+}
+
+/// A node in the listing of `directory`.
+pub(super) fn listed(directory: &str, node: Node) -> Listed {
+    (
+        node.name.clone(),
+        check_name(directory, &node).map(|()| node.into()),
+    )
+}
+
+/// A wrong name from a server must not lead to a write outside the directory.
+pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
+    let name = node.name.as_str();
+    if name.is_empty() || name == "." || name == ".." || name.contains('/') {
+        let message = format!("the listing of {directory} has an invalid name: {name:?}");
+        return Err(Error::FailedPrecondition(message).into());
+    }
+    Ok(())
+}
+
+/// Where a file goes that replaces `there`.
+pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
+    let seen = there.map(|there| Node {
+        version: there.version,
+        kind: match there.kind {
+            Kind::Symlink => client::Kind::Symlink.into(),
+            Kind::Directory | Kind::File | Kind::Special => client::Kind::File.into(),
+        },
+        ..Node::default()
+    });
+    Destination::entry(place.target.clone(), seen.as_ref())
+}

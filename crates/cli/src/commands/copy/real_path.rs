@@ -1,0 +1,74 @@
+//! Cluster paths without symbolic links. Only such paths show whether one tree is inside another.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use minfs_client::proto::refusals;
+use minfs_client::{Client, Error};
+
+use crate::shared::output::{join, parent_of};
+
+/// The most links on one path, as on the servers.
+const MAX_LINKS: usize = 40;
+
+/// Resolves paths at one moment. Many arguments have the same directories, so each is asked for once.
+#[derive(Default)]
+pub(super) struct RealPaths {
+    /// What each path points to; empty if it is no link.
+    links: Mutex<HashMap<String, String>>,
+}
+
+impl RealPaths {
+    /// The path to which the clean `path` leads. It need not exist. A link at its end is followed only with `follow`.
+    pub(super) async fn of(&self, client: &Client, path: &str, follow: bool) -> Result<String, Error> {
+        let parts = |path: &str| -> Vec<String> {
+            let parts = path.rsplit('/').filter(|part| !part.is_empty() && *part != ".");
+            parts.map(str::to_owned).collect()
+        };
+        let (mut real, mut rest, mut links) = ("/".to_owned(), parts(path), 0);
+        while let Some(name) = rest.pop() {
+            if name == ".." {
+                real = parent_of(&real).to_owned();
+                continue;
+            }
+            let next = join(&real, &name);
+            let to = match follow || !rest.is_empty() {
+                true => self.link_at(client, &next).await?,
+                false => String::new(),
+            };
+            if to.is_empty() {
+                real = next;
+                continue;
+            }
+            links += 1;
+            if links > MAX_LINKS {
+                return Err(Error::from(refusals::too_many_links(path)));
+            }
+            if to.starts_with('/') {
+                real = "/".to_owned();
+            }
+            rest.extend(parts(&to));
+        }
+        Ok(real)
+    }
+
+    async fn link_at(&self, client: &Client, path: &str) -> Result<String, Error> {
+        let links = || self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(to) = links().get(path) {
+            return Ok(to.clone());
+        }
+        let to = match client.stat_link(path).await {
+            Ok(node) => node.link_to,
+            Err(Error::NotFound(_)) => String::new(),
+            Err(error) => return Err(error),
+        };
+        links().insert(path.to_owned(), to.clone());
+        Ok(to)
+    }
+}
+
+/// The way from the directory `above` to `path`, if `path` is below it. Both are real paths.
+pub(super) fn below<'p>(path: &'p str, above: &str) -> Option<&'p str> {
+    let rest = path.strip_prefix(above.trim_end_matches('/'))?.strip_prefix('/');
+    rest.filter(|rest| !rest.is_empty())
+}

@@ -1,0 +1,238 @@
+//! `sync`: makes one directory equal to another one, and copies only what differs.
+//!
+//! Copies keep the modification time, so a file with the same size and time is the same file. That is also why an
+//! interrupted run can be repeated: it goes on with what is missing.
+
+use std::ffi::OsString;
+
+use clap::{ArgAction, Args};
+use futures::{StreamExt, stream};
+use minfs_client::proto::v1::Delete;
+use minfs_client::{Client, Error, Moment, Operation};
+use serde_json::json;
+
+use super::compare::{Comparison, Pair, Plan};
+use super::local_tree::{self, blocking};
+use super::real_path::below;
+use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::local::Kind;
+use crate::shared::moment::At;
+use crate::shared::output::{Output, join, printable};
+use crate::shared::paths::REMOTE;
+use crate::shared::progress::Progress;
+
+/// Make a directory equal to another one, and copy only what differs
+///
+/// One or both of the directories are in the cluster: write them as minfs:/path. The content of SOURCE goes into
+/// DESTINATION. A file with the same size and modification time is not copied. You can run it again after an
+/// interruption: it goes on with what is missing.
+///
+/// Modes, times and symbolic links are kept, and as root also owners. Links below DESTINATION are never followed. The exit
+/// code is 0 only if everything arrived.
+#[derive(Debug, Args)]
+pub(crate) struct Sync {
+    /// Compare the content of files by MD5, not their modification times
+    #[arg(short, long)]
+    checksum: bool,
+    /// Delete what is in DESTINATION and not in SOURCE; what is excluded stays
+    #[arg(long)]
+    delete: bool,
+    /// Like --delete, and also delete what is excluded
+    #[arg(long)]
+    delete_excluded: bool,
+    #[command(flatten)]
+    patterns: Patterns,
+    /// rsync's options for what sync always does
+    #[arg(short = 'a', long = "archive", short_aliases = ['r', 'l', 'p', 't', 'P'], aliases = ["recursive", "progress"])]
+    #[arg(action = ArgAction::Count, hide = true)]
+    _without_effect: u8,
+    /// Only show what would be done
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+    #[command(flatten)]
+    at_once: AtOnce,
+    #[command(flatten)]
+    at: At,
+    /// The directory to copy from
+    pub(crate) source: OsString,
+    /// The directory that gets the same content; it is created if it is missing
+    pub(crate) destination: OsString,
+}
+
+impl Sync {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let (from, to) = (
+            PathArgument::parse(&self.source)?,
+            PathArgument::parse(&self.destination)?,
+        );
+        if from.location.is_local() && to.location.is_local() {
+            let message = format!("one of the directories must be in the cluster: write it as {REMOTE}/path");
+            return Err(Failure::Usage(message));
+        }
+        let jobs = self.at_once.large();
+        let source = self.at_once.transfers(&self.at.client(client).await?);
+        let files = self.at_once.transfers(client);
+        let mut copying = Copying::new(
+            &source,
+            &files,
+            Existing::Replace,
+            self.at_once,
+            Progress::new(out),
+        )
+        .archiving();
+        copying.filter = self.patterns.filter()?;
+        let (mut from, to) = (from.location, to.location);
+        let new = from.stat_followed(source.client()).await?;
+        let new = new.ok_or_else(|| from.missing())?;
+        if new.kind != Kind::Directory {
+            return Err(from.not_a_directory());
+        }
+        if let (Location::Remote(from), Location::Remote(to)) = (&mut from, &to) {
+            // The servers' copies have the owners of their sources.
+            copying.owners = true;
+            // A link on the way to the source may be in the destination, and be deleted.
+            let real = copying.real_paths.of(source.client(), &from.path, true).await?;
+            *from = real.as_str().into();
+            if source.client().moment() == Moment::PRESENT {
+                let to = copying.real_paths.of(client, &to.path, true).await?;
+                self.check_overlap(client, &real, &to).await?;
+            }
+        }
+        let plan = match to.stat_followed(client).await? {
+            Some(old) if old.kind == Kind::Directory => {
+                let comparison = Comparison {
+                    copying: &copying,
+                    checksum: self.checksum,
+                    delete: self.deletes(),
+                    delete_excluded: self.delete_excluded,
+                    dry_run: self.dry_run,
+                };
+                let to = to.held().await?;
+                let way = String::new();
+                comparison
+                    .trees(
+                        Pair {
+                            from,
+                            to,
+                            new,
+                            old,
+                            way,
+                        },
+                        jobs * 4,
+                    )
+                    .await?
+            }
+            Some(_) => return Err(to.not_a_directory()),
+            None => Plan {
+                copies: vec![Task::new(from, to.itself().held().await?, new, There::Unknown)],
+                ..Plan::default()
+            },
+        };
+        match self.dry_run {
+            true => Ok(show(out, plan)),
+            false => Ok(perform(copying, out, plan).await),
+        }
+    }
+
+    fn deletes(&self) -> bool {
+        self.delete || self.delete_excluded
+    }
+
+    /// Refuses two real paths if the run would delete or overwrite its own source.
+    async fn check_overlap(&self, client: &Client, from: &str, to: &str) -> Result<(), Failure> {
+        let why = match (below(from, to), below(to, from)) {
+            (Some(_), _) if self.deletes() => {
+                format!("--delete would delete the source: {from} is inside {to}")
+            }
+            (_, Some(_)) if self.deletes() => {
+                format!("--delete would delete in the source: {to} is inside {from}")
+            }
+            (Some(way), _) => match client.stat_link(join(from, way).as_str()).await {
+                Ok(_) => format!("{} would be copied over the source {from}", join(from, way)),
+                Err(Error::NotFound(_)) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            },
+            (None, _) => return Ok(()),
+        };
+        Err(Failure::Usage(why))
+    }
+}
+
+/// Prints what would be done.
+fn show(out: &mut Output, plan: Plan) -> Exit {
+    let shown = |locations: Vec<Location>| locations.iter().map(Location::shown).collect::<Vec<_>>();
+    let copies = shown(plan.copies.into_iter().map(|task| task.to).collect());
+    let deletes = shown(plan.deletes.into_iter().map(|(to, _)| to).collect());
+    let failed = plan.problems.failed;
+    let exit = failed.first().map_or(Exit::Ok, |(_, failure)| failure.exit());
+    if out.json() {
+        let failed = failed.iter().map(|(_, failure)| failure.to_string());
+        let failed: Vec<String> = failed.collect();
+        out.document(&json!({
+            "copy": copies, "delete": deletes, "unchanged": plan.unchanged, "failed": failed,
+        }));
+        return exit;
+    }
+    for (what, paths) in [("delete", deletes), ("copy", copies)] {
+        for path in paths {
+            out.line(printable(&format!("{what} {path}")));
+        }
+    }
+    for (_, failure) in &failed {
+        out.remark(printable(&failure.to_string()));
+    }
+    out.summary(format!("{} files are the same", plan.unchanged));
+    exit
+}
+
+async fn perform(copying: Copying<'_>, out: &mut Output, plan: Plan) -> Exit {
+    let mut report = Report::default();
+    report.add(plan.problems, &mut Vec::new());
+    // What becomes private does so before anything new is in it.
+    let prepared = stream::iter(&plan.directories).map(async |pair| {
+        let prepared = copying.prepare(&pair.to, Some(pair.old.mode), &pair.new).await;
+        (&pair.to, prepared)
+    });
+    let mut prepared = prepared.buffered(copying.jobs);
+    while !report.stopped
+        && let Some((to, result)) = prepared.next().await
+    {
+        if let Err(failure) = result {
+            report.fail(to.shown(), &failure);
+        }
+    }
+    copying.change_files(plan.files, &mut report).await;
+    let deleted = delete_all(&copying, plan.deletes, &mut report).await;
+    for task in &plan.copies {
+        copying.progress.expect(task.found.size);
+    }
+    copying.run(plan.copies.into(), &mut report).await;
+    let rate = copying.progress.finish(report.bytes());
+    report.synced(out, rate, plan.unchanged, deleted)
+}
+
+/// Returns how many were deleted.
+async fn delete_all(copying: &Copying<'_>, entries: Vec<(Location, Kind)>, report: &mut Report) -> u64 {
+    let (mut deleted, mut remote) = (0, Vec::new());
+    for (location, kind) in entries {
+        copying
+            .progress
+            .detail(|| format!("deleting {}", location.shown()));
+        match &location {
+            Location::Remote(place) => {
+                let delete = Delete {
+                    target: Some(place.target.clone()),
+                    recursive: true,
+                };
+                remote.push((Operation::Delete(delete), location));
+            }
+            Location::Local(local) => match blocking(local, move |it| Ok(local_tree::delete(it, kind))).await
+            {
+                Ok(Ok(())) => deleted += 1,
+                Ok(Err(failure)) | Err(failure) => report.fail(location.shown(), &failure),
+            },
+        }
+    }
+    deleted + copying.change_each(remote, report).await
+}

@@ -1,0 +1,241 @@
+//! `diff`: compares the names and types of a local tree and a remote tree.
+//!
+//! A directory that exists on one side only is still read, so that every missing name is printed. Entries
+//! that `mirror` skips are not compared, so there are no differences after a mirror.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use minfs_client::Client;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::glob::leads_nowhere;
+use crate::shared::local::{self, Kind, Listing, Skipped};
+use crate::shared::options::Jobs;
+use crate::shared::output::{Output, join, printable};
+use crate::shared::walk;
+
+/// One difference. The path is relative to both roots.
+#[derive(Debug, Serialize)]
+struct Difference {
+    path: String,
+    kind: Side,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    local: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remote: Option<&'static str>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Side {
+    OnlyLocal,
+    OnlyRemote,
+    KindDiffers,
+}
+
+impl Side {
+    fn mark(self) -> char {
+        match self {
+            Side::OnlyLocal => '<',
+            Side::OnlyRemote => '>',
+            Side::KindDiffers => '!',
+        }
+    }
+}
+
+/// A directory to compare: its path relative to the roots, and the sides on which it exists.
+#[derive(Debug)]
+struct Location {
+    path: String,
+    here: bool,
+    there: bool,
+}
+
+/// The result for one directory.
+#[derive(Default)]
+struct Compared {
+    names: u64,
+    differences: Vec<Difference>,
+    skipped: Skipped,
+}
+
+/// Compare names and types of a local tree and a tree in the cluster
+///
+/// Prints one line per difference: `< path` exists only locally, `> path` exists only in the cluster, `!
+/// path` has different types. Entries that mirror skips are not compared. With exactly one address in
+/// --server, only this MetaServer is asked. The exit code is 1 if there are differences.
+#[derive(Debug, Args)]
+#[command(hide = true)]
+pub(crate) struct Diff {
+    #[command(flatten)]
+    jobs: Jobs,
+    /// Local directory
+    local: PathBuf,
+    /// Absolute path of a directory
+    pub(crate) remote: String,
+}
+
+impl Diff {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        out.remark("diff compares names only, not content: `minfs sync --dry-run --checksum` does");
+        let (local, remote, jobs) = (self.local.as_path(), self.remote.as_str(), self.jobs.get());
+        local::require_directory(local).await?;
+        let visit = |location| compare_directory(client, local, remote, location);
+        let root = Location {
+            path: String::new(),
+            here: true,
+            there: true,
+        };
+        let mut found = 0;
+        let mut names = 0;
+        let mut all = Vec::new();
+        let mut skipped = Skipped::default();
+        walk::in_order(root, jobs, visit, |compared: Compared| {
+            names += compared.names;
+            found += compared.differences.len();
+            skipped.symlinks += compared.skipped.symlinks;
+            skipped.special_files += compared.skipped.special_files;
+            skipped.non_utf8_names.extend(compared.skipped.non_utf8_names);
+            if out.json() {
+                all.extend(compared.differences);
+            } else {
+                for Difference { path, kind, .. } in compared.differences {
+                    out.line(format!("{} {}", kind.mark(), printable(&path)));
+                }
+            }
+            if out.closed() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })
+        .await?;
+        if out.json() {
+            out.document(&json!({"differences": all, "compared": names, "skipped": skipped}));
+        } else if let Some(skipped) = skipped.sentence() {
+            out.remark(skipped);
+        }
+        Ok(if found == 0 { Exit::Ok } else { Exit::Differences })
+    }
+}
+
+async fn compare_directory(
+    client: &Client,
+    local: &Path,
+    remote: &str,
+    location: Location,
+) -> Result<(Compared, Vec<Location>), Failure> {
+    let Location { path, here, there } = location;
+    let (here, there) = tokio::join!(
+        async {
+            if here {
+                list_local(local, &path).await
+            } else {
+                Ok(Listing::default())
+            }
+        },
+        async {
+            if there {
+                list_remote(client, remote, &path).await
+            } else {
+                Ok(Vec::new())
+            }
+        },
+    );
+    Ok(compare(&path, here?, there?))
+}
+
+async fn list_local(root: &Path, path: &str) -> Result<Listing, Failure> {
+    let directory: PathBuf = if path.is_empty() {
+        root.to_path_buf()
+    } else {
+        root.join(path)
+    };
+    let listing = local::read_directory(directory.clone()).await;
+    listing.map_err(|source| local_failure(directory, source))
+}
+
+async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(String, Kind)>, Failure> {
+    let directory = if path.is_empty() {
+        root.to_string()
+    } else {
+        join(root, path)
+    };
+    let nodes = match client.list(&directory).await {
+        // The directory was deleted after its parent was listed.
+        Err(error) if leads_nowhere(&error) && !path.is_empty() => Vec::new(),
+        nodes => nodes?,
+    };
+    let mut nodes: Vec<_> = nodes
+        .into_iter()
+        .map(|node| {
+            let kind = Kind::of_node(&node);
+            (node.name, kind)
+        })
+        .collect();
+    // Servers list in this order already, but the comparison must not depend on it.
+    nodes.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(nodes)
+}
+
+/// Compares the two sorted listings of the directory at `path`.
+fn compare(path: &str, here: Listing, there: Vec<(String, Kind)>) -> (Compared, Vec<Location>) {
+    let mut compared = Compared::default();
+    compared.skipped.non_utf8_names = here.non_utf8;
+    let mut below = Vec::new();
+    let mut here = here.entries.into_iter().peekable();
+    let mut there = there.into_iter().peekable();
+    loop {
+        let order = match (here.peek(), there.peek()) {
+            (None, None) => break,
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some((local, _)), Some((remote, _))) => local.cmp(remote),
+        };
+        let local = if order.is_le() { here.next() } else { None };
+        let remote = if order.is_ge() { there.next() } else { None };
+        compared.names += 1;
+        let name = match (&local, &remote) {
+            (Some((name, _)), _) | (None, Some((name, _))) => name,
+            (None, None) => break,
+        };
+        let path = if path.is_empty() {
+            name.clone()
+        } else {
+            format!("{path}/{name}")
+        };
+        let (local, remote) = (local.map(|(_, kind)| kind), remote.map(|(_, kind)| kind));
+        let location = Location {
+            path: path.clone(),
+            here: local == Some(Kind::Directory),
+            there: remote == Some(Kind::Directory),
+        };
+        if location.here || location.there {
+            below.push(location);
+        }
+        let side = match (local, remote) {
+            (Some(kind @ (Kind::Symlink | Kind::Special)), None) => {
+                compared.skipped.count(kind);
+                compared.names -= 1;
+                continue;
+            }
+            (Some(local), Some(remote)) if local == remote => continue,
+            (Some(_), Some(_)) => Side::KindDiffers,
+            (Some(_), None) => Side::OnlyLocal,
+            (None, _) => Side::OnlyRemote,
+        };
+        let (local, remote) = (local.map(Kind::name), remote.map(Kind::name));
+        compared.differences.push(Difference {
+            path,
+            kind: side,
+            local,
+            remote,
+        });
+    }
+    (compared, below)
+}

@@ -1,0 +1,233 @@
+//! `fsck --deep`: reads every replica of every file, at a limited rate, and compares the content with the checksums.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use minfs_client::files::{Files, TransferError, TransferOptions, Verified, Verifier};
+use minfs_client::view::{CheckPages, FileCheck, FileReport, Verdict};
+use minfs_client::{Client, Error, Moment};
+use minfs_proto::admin::{CheckFilesRequest, FileProblem};
+use minfs_proto::v1::Target;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::label;
+use crate::shared::failure::Failure;
+use crate::shared::output::{Output, name_of, printable};
+use crate::shared::progress::Progress;
+
+/// The files that are read at once.
+const FILES_AT_ONCE: usize = 8;
+
+/// A read counts for at least this many bytes, because a small one costs a disk a seek.
+const MIN_READ_BYTES: u64 = 16 << 10;
+
+/// What was read.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Content {
+    /// All that were read, or tried.
+    files: u64,
+    bytes: u64,
+    damaged: u64,
+    unreadable: u64,
+    with_damaged_replica: u64,
+    without_checksum: u64,
+    /// Deleted or replaced during the check.
+    changed: u64,
+    unread_replicas: u64,
+    problems: Vec<Problem>,
+}
+
+#[derive(Debug, Serialize)]
+struct Problem {
+    path: String,
+    snapshot: Option<String>,
+    state: &'static str,
+    /// It begins with the name of the file.
+    message: String,
+}
+
+/// Limits the bytes that are read in a second.
+struct Throttle {
+    /// 0: no limit.
+    rate: u64,
+    /// When everything that was read so far is paid for.
+    paid_at: Cell<Instant>,
+}
+
+impl Throttle {
+    async fn pay(&self, bytes: u64) {
+        if self.rate > 0 {
+            // A slow phase gives no credit for a burst. The time of the read itself counts.
+            let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
+            let due = (self.paid_at.get() + cost).max(Instant::now());
+            self.paid_at.set(due);
+            tokio::time::sleep_until(due).await;
+        }
+    }
+}
+
+/// Reads the files at or below `path`, which `checked` has counted. `rate` is in bytes per second; 0: no limit.
+pub(super) async fn read_all(
+    client: &Client,
+    out: &Output,
+    (path, checked): (&str, &FileCheck),
+    rate: u64,
+    max_problems: u32,
+) -> Result<Content, Failure> {
+    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default()));
+    let throttle = Throttle {
+        rate,
+        paid_at: Cell::new(Instant::now()),
+    };
+    let progress = Progress::new(out);
+    progress.expect(checked.all().bytes);
+    let read = async |size: u64, replicas: u64| {
+        progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
+        throttle.pay(size.max(MIN_READ_BYTES) * replicas).await;
+    };
+    let mut pages = CheckPages::new(CheckFilesRequest {
+        path: path.to_owned(),
+        max_problems: u32::MAX,
+        describe_all: true,
+        ..CheckFilesRequest::default()
+    });
+    let mut content = Content::default();
+    while let Some((page, _)) = pages.next(client).await? {
+        let counts = page.counts.unwrap_or_default();
+        if (page.problems.len() as u64) < counts.files.saturating_sub(counts.being_written) {
+            let why = "the leader does not list the files for --deep: upgrade the MetaServers";
+            return Err(Error::FailedPrecondition(why.to_owned()).into());
+        }
+        let verified = page.problems.iter().map(async |file| {
+            let ((target, at), file) = (place_of(file), FileReport::from(file));
+            let name = label(&file);
+            progress.name(&printable(&name));
+            (file, verifier.verify(target, at, &name, &read).await)
+        });
+        let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
+        while let Some((file, verified)) = verified.next().await {
+            content.add(&file, verified)?;
+            content.problems.truncate(max_problems as usize);
+        }
+    }
+    progress.finish(content.bytes);
+    content.problems.sort_by(|a, b| a.message.cmp(&b.message));
+    Ok(content)
+}
+
+/// Where and when a file can be read.
+fn place_of(file: &FileProblem) -> (Target, Moment) {
+    match &file.kept {
+        None => (file.path.as_str().into(), Moment::PRESENT),
+        Some(kept) => {
+            let target = Target {
+                directory: kept.directory,
+                path: format!("/{}", name_of(&file.path)),
+            };
+            (target, Moment::of_change(kept.at))
+        }
+    }
+}
+
+impl Content {
+    fn add(&mut self, file: &FileReport, verified: Result<Verified, TransferError>) -> Result<(), Failure> {
+        self.files += 1;
+        self.bytes += u64::try_from(file.size).unwrap_or(0);
+        let (count, state, message) = match verified {
+            Ok(verified) => {
+                self.without_checksum += u64::from(!verified.has_checksum);
+                self.unread_replicas += verified.unread_replicas;
+                let Some((block, addr)) = verified.damaged_replicas.first() else {
+                    return Ok(());
+                };
+                let message = format!(
+                    "{}: can be read, but block {block} is damaged on {addr}",
+                    label(file)
+                );
+                (&mut self.with_damaged_replica, "damaged replica", message)
+            }
+            Err(TransferError::Damaged(message)) => (&mut self.damaged, "damaged", message),
+            Err(TransferError::DataServers(message)) => (&mut self.unreadable, "unreadable", message),
+            // The path is too long for a request.
+            Err(TransferError::Meta(Error::InvalidArgument(why))) => (
+                &mut self.unreadable,
+                "unreadable",
+                format!("{}: {why}", label(file)),
+            ),
+            // A directory has its name now, or its snapshot was deleted.
+            Err(
+                TransferError::Changed(_)
+                | TransferError::Meta(Error::NotFound(_) | Error::FailedPrecondition(_)),
+            ) => {
+                self.changed += 1;
+                return Ok(());
+            }
+            Err(error @ (TransferError::Meta(_) | TransferError::Local { .. })) => return Err(error.into()),
+        };
+        *count += 1;
+        self.problems.push(Problem {
+            path: file.path.clone(),
+            snapshot: file.snapshot.clone(),
+            state,
+            message,
+        });
+        Ok(())
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        Verdict::of_content(self.damaged, self.unreadable, self.with_damaged_replica)
+    }
+
+    pub(super) fn print(&self, out: &mut Output) {
+        out.line(format!("content: {} files, {} bytes", self.files, self.bytes));
+        for (count, what) in [
+            (
+                self.damaged,
+                "damaged: the content does not match its checksum; put or restore these files again",
+            ),
+            (self.unreadable, "unreadable: no DataServer delivers a block"),
+            (
+                self.with_damaged_replica,
+                "with a damaged replica: the cluster replaces it from a good one",
+            ),
+            (
+                self.without_checksum,
+                "without a checksum: only the lengths and the replicas were compared",
+            ),
+            (self.changed, "deleted or replaced during the check"),
+            (
+                self.unread_replicas,
+                "replicas are missing, or their DataServers do not answer",
+            ),
+        ] {
+            out.line(format!("  {count:>8} {what}"));
+        }
+        self.problems
+            .iter()
+            .for_each(|problem| out.line(printable(&problem.message)));
+        let unhealthy = self.damaged + self.unreadable + self.with_damaged_replica;
+        let not_described = unhealthy - self.problems.len() as u64;
+        if not_described > 0 {
+            out.line(format!("... and {not_described} more files (see --max-problems)"));
+        }
+        out.line("");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_keep_to_the_rate() {
+        let begun = Instant::now();
+        let throttle = Throttle {
+            rate: 100_000,
+            paid_at: Cell::new(begun),
+        };
+        futures::future::join_all([2_000; 5].map(|bytes| throttle.pay(bytes))).await;
+        assert!(begun.elapsed() >= Duration::from_millis(99));
+    }
+}

@@ -1,0 +1,285 @@
+//! `fsck`: the problems of files and DataServers, and what to do about them.
+
+mod deep;
+
+use clap::Args;
+use minfs_client::Client;
+use minfs_client::view::{self, Advice, DataServer, FileCheck, FileReport, Verdict};
+use minfs_proto::admin::{BlockProblem, DataServerUpkeep, GetUpkeepResponse};
+use serde_json::{Value, json};
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, fields, printable, word};
+use crate::shared::size_change;
+
+async fn allow_mass_delete(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+    let allowed = client.allow_mass_delete().await?;
+    let line = match allowed {
+        0 => "no deletes are held back",
+        _ => &format!("{allowed} deletes that were held back are allowed now"),
+    };
+    out.result(&json!({"allowed_deletes": allowed}), line);
+    Ok(Exit::Ok)
+}
+
+/// Check files, DataServers and garbage collection, and say what to do
+///
+/// The files of snapshots and the versions of objects are checked, too. The exit code is 1 when a file is
+/// under-replicated, missing or corrupt, and 10 when --deep finds content that does not match its checksum.
+#[derive(Debug, Args)]
+pub(crate) struct Fsck {
+    /// Maximum number of unhealthy files to describe; all are counted
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    max_problems: u32,
+    /// Instead of a check, allow the deletes that the cluster holds back now
+    #[arg(long, conflicts_with_all = ["path", "max_problems", "deep"])]
+    allow_mass_delete: bool,
+    /// Also read every replica, and compare the content with the files' checksums
+    #[arg(long)]
+    deep: bool,
+    /// With --deep, the most bytes to read in a second, like 20M; 0: no limit
+    #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = size_change::rate)]
+    rate: u64,
+    /// Absolute path of a file or directory [default: everything]
+    pub(crate) path: Option<String>,
+}
+
+impl Fsck {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        if self.allow_mass_delete {
+            return allow_mass_delete(client, out).await;
+        }
+        let (path, max_problems) = (self.path.as_deref(), self.max_problems);
+        let below = path.unwrap_or_default();
+        let result = view::check_files(client, below, max_problems).await?;
+        let content = match self.deep.then_some(self.rate) {
+            Some(rate) => Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?),
+            None => None,
+        };
+        let verdict = content
+            .iter()
+            .map(deep::Content::verdict)
+            .fold(result.verdict(), Verdict::max);
+        let upkeep = client.upkeep().await?;
+        if out.json() {
+            let mut document = document(path, &result, verdict, &upkeep);
+            content
+                .iter()
+                .for_each(|content| document["deep"] = json!(content));
+            out.document(&document);
+        } else {
+            out.line(verdict.to_string());
+            print_files(out, &result);
+            content.iter().for_each(|content| content.print(out));
+            if matches!(verdict, Verdict::Missing(_)) {
+                out.line(format!("{}\n", view::IF_BLOCKS_ARE_LOST));
+            }
+            print_data_servers(out, &upkeep.data_servers);
+            print_upkeep(out, &upkeep);
+        }
+        Ok(match verdict {
+            Verdict::Healthy | Verdict::Unreported => Exit::Ok,
+            Verdict::Degraded | Verdict::Missing(_) => Exit::Differences,
+            Verdict::Damaged(_) => Exit::Damaged,
+        })
+    }
+}
+
+// --- Text ---
+
+/// The path of a file, and what keeps it if it is not of the present.
+fn label(file: &FileReport) -> String {
+    match (&file.snapshot, &file.version) {
+        (Some(snapshot), _) => format!("{} (in snapshot {snapshot})", file.path),
+        (None, Some(version)) => format!("{} (version {version})", file.path),
+        (None, None) => file.path.clone(),
+    }
+}
+
+fn print_files(out: &mut Output, result: &FileCheck) {
+    let counts = &result.counts;
+    out.line("");
+    let (files, blocks, bytes) = (counts.files, counts.blocks, counts.bytes);
+    out.line(format!("{files} files, {blocks} blocks, {bytes} bytes"));
+    for (count, what) in [
+        (counts.healthy, "healthy"),
+        (
+            counts.under_replicated,
+            "under-replicated: can be read; the cluster creates the missing replicas",
+        ),
+        (
+            counts.missing,
+            "missing: a block has no good replica on a running DataServer; start the DataServers that are down",
+        ),
+        (
+            counts.over_replicated,
+            "over-replicated: replicas move, and the cluster deletes the old ones",
+        ),
+        (
+            counts.corrupt,
+            "of these with a damaged replica: the cluster replaces it from a good one, if there is one",
+        ),
+        (
+            counts.unreported,
+            "written just now: not all their DataServers have reported yet, check again in some seconds",
+        ),
+        (counts.being_written, "being written, not checked"),
+    ] {
+        out.line(format!("  {count:>8} {what}"));
+    }
+    let kept = &result.kept;
+    if kept.files > 0 {
+        out.line(format!(
+            "{} more files in snapshots and versions, {} bytes: {} under-replicated, {} missing",
+            kept.files, kept.bytes, kept.under_replicated, kept.missing
+        ));
+    }
+    if !result.problems.is_empty() {
+        out.line("");
+    }
+    for problem in &result.problems {
+        print_problem(out, problem);
+    }
+    let not_described = result.problems_left_out();
+    if not_described > 0 {
+        out.line(format!("... and {not_described} more files (see --max-problems)"));
+    }
+    out.line("");
+}
+
+fn print_problem(out: &mut Output, problem: &FileReport) {
+    out.line(printable(&format!(
+        "{}: {} ({} bytes, {} replicas wanted, {} blocks affected)",
+        label(problem),
+        word(problem.state),
+        problem.size,
+        problem.expected_replicas,
+        problem.bad_blocks
+    )));
+    for block in &problem.blocks {
+        out.line(printable(&block_line(block)));
+    }
+    let not_described = problem.bad_blocks.saturating_sub(problem.blocks.len() as u64);
+    if not_described > 0 {
+        out.line(format!("    ... and {not_described} more blocks"));
+    }
+}
+
+fn block_line(block: &BlockProblem) -> String {
+    let mut line = format!("    block {} (number {})", block.block_id, block.index);
+    match block.live.as_slice() {
+        [] => line += ": no good replica",
+        live => line += &format!(": good on {}", live.join(" ")),
+    }
+    for (what, addresses) in [
+        ("missing on", &block.missing),
+        ("damaged on", &block.corrupt),
+        ("surplus on", &block.surplus),
+    ] {
+        if !addresses.is_empty() {
+            line += &format!("; {what} {}", addresses.join(" "));
+        }
+    }
+    line
+}
+
+fn print_data_servers(out: &mut Output, servers: &[DataServerUpkeep]) {
+    if servers.is_empty() {
+        out.line("no DataServers");
+        return;
+    }
+    let heading = [
+        "DATASERVER",
+        "ADDRESS",
+        "STATUS",
+        "HEARTBEAT",
+        "BLOCKS",
+        "CORRUPT",
+        "UNKNOWN",
+        "HELD BACK",
+        "FREE MB",
+        "TOTAL MB",
+    ];
+    let mut rows = vec![heading.map(str::to_string)];
+    for server in servers {
+        let beat = match (server.silent_ms, server.alive) {
+            (None, _) => "none yet".to_string(),
+            (Some(ms), true) => format!("{:.1} s ago", ms as f64 / 1e3),
+            (Some(ms), false) => format!("SILENT for {:.0} s", ms as f64 / 1e3),
+        };
+        rows.push([
+            printable(&server.id),
+            printable(&server.addr),
+            printable(
+                DataServer::from(server)
+                    .disk_failure
+                    .map_or(&server.status, |_| "NO DISK"),
+            ),
+            beat,
+            server.blocks.to_string(),
+            server.corrupt_blocks.to_string(),
+            server.unknown_blocks.to_string(),
+            server.held_back.to_string(),
+            (server.free_space >> 20).to_string(),
+            (server.total_capacity >> 20).to_string(),
+        ]);
+    }
+    out.table(&rows);
+}
+
+fn print_upkeep(out: &mut Output, upkeep: &GetUpkeepResponse) {
+    let ago = |ms: Option<u64>| match ms {
+        Some(ms) => format!("{:.0} s ago", ms as f64 / 1e3),
+        None => "not yet".to_string(),
+    };
+    out.line("");
+    out.line(format!(
+        "garbage waiting: {} blocks, {} replicas of them still on DataServers",
+        upkeep.garbage_blocks, upkeep.garbage_replicas
+    ));
+    out.line(format!(
+        "repairs: {} running, {} waiting; {} blocks cannot be repaired: they have no good replica",
+        upkeep.repairs_running, upkeep.repairs_waiting, upkeep.unrepairable
+    ));
+    out.line(format!("open writes: {}", upkeep.open_writes));
+    out.line(format!(
+        "last complete pass: repair {}, garbage {}",
+        ago(upkeep.fsck_ms_ago),
+        ago(upkeep.gc_ms_ago)
+    ));
+    if upkeep.reclaiming {
+        out.line("the records of deleted directories are still being removed");
+    }
+    for advice in Advice::for_upkeep(upkeep) {
+        out.line(printable(&advice.to_string()));
+    }
+}
+
+// --- JSON ---
+
+fn document(path: Option<&str>, result: &FileCheck, verdict: Verdict, upkeep: &GetUpkeepResponse) -> Value {
+    let server = |server: &DataServerUpkeep| {
+        let shown = "id addr status alive silent_ms blocks corrupt_blocks unknown_blocks foreign_blocks held_back \
+                     not_admitted free_space total_capacity";
+        let mut document = fields(server, shown);
+        document["disk_failure"] = json!(DataServer::from(server).disk_failure);
+        document
+    };
+    let shown = "waiting_for_reports garbage_runs garbage_blocks garbage_replicas repairs_running repairs_waiting \
+                 unrepairable open_writes reclaiming fsck_ms_ago gc_ms_ago conflicts";
+    let mut document = json!({
+        "path": path.unwrap_or("/"),
+        "healthy": verdict.is_healthy(),
+        "counts": result.counts,
+        "problems": result.problems,
+        "problems_left_out": result.problems_left_out(),
+        "data_servers": upkeep.data_servers.iter().map(server).collect::<Vec<_>>(),
+        "upkeep": fields(upkeep, shown),
+    });
+    let held_back = upkeep.data_servers.iter().map(|server| server.held_back);
+    document["upkeep"]["held_back"] = json!(held_back.sum::<u64>());
+    if result.kept.files > 0 {
+        document["kept"] = json!(result.kept);
+    }
+    document
+}

@@ -1,0 +1,124 @@
+//! `minfs --help`, and the commands that print help for other programs: `completions` and `man-pages`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap_complete::Shell;
+
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::output::Output;
+
+/// clap has no groups of commands. A test compares these with its list.
+pub(crate) const TEMPLATE: &str = "\
+{about}
+
+{usage-heading} {usage}
+
+Look around
+  ls           list directories           find         by name, size or time
+  stat         show attributes            cat          print files
+  du           sizes of directories       df           space in the cluster
+Transfer
+  put          upload a file              get          download a file
+  cp           copy files and trees       sync         copy only what differs
+  share        make a download link       migrate      from the server in Go
+Change
+  mkdir        create directories         touch        create empty files
+  mv           rename or move             rm           delete
+  ln           create a symbolic link     append       add to the end of a file
+  truncate     shrink or extend a file    join         make one file of several
+  chmod        change permissions         chown        change the owner
+Go back in time
+  log          the history of a path      restore      undo a delete or change
+  snapshot     name a point in time       backup       back up, get files back
+Serve
+  server       everything in one process  s3           the S3 gateway
+  mount        mount as a file system     console      the web console
+  init-cluster set up a secured cluster   public       S3 without a key
+Operate
+  cluster      show all servers           node         add, drain or remove one
+  fsck         check the files            replicas     show or set replication
+  leader       show the leader            ready        health check of a server
+  mounts       list mounts, or end one
+Control access
+  user         users, rights and keys     token        narrow a token
+  security     make certificates          quota        limit a directory
+Type less
+  profile      save options by name       shell        run commands in turn
+  completions  for bash, zsh and fish     help         help for a command
+
+Options:
+{options}{after-help}";
+
+pub(crate) const EXIT_CODES: &str = "\
+Exit codes:
+  0  done                                 7  outcome unknown: check first
+  1  a check has found a problem          8  a local file or the output fails
+  2  the command line is wrong            9  any other error of the server
+  3  not found                            10 damaged: a checksum does not match
+  4  already exists                       11 not allowed
+  5  another wrong request                130, 143  interrupted, terminated
+  6  unavailable: nothing has changed";
+
+/// Print the script that completes commands and options in a shell
+///
+/// For bash: `source <(minfs completions bash)`, and the same for zsh. For fish: `minfs completions fish | source`.
+#[derive(Debug, Args)]
+#[command(alias = "completion")]
+pub(crate) struct Completions {
+    /// The shell
+    shell: Shell,
+    /// minfs, metaserver or dataserver
+    #[arg(default_value = "minfs")]
+    program: String,
+}
+
+impl Completions {
+    pub(crate) fn run(&self, out: &mut Output, programs: Vec<clap::Command>) -> Result<Exit, Failure> {
+        let Self { shell, program } = self;
+        let mut programs = programs.into_iter();
+        let unknown = || Failure::Usage(format!("there are no completions for {program}"));
+        let mut command = programs.find(|it| it.get_name() == program).ok_or_else(unknown)?;
+        // The library panics if it cannot write.
+        let mut script = Vec::new();
+        clap_complete::generate(*shell, &mut command, program, &mut script);
+        let script = String::from_utf8_lossy(&script);
+        match out.json() {
+            true => out.document(&serde_json::json!({ "script": script })),
+            false => out.text(&script),
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// Write the man pages of all programs
+#[derive(Debug, Args)]
+#[command(hide = true)]
+pub(crate) struct ManPages {
+    /// The directory for them
+    dir: PathBuf,
+}
+
+impl ManPages {
+    pub(crate) fn run(&self, minfs: clap::Command, servers: Vec<clap::Command>) -> Result<Exit, Failure> {
+        let dir = &self.dir;
+        let failed = |error| local_failure(dir, error);
+        std::fs::create_dir_all(dir).map_err(failed)?;
+        // roff fills lines, so the columns become paragraphs.
+        let exit_codes = EXIT_CODES
+            .lines()
+            .flat_map(|line| line.split("   "))
+            .map(str::trim);
+        let mut exit_codes: Vec<_> = exit_codes.filter(|code| !code.is_empty()).collect();
+        exit_codes.sort_by_key(|code| {
+            code.split([' ', ','])
+                .next()
+                .and_then(|number| number.parse::<u8>().ok())
+        });
+        let minfs = minfs.after_help(exit_codes.join("\n\n"));
+        for program in [minfs].into_iter().chain(servers) {
+            clap_mangen::generate_to(program, dir).map_err(failed)?;
+        }
+        Ok(Exit::Ok)
+    }
+}

@@ -1,0 +1,369 @@
+//! `init-cluster`: all files of a secured cluster, in a directory for each host. It needs no server.
+//!
+//! Invariant: the directory appears complete, or not at all. A host gets only its own private keys.
+
+use std::collections::HashSet;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use minfs_client::Error;
+use minfs_daemon::addresses::{self, Typed, parse_listen, split_list};
+use minfs_proto::address::HostPort;
+use minfs_security::{Authority, Identity, Role};
+use serde_json::json;
+
+use crate::shared::door::ADMINISTRATOR;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::options::duration;
+use crate::shared::output::{Output, printable};
+use crate::shared::profiles::Profile;
+
+const INSTALL: &str = include_str!("../../../../ops/install-host.sh");
+const META_SERVER: &str = include_str!("../../../../ops/metaserver.service");
+const DATA_SERVER: &str = include_str!("../../../../ops/dataserver.service");
+const DATA_SERVER_OF_DISK: &str = include_str!("../../../../ops/dataserver@.service");
+const GATEWAY: &str = include_str!("../../../../ops/minfs-s3.service");
+
+/// The directory of the CA, beside those of the hosts and of the administrator.
+const CA: &str = "ca";
+
+/// Write a directory for each host of a secured cluster: settings, certificates and systemd units
+///
+/// Each host gets DataServers and an S3 gateway, and the first ones also a MetaServer. Copy its directory to each host, and
+/// run install.sh there. No server is needed, and no host is contacted.
+#[derive(Debug, Args)]
+pub(crate) struct InitCluster {
+    /// The new directory for all files
+    #[arg(long, value_name = "DIR", default_value = "minfs-cluster")]
+    dir: PathBuf,
+    /// So many of the first hosts get a MetaServer
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
+    metaservers: u8,
+    /// The mount point of a disk that each host has; it gets a DataServer. May be repeated [default: one DataServer in
+    /// /var/lib/minfs]
+    #[arg(long = "disk", value_name = "DIR")]
+    disks: Vec<PathBuf>,
+    /// Where the S3 gateway of each host listens [default: port 9000 on all networks]
+    #[arg(long, value_name = "ADDRESS")]
+    s3_listen: Option<String>,
+    /// How long the certificates are valid
+    #[arg(long, value_name = "TIME", default_value = "365days", value_parser = duration)]
+    valid: Duration,
+    /// The names or IP addresses by which the hosts and their clients reach them; at least three
+    #[arg(required = true, value_name = "HOST")]
+    hosts: Vec<String>,
+}
+
+struct Host {
+    /// An IPv6 address is in brackets.
+    address: String,
+    /// The name of its directory, and the id of its MetaServer.
+    id: String,
+}
+
+impl Host {
+    fn parse(text: &str) -> Result<Self, Failure> {
+        let Typed {
+            host: Some(address),
+            port: None,
+            ..
+        } = Typed::parse(text).map_err(Failure::Usage)?
+        else {
+            return Err(Failure::Usage(format!(
+                "{text}: name a host without a port; each server has its usual one"
+            )));
+        };
+        let address = address.to_ascii_lowercase();
+        let id = address.trim_matches(['[', ']']).replace(':', "-");
+        let is_unspecified = HostPort {
+            host: &address,
+            port: 1,
+        }
+        .is_unspecified();
+        match is_unspecified || id.starts_with('.') || [CA, ADMINISTRATOR].contains(&id.as_str()) {
+            true => Err(Failure::Usage(format!(
+                "{text} cannot be a host here: use its full name or its IP address"
+            ))),
+            false => Ok(Self { address, id }),
+        }
+    }
+
+    /// The name of one of its certificates, which may have 64 bytes.
+    fn name(&self, number: usize, suffix: &str) -> String {
+        match format!("{}{suffix}", self.id) {
+            name if name.len() <= 64 => name,
+            _ => format!("host{}{suffix}", number + 1),
+        }
+    }
+}
+
+/// What is written.
+struct Plan<'a> {
+    dir: &'a Path,
+    hosts: Vec<Host>,
+    metaservers: usize,
+    /// The instances of `dataserver@.service`.
+    disks: Vec<String>,
+    s3_listen: Option<String>,
+    authority: Authority,
+    valid: Duration,
+}
+
+impl InitCluster {
+    pub(crate) fn run(&self, out: &mut Output) -> Result<Exit, Failure> {
+        let (hosts, disks) = (self.hosts()?, self.disks()?);
+        let s3_listen = self
+            .s3_listen
+            .as_deref()
+            .map(|text| parse_listen(text, addresses::S3));
+        let s3_listen = s3_listen
+            .transpose()
+            .map_err(|why| Failure::Usage(format!("--s3-listen: {why}")))?;
+        let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
+        if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
+            let message = format!(
+                "{} is not empty, and may have the CA of a cluster: choose another --dir",
+                dir.display()
+            );
+            return Err(Error::AlreadyExists(message).into());
+        }
+        let whole = std::path::absolute(dir).map_err(failed)?;
+        let parent = whole.parent().unwrap_or(&whole);
+        fs::create_dir_all(parent).map_err(failed)?;
+        let mut private = tempfile::Builder::new();
+        let new = private
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent)
+            .map_err(failed)?;
+        let plan = Plan {
+            dir: new.path(),
+            hosts,
+            metaservers: self.metaservers.into(),
+            disks,
+            s3_listen,
+            authority: Authority::create(&new.path().join(CA))?,
+            valid: self.valid,
+        };
+        (0..plan.hosts.len()).try_for_each(|number| plan.write_host(number))?;
+        plan.write_administrator()?;
+        fs::rename(new.path(), dir).map_err(failed)?;
+        print(out, dir, &plan.hosts);
+        Ok(Exit::Ok)
+    }
+
+    fn hosts(&self) -> Result<Vec<Host>, Failure> {
+        let typed = self.hosts.iter().flat_map(|list| split_list(list));
+        let hosts: Vec<Host> = typed.map(Host::parse).collect::<Result<_, _>>()?;
+        let mut seen = HashSet::new();
+        if let Some(twice) = hosts.iter().find(|host| !seen.insert(&host.id)) {
+            return Err(Failure::Usage(format!("{} is there twice", twice.address)));
+        }
+        match hosts.len() < self.metaservers.into() {
+            true => Err(Failure::Usage(format!(
+                "{} MetaServers need as many hosts. For one machine, use `minfs server`",
+                self.metaservers
+            ))),
+            false => Ok(hosts),
+        }
+    }
+
+    fn disks(&self) -> Result<Vec<String>, Failure> {
+        let mut instances = Vec::new();
+        for disk in &self.disks {
+            let wrong = |why| Failure::Usage(format!("--disk {}: {why}", disk.display()));
+            let instance = instance_of(disk)
+                .ok_or_else(|| wrong("it must be an absolute path below /, without spaces"))?;
+            if instances.contains(&instance) {
+                return Err(wrong("it is there twice"));
+            }
+            instances.push(instance);
+        }
+        Ok(instances)
+    }
+}
+
+/// A path as `systemd-escape --path` writes it.
+fn instance_of(disk: &Path) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in disk.strip_prefix("/").ok()?.components() {
+        let Component::Normal(name) = part else {
+            return None;
+        };
+        let mut escaped = String::new();
+        for &byte in name.as_bytes() {
+            let is_first = parts.is_empty() && escaped.is_empty();
+            match byte {
+                // The unit has the path in lists of words.
+                _ if byte.is_ascii_whitespace() => return None,
+                b'.' if !is_first => escaped.push('.'),
+                _ if byte.is_ascii_alphanumeric() || b"_:".contains(&byte) => escaped.push(byte.into()),
+                _ => escaped.push_str(&format!("\\x{byte:02x}")),
+            }
+        }
+        parts.push(escaped);
+    }
+    (!parts.is_empty()).then(|| parts.join("-"))
+}
+
+impl Plan<'_> {
+    fn servers(&self) -> String {
+        let hosts = self.hosts[..self.metaservers].iter();
+        let addresses = hosts.map(|host| format!("{}:{}", host.address, addresses::META_SERVER));
+        addresses.collect::<Vec<_>>().join(",")
+    }
+
+    fn config(&self) -> String {
+        let peer = |(number, host): (usize, &Host)| {
+            let (id, host) = (host.name(number, ""), &host.address);
+            let (raft, grpc) = (addresses::RAFT, addresses::META_SERVER);
+            format!("    - {{ id: \"{id}\", raft_addr: \"{host}:{raft}\", grpc_addr: \"{host}:{grpc}\" }}\n")
+        };
+        let peers: String = self.hosts[..self.metaservers]
+            .iter()
+            .enumerate()
+            .map(peer)
+            .collect();
+        format!(
+            "# The same on all MetaServers. `metaserver --check-config` prints all settings.\n\
+             raft:\n  peers:\n{peers}etcd:\n  endpoints: []\nsecurity:\n  tls: required\n  dir: \"${{config_dir}}/security\"\n"
+        )
+    }
+
+    fn write_host(&self, number: usize) -> Result<(), Failure> {
+        let host = &self.hosts[number];
+        let (dir, servers, address) = (self.dir.join(&host.id), self.servers(), &host.address);
+        let setting = |name: &str, text: String| write(&dir.join("etc/minfs").join(name), &text);
+        let unit = |name: &str, text| write(&dir.join("systemd").join(name), text);
+        // Returns the name of the certificate.
+        let issue = |role, suffix: &str| {
+            let name = host.name(number, suffix);
+            let hosts = [address.trim_matches(['[', ']']).to_owned()];
+            self.issue(role, &name, &hosts, &dir.join("etc/minfs/security").join(&name))
+                .map(|()| name)
+        };
+        let certificate = |role, suffix: &str| {
+            issue(role, suffix).map(|name| format!("MINFS_SECURITY_DIR=/etc/minfs/security/{name}\n"))
+        };
+        let mut units = Vec::new();
+        if number < self.metaservers {
+            setting("config.yaml", self.config())?;
+            setting(
+                "metaserver.env",
+                format!("NODE_ID={}\n", issue(Role::MetaServer, "")?),
+            )?;
+            unit("metaserver.service", META_SERVER)?;
+            units.push("metaserver.service".to_owned());
+        }
+        let mut common = format!("METASERVERS={servers}\nHOST={address}\n");
+        if self.disks.is_empty() {
+            common += &certificate(Role::DataServer, "-data")?;
+            unit("dataserver.service", DATA_SERVER)?;
+            units.push("dataserver.service".to_owned());
+        }
+        setting("dataserver.env", common)?;
+        for (disk, instance) in (1..).zip(&self.disks) {
+            let (port, own) = (
+                addresses::DATA_SERVER + disk - 1,
+                certificate(Role::DataServer, &format!("-disk{disk}"))?,
+            );
+            setting(
+                &format!("dataserver@{instance}.env"),
+                format!("PORT={port}\n{own}"),
+            )?;
+            unit("dataserver@.service", DATA_SERVER_OF_DISK)?;
+            units.push(format!("dataserver@{instance}.service"));
+        }
+        let (listen, own) = (self.s3_listen_of(host), certificate(Role::Gateway, "-s3")?);
+        setting(
+            "s3.env",
+            format!("MINFS_SERVER={servers}\nLISTEN={listen}\n{own}"),
+        )?;
+        unit("minfs-s3.service", GATEWAY)?;
+        units.push("minfs-s3.service".to_owned());
+        write(&dir.join("units"), &(units.join("\n") + "\n"))?;
+        write(&dir.join("install.sh"), INSTALL)?;
+        let finished = fs::copy(self.dir.join(CA).join("ca.pem"), dir.join("etc/minfs/ca.pem"))
+            .and_then(|_| fs::set_permissions(dir.join("install.sh"), Permissions::from_mode(0o700)))
+            .and_then(|()| fs::set_permissions(&dir, Permissions::from_mode(0o700)));
+        finished.map_err(|error| local_failure(&dir, error))
+    }
+
+    /// As for the other servers: a loopback address for a loopback host, otherwise all addresses.
+    fn s3_listen_of(&self, host: &Host) -> String {
+        let (host, port) = (host.address.as_str(), addresses::S3);
+        let default = || std::net::SocketAddr::new(HostPort { host, port }.listen_ip(), port).to_string();
+        self.s3_listen.clone().unwrap_or_else(default)
+    }
+
+    fn write_administrator(&self) -> Result<(), Failure> {
+        let dir = self.dir.join(ADMINISTRATOR);
+        self.issue(Role::User, ADMINISTRATOR, &[], &dir)?;
+        let port =
+            HostPort::split(&self.s3_listen_of(&self.hosts[0])).map_or(addresses::S3, |listen| listen.port);
+        let profile = Profile {
+            server: Some(self.servers()),
+            security_dir: Some(".".into()),
+            endpoint: Some(format!("https://{}:{port}", self.hosts[0].address)),
+            ..Profile::default()
+        };
+        write(&dir.join("profile.yaml"), &profile.text()?)
+    }
+
+    /// Makes a certificate, and moves its directory to `to`.
+    fn issue(&self, role: Role, name: &str, hosts: &[String], to: &Path) -> Result<(), Failure> {
+        let name = name.to_owned();
+        let made = self
+            .authority
+            .issue(&Identity { role, name }, hosts, self.valid)?;
+        with_parents(to, || fs::rename(&made, to))
+    }
+}
+
+fn write(path: &Path, text: &str) -> Result<(), Failure> {
+    with_parents(path, || fs::write(path, text))
+}
+
+fn with_parents(path: &Path, make: impl FnOnce() -> io::Result<()>) -> Result<(), Failure> {
+    let made = fs::create_dir_all(path.parent().unwrap_or(path)).and_then(|()| make());
+    made.map_err(|error| local_failure(path, error))
+}
+
+fn print(out: &mut Output, dir: &Path, hosts: &[Host]) {
+    let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
+    let profile = path(&format!("{ADMINISTRATOR}/profile.yaml"));
+    if out.json() {
+        let hosts = hosts
+            .iter()
+            .map(|host| json!({"host": host.address, "dir": path(&host.id)}));
+        return out
+            .document(&json!({"hosts": hosts.collect::<Vec<_>>(), "ca": path(CA), "profile": profile}));
+    }
+    let quoted = |path: String| match path
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        true => path,
+        false => printable(&format!("'{}'", path.replace('\'', r"'\''"))),
+    };
+    out.summary("Install the package on each host. Then:\n");
+    for Host { address, id } in hosts {
+        let (dir, host) = (quoted(path(id)), address.trim_matches(['[', ']']));
+        out.summary(format!(
+            "  scp -rp {dir} root@{address}: && ssh root@{host} ./{id}/install.sh"
+        ));
+    }
+    out.summary(format!(
+        "  minfs profile set default --profile {}",
+        quoted(profile)
+    ));
+    out.summary("  minfs cluster\n");
+    out.summary(format!(
+        "Keep {} secret: it makes certificates, and no server needs it.",
+        quoted(path(CA))
+    ));
+}

@@ -1,0 +1,250 @@
+//! `minfs mount`: runs a mount of [`minfs_mount`] until it is unmounted, or until a signal comes.
+//!
+//! `options` reads `-o`, `helper` the command line of mount(8), and `daemon` starts the mount in the background.
+
+mod daemon;
+pub(crate) mod helper;
+mod options;
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::names::escape_typed;
+use minfs_client::{Client, Error};
+use minfs_daemon::addresses::parse_listen;
+use minfs_daemon::connections::ConnectionMetrics;
+use minfs_daemon::listener::bind_named;
+use minfs_daemon::logging::{self, Logging, LoggingError};
+use minfs_daemon::monitoring;
+use minfs_daemon::values::parse_bytes;
+use minfs_mount::Mounted;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::shared::connection::Connection;
+use crate::shared::environment::Environment;
+use crate::shared::failure::{Exit, Failure, print_failure};
+use crate::shared::moment::At;
+use crate::shared::output::{Output, printable};
+use crate::shared::paths::{REMOTE, cluster_path};
+
+/// Mount the cluster, or a directory of it, as a file system
+///
+/// PATH is a directory in the cluster; the default is /. DIR is the mount point: a local directory.
+///
+/// It runs until the directory is unmounted (umount DIR, or fusermount3 -u DIR), or until SIGTERM or SIGINT. Then it
+/// stores its buffered writes, and ends. --timeout is for the start: afterwards, calls wait for the servers.
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "minfs mount [OPTIONS] [PATH] <DIR>")]
+pub(crate) struct Mount {
+    /// PATH, or DIR if it is alone. clap's optional first argument fails when options or `--` are among the two.
+    #[arg(value_name = "DIR", hide = true)]
+    first: OsString,
+    #[arg(hide = true)]
+    second: Option<OsString>,
+    /// Run in the background, and return when the mount is ready
+    #[arg(short, long)]
+    daemon: bool,
+    /// Refuse all changes
+    #[arg(long)]
+    read_only: bool,
+    /// Let the other accounts of this machine in. A user needs user_allow_other in /etc/fuse.conf for it
+    #[arg(long)]
+    allow_other: bool,
+    #[command(flatten)]
+    at: At,
+    /// The most memory for read-ahead, like 512M [default: 128M]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    cache_size: Option<u64>,
+    /// Let each change and each close wait until the servers have it
+    #[arg(long)]
+    no_write_leases: bool,
+    /// Cache no names and attributes either, so that no other client ever waits for this mount
+    #[arg(long)]
+    no_read_leases: bool,
+    /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// The log; SIGHUP reopens it [default: stderr; with --daemon /var/log/minfs-mount.log for root, else
+    /// ~/.local/state/minfs/mount.log]
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+    /// HTTP port for /metrics, /live and /ready. Without a host: only on this machine [default: none]
+    #[arg(long, value_name = "[HOST:]PORT")]
+    monitoring_port: Option<String>,
+    /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
+    /// as allow_other or cache_size=1G
+    #[arg(short, long, value_name = "OPTIONS")]
+    options: Vec<String>,
+    /// Those of `options` that are for the kernel.
+    #[arg(skip)]
+    for_kernel: Vec<String>,
+}
+
+/// Runs the command, and returns its exit code. `words` is the command line.
+pub(crate) fn main(mut mount: Mount, mut connection: Connection, words: &[OsString], out: &mut Output) -> u8 {
+    let done = options::apply(&mut mount, &mut connection).and_then(|()| {
+        if daemon::enter(&mut mount, out) || !mount.daemon {
+            return in_foreground(mount, connection, out).map(|exit| exit as u8);
+        }
+        daemon::start(&mount, words, out)
+    });
+    done.unwrap_or_else(|failure| print_failure(Err(failure), out) as u8)
+}
+
+fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
+    let logging = Logging {
+        level: "warn,minfs=info,fuser=error".to_owned(),
+        file: mount.log_file.clone(),
+        stderr: false,
+    };
+    logging::init(&logging).map_err(|error| match error {
+        LoggingError::File { path, source } => Failure::Local { path, source },
+        error => Failure::Usage(error.to_string()),
+    })?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(local("the runtime"))?;
+    let ended = runtime.block_on(serve(mount, connection, out));
+    // Do not wait for the threads that talk to the kernel.
+    runtime.shutdown_background();
+    if let (Err(failure), Some(_)) = (&ended, logging.file) {
+        log::error!("{failure}");
+    }
+    ended
+}
+
+async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen().map_err(local("signals"))?;
+    let directory = mount.second.as_ref().unwrap_or(&mount.first);
+    let directory = std::path::absolute(directory).map_err(local(directory))?;
+    let mut mounted = tokio::select! {
+        mounted = mount.start(connection, &directory) => mounted?,
+        exit = signals.next() => return Ok(exit),
+    };
+    let (path, shown) = (mount.path(), directory.display().to_string());
+    log::info!("mounted {path} at {shown}");
+    announce(out, &path, &shown);
+    // Whoever has started a daemon may have given up meanwhile.
+    let is_wanted = out.finish().is_ok() && !(mount.daemon && out.closed());
+    if is_wanted {
+        daemon::tell_systemd();
+        tokio::select! {
+            ended = mounted.wait() => {
+                ended?;
+                log::info!("{shown} was unmounted");
+                return Ok(Exit::Ok);
+            }
+            _ = signals.next() => {}
+        }
+    }
+    log::info!("unmounting {shown}; a second signal ends the process at once");
+    tokio::select! {
+        ended = mounted.unmount() => Ok(ended.map(|()| Exit::Ok)?),
+        exit = signals.next() => {
+            log::error!("{shown}: buffered writes may be lost");
+            Ok(exit)
+        }
+    }
+}
+
+/// A script that has started the mount waits for this line.
+fn announce(out: &mut Output, path: &str, directory: &str) {
+    let document = json!({"path": path, "directory": directory, "pid": std::process::id()});
+    out.result(&document, printable(&format!("mounted {path} at {directory}")));
+}
+
+impl Mount {
+    fn path(&self) -> String {
+        let typed = self
+            .second
+            .as_ref()
+            .map_or_else(|| "/".to_owned(), |_| escape_typed(&self.first));
+        typed.strip_prefix(REMOTE).unwrap_or(&typed).to_owned()
+    }
+
+    async fn start(&self, connection: Connection, directory: &Path) -> Result<Mounted, Failure> {
+        let client = self.connect(connection).await?;
+        let listener = self.listen().await?;
+        // A mount must not keep another file system in use. All paths are absolute by now.
+        std::env::set_current_dir("/").map_err(local("/"))?;
+        let defaults = minfs_mount::Options::default();
+        let options = minfs_mount::Options {
+            path: cluster_path(&self.path())?,
+            read_only: self.read_only,
+            allow_other: self.allow_other,
+            cache_bytes: self.cache_size.unwrap_or(defaults.cache_bytes),
+            read_leases: !self.no_read_leases,
+            write_leases: !self.no_write_leases,
+            mount_options: self.for_kernel.clone(),
+        };
+        let files = Files::new(self.at.client(&client).await?, TransferOptions::default());
+        let mounted = minfs_mount::mount(files, directory, options).await?;
+        if let Some(listener) = listener {
+            let connections = ConnectionMetrics::default();
+            tokio::spawn(monitoring::serve(listener, mounted.monitored(), connections));
+        }
+        Ok(mounted)
+    }
+
+    async fn connect(&self, connection: Connection) -> Result<Client, Failure> {
+        let environment = Environment::read();
+        let mut settings = connection.settings(&environment)?;
+        settings.token_file = self.token_file.clone().or(settings.token_file);
+        // Certificates are read again when they change, and the working directory does not stay.
+        let default =
+            (settings.tls.is_some() || environment.security.tls.is_some()).then(|| "security".into());
+        let dir = settings.security_dir.or(default);
+        settings.security_dir = dir.and_then(|dir| std::path::absolute(dir).ok());
+        Ok(settings.connect(&environment).await?.1)
+    }
+
+    async fn listen(&self) -> Result<Option<TcpListener>, Failure> {
+        let address = match self.monitoring_port.as_deref() {
+            None | Some("0") => return Ok(None),
+            Some(address) => {
+                parse_listen(address, 0).map_err(|why| Failure::Usage(format!("--monitoring-port: {why}")))?
+            }
+        };
+        let listener = bind_named(&address).await;
+        let named = format!("{address} (--monitoring-port)");
+        listener.map(Some).map_err(local(named))
+    }
+}
+
+fn local(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Failure {
+    let path = path.into();
+    move |source| Failure::Local { path, source }
+}
+
+impl From<minfs_mount::Error> for Failure {
+    fn from(error: minfs_mount::Error) -> Self {
+        match error {
+            minfs_mount::Error::Cluster(error) => Failure::Client(error),
+            minfs_mount::Error::NoPath(_) => Failure::Client(Error::NotFound(error.to_string())),
+            minfs_mount::Error::Option(_) => Failure::Usage(error.to_string()),
+            error => Failure::Mount(error.to_string()),
+        }
+    }
+}
+
+/// SIGINT and SIGTERM. None is missed between two waits.
+struct Signals(Signal, Signal);
+
+impl Signals {
+    fn listen() -> io::Result<Self> {
+        Ok(Self(
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+        ))
+    }
+
+    async fn next(&mut self) -> Exit {
+        tokio::select! {
+            _ = self.0.recv() => Exit::Interrupted,
+            _ = self.1.recv() => Exit::Terminated,
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! `profile`: saves, lists and deletes profiles.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use minfs_client::Error;
+use minfs_daemon::addresses::{self, parse_servers};
+use minfs_daemon::durable;
+use serde_json::json;
+
+use crate::shared::connection::Connection;
+use crate::shared::endpoint::Endpoint;
+use crate::shared::environment::Environment;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::output::{Output, printable};
+use crate::shared::profiles::{Profile, directory, file_of, read};
+
+/// Save servers, certificates and other options under a name
+///
+/// --profile NAME or MINFS_PROFILE chooses a profile. The profile `default` is used when no server is named. Each is a file
+/// in ~/.config/minfs/profiles.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ProfileCommand {
+    /// Save the options of this command line under a name
+    ///
+    /// For example: `minfs profile set work --server m1,m2,m3 --security-dir ~/anna`. Settings that are not given stay. With
+    /// --profile, the settings of that profile are copied. No server is asked.
+    #[command(alias = "add")]
+    Set {
+        /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
+        #[arg(long, value_name = "FILE")]
+        token_file: Option<PathBuf>,
+        /// For share: the URL of the S3 gateway
+        #[arg(long, value_name = "URL")]
+        endpoint: Option<String>,
+        /// For share: a file with an S3 key
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+        /// Its name; the profile `default` is used when no server is named
+        name: String,
+    },
+    /// List the profiles
+    #[command(alias = "ls")]
+    List,
+    /// Delete a profile
+    #[command(alias = "rm")]
+    Delete {
+        /// Its name
+        name: String,
+    },
+}
+
+pub(crate) fn run(
+    out: &mut Output,
+    command: ProfileCommand,
+    connection: &Connection,
+    environment: &Environment,
+) -> Result<Exit, Failure> {
+    match command {
+        ProfileCommand::Set {
+            token_file,
+            endpoint,
+            key_file,
+            name,
+        } => {
+            let typed = Profile {
+                token_file,
+                endpoint,
+                key_file,
+                ..connection.typed()?
+            };
+            let path = file_of(&name, environment)?;
+            let earlier = match &connection.profile {
+                Some(other) => read(other, environment)?,
+                None => Profile::read(&path)?.unwrap_or_default(),
+            };
+            save(typed.or(earlier), &path)?;
+            let document = json!({"name": name, "file": path.to_string_lossy()});
+            out.done(&document, printable(&format!("saved in {}", path.display())));
+        }
+        ProfileCommand::List => list(out, environment)?,
+        ProfileCommand::Delete { name } => {
+            let path = file_of(&name, environment)?;
+            std::fs::remove_file(&path).map_err(|error| match error.kind() {
+                ErrorKind::NotFound => Error::NotFound(format!("there is no profile {name}")).into(),
+                _ => local_failure(&path, error),
+            })?;
+            out.if_json(&json!({"deleted": name}));
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn save(mut profile: Profile, path: &Path) -> Result<(), Failure> {
+    for list in profile.server.iter().chain(&profile.etcd) {
+        parse_servers(list, addresses::META_SERVER).map_err(Failure::Usage)?;
+    }
+    profile.endpoint.as_deref().map(Endpoint::parse).transpose()?;
+    for named in profile.paths() {
+        let found = named.metadata().and_then(|_| std::path::absolute(&named));
+        *named = found.map_err(|error| local_failure(&*named, error))?;
+    }
+    let text = profile.text()?;
+    if text.is_empty() {
+        return Err(Failure::Usage(
+            "there is nothing to save: give --server, for example".to_owned(),
+        ));
+    }
+    let made = durable::create_dir_all(path.parent().unwrap_or(path));
+    let saved = made.and_then(|()| durable::replace_file(path, text.as_bytes()));
+    saved.map_err(|error| local_failure(path, error))
+}
+
+fn list(out: &mut Output, environment: &Environment) -> Result<(), Failure> {
+    let dir = directory(environment)?;
+    let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries.map_err(|error| local_failure(dir, error))?,
+    };
+    let mut profiles = std::collections::BTreeMap::new();
+    for entry in entries {
+        if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".yaml") {
+            profiles.insert(name.to_owned(), Profile::read(&entry.path())?.unwrap_or_default());
+        }
+    }
+    if out.json() {
+        out.document(&json!({ "profiles": profiles }));
+        return Ok(());
+    }
+    let mut rows = vec![["NAME", "SETTINGS"].map(str::to_owned)];
+    for (name, profile) in profiles {
+        let settings = profile.text()?.lines().collect::<Vec<_>>().join(", ");
+        rows.push([printable(&name), printable(&settings)]);
+    }
+    out.table(&rows);
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! `public`: what can be read through S3 without a key.
+
+use clap::Args;
+use minfs_client::{Client, Error, Kind};
+use minfs_s3::is_bucket_name;
+use minfs_s3::public::{Bucket, place_of};
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, printable};
+use crate::shared::paths::clean;
+
+/// Show or switch what anybody can read through S3, without a key (anonymous access)
+///
+/// --on and --off change the policy of the bucket, and need the right to administer it. Gateways know it within a second.
+#[derive(Debug, Args)]
+pub(crate) struct Public {
+    /// Let everybody read the file, or the files in the directory; not list them
+    #[arg(long, requires = "path", conflicts_with = "off")]
+    on: bool,
+    /// Take back all that everybody may do there
+    #[arg(long, requires = "path")]
+    off: bool,
+    /// The --root of the gateway
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(crate) root: String,
+    /// Absolute path of a bucket, or of something in it [default: list what is public in all buckets]
+    pub(crate) path: Option<String>,
+}
+
+impl Public {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let root = clean(&self.root)?;
+        let path = self.path.as_deref().map(clean).transpose()?;
+        let is_switched = self.on || self.off;
+        let Some(path) = path.filter(|path| *path != root || is_switched) else {
+            return list(client, &root, out).await;
+        };
+        let node = match client.stat_link(&path).await {
+            // A policy outlives the file that it names.
+            Err(Error::NotFound(_)) if self.off => None,
+            found => Some(found?),
+        };
+        let is_folder = node
+            .as_ref()
+            .map_or(self.path.iter().any(|typed| typed.ends_with('/')), |node| {
+                node.kind() == Kind::Directory
+            });
+        let outside = || {
+            Error::InvalidArgument(format!(
+                "S3 does not reach {path}: only the directories in {root} are buckets"
+            ))
+        };
+        let (bucket, key) = place_of(&root, &path, is_folder).ok_or_else(outside)?;
+        if self.on && node.as_ref().is_some_and(|node| node.kind() == Kind::Symlink) {
+            return Err(Error::InvalidArgument(format!("a symbolic link is never public: {path}")).into());
+        }
+        let bucket = match is_switched {
+            true => Bucket::switch(client, &bucket, &key, self.on).await?,
+            false => Bucket::at(client, &bucket).await?,
+        };
+        let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder));
+        let document = json!({"path": path, "read": public.read, "list": public.list, "write": public.write});
+        out.result(&document, printable(&format!("{path} is {public}")));
+        Ok(Exit::Ok)
+    }
+}
+
+async fn list(client: &Client, root: &str, out: &mut Output) -> Result<Exit, Failure> {
+    let (mut pages, mut openings) = (client.pages(root, "")?, Vec::new());
+    while let Some(page) = pages.next().await? {
+        for node in page.into_iter().filter(|node| is_bucket_name(&node.name)) {
+            openings.extend(Bucket::new(&node.name.clone(), node).openings());
+        }
+    }
+    if out.json() {
+        out.document(&json!(openings));
+        return Ok(Exit::Ok);
+    }
+    for opening in &openings {
+        let conditions = if opening.conditional {
+            ", on conditions"
+        } else {
+            ""
+        };
+        out.line(printable(&format!(
+            "{} is {}{conditions}",
+            opening.resource, opening.public
+        )));
+    }
+    if openings.is_empty() {
+        out.note("no bucket is public; single objects may be, by their ACLs");
+    }
+    Ok(Exit::Ok)
+}

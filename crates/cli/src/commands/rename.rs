@@ -1,0 +1,88 @@
+//! `mv`: gives files and directories other names.
+
+use std::collections::HashSet;
+
+use clap::Args;
+use minfs_client::proto::refusals;
+use minfs_client::proto::v1::Rename;
+use minfs_client::{Client, Error, Kind, Operation, Replace};
+
+use crate::shared::batch::Batch;
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::glob;
+use crate::shared::output::{Output, join, name_of};
+use crate::shared::paths::{clean, target};
+
+/// Rename files and directories, or move them into a directory
+///
+/// Each is renamed in one step, however much is below it. A file replaces a file, and a directory an empty
+/// directory, as with coreutils' mv.
+#[derive(Debug, Args)]
+pub(crate) struct Mv {
+    /// Do not replace an existing file (exit code 4)
+    #[arg(short, long)]
+    no_clobber: bool,
+    /// Take DESTINATION as the new name, also if it is a directory
+    #[arg(short = 'T', long)]
+    no_target_directory: bool,
+    /// Exchange SOURCE and DESTINATION in one step
+    #[arg(long, conflicts_with = "no_clobber")]
+    exchange: bool,
+    /// What to rename, and as the last argument the new name, or a directory that receives it
+    #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
+    pub(crate) paths: Vec<String>,
+}
+
+impl Mv {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let Some((to, sources)) = self.paths.split_last() else {
+            return Err(Failure::Usage("nothing to rename".to_owned()));
+        };
+        let sources = glob::expand(client, sources).await?;
+        let there = match client.stat(to).await {
+            Ok(node) => Some(node.kind()),
+            Err(Error::NotFound(_)) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let into = there == Some(Kind::Directory) && !self.no_target_directory;
+        if !into && sources.len() > 1 {
+            let message = format!("several sources need a directory as destination: {to}");
+            return Err(Failure::Usage(message));
+        }
+        let replace = match (self.exchange, self.no_clobber) {
+            (true, _) => Replace::Exchange,
+            (false, true) => Replace::No,
+            (false, false) => Replace::Yes,
+        };
+        let mut batch = Batch::new(client, out, "renamed");
+        let mut taken = HashSet::new();
+        for from in sources {
+            // With a slash at the end, the new name must be that of a directory.
+            if !into && to.ends_with('/') && client.stat_link(&from).await?.kind() != Kind::Directory {
+                return Err(Error::from(refusals::not_a_directory(to)).into());
+            }
+            let place = match into {
+                true => join(to, name_of(&clean(&from)?)),
+                false => to.clone(),
+            };
+            if clean(&from)? == clean(&place)? {
+                let error = Error::InvalidArgument(format!("{from} and {place} are the same"));
+                batch.fail(from, error.into());
+                continue;
+            }
+            // Two sources with the same name: the second would replace the first.
+            if !taken.insert(clean(&place)?) {
+                let error = Error::AlreadyExists(format!("{place} was just given to another source: {from}"));
+                batch.fail(from, error.into());
+                continue;
+            }
+            let rename = Rename {
+                from: Some(target(&from)?),
+                to: Some(target(&place)?),
+                replace: replace.into(),
+            };
+            batch.add(from, Operation::Rename(rename)).await?;
+        }
+        batch.finish(out).await
+    }
+}

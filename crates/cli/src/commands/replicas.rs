@@ -1,0 +1,184 @@
+//! `replicas`: how many DataServers have the blocks of each file, and which ones; and how many there should be.
+
+use std::ops::ControlFlow;
+
+use clap::Args;
+use futures::{StreamExt, TryStreamExt};
+use minfs_client::proto::v1::SetReplicas;
+use minfs_client::{Client, Error, Kind, Operation, Reason};
+use minfs_proto::dfs::{BlockReplicationInfo, GetReplicationInfoResponse, ReplicationStatus};
+use serde_json::{Value, json};
+
+use crate::shared::batch::Batch;
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, join, printable, table};
+use crate::shared::paths::target;
+use crate::shared::tree::Tree;
+use crate::shared::walk;
+
+/// The number of files that are requested at once.
+const FILES_AT_ONCE: usize = 16;
+
+/// Show the replicas of files, or change their replication factor
+///
+/// New files get `cluster.default_replication` replicas. --set changes the files that exist. The servers make or
+/// delete replicas in the background; `minfs fsck` shows how far they are.
+#[derive(Debug, Args)]
+pub(crate) struct Replicas {
+    /// The new replication factor of the file, or of all files below the directory
+    #[arg(long, value_name = "N", requires = "path", conflicts_with = "blocks")]
+    set: Option<u32>,
+    /// Show every block with the DataServers that report it and those that should have it; always on for
+    /// a single file
+    #[arg(short, long)]
+    blocks: bool,
+    /// Absolute path [default: every file]
+    pub(crate) path: Option<String>,
+}
+
+impl Replicas {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let (path, blocks) = (self.path.as_deref(), self.blocks);
+        if let (Some(path), Some(replicas)) = (path, self.set) {
+            return set(client, out, path, replicas).await;
+        }
+        let info = match client.replication_info(path.unwrap_or_default()).await {
+            // The servers answer for one file or for all files, but not for a directory.
+            Err(error) if error.reason() == Some(Reason::IsADirectory) => {
+                below(client, path.unwrap_or_default()).await?
+            }
+            info => info?,
+        };
+        let blocks = blocks || path.is_some() && info.files.len() == 1;
+        if out.json() {
+            out.document(&json!({
+                "total_files": info.total_files,
+                "healthy_files": info.healthy_files,
+                "under_replicated_files": info.under_replicated_files,
+                "over_replicated_files": info.over_replicated_files,
+                "files": info.files.iter().map(|file| file_document(file, blocks)).collect::<Vec<_>>(),
+            }));
+            return Ok(Exit::Ok);
+        }
+        let mut rows = vec![["SIZE", "WANTED", "ACTUAL", "STATUS", "PATH"].map(str::to_string)];
+        rows.extend(info.files.iter().map(|file| {
+            [
+                file.size.to_string(),
+                file.expected_replicas.to_string(),
+                file.actual_replicas.to_string(),
+                printable(&file.status),
+                printable(&file.path),
+            ]
+        }));
+        let mut lines = table(&rows).into_iter();
+        lines.by_ref().take(1).for_each(|heading| out.line(heading));
+        for (file, line) in info.files.iter().zip(lines) {
+            out.line(line);
+            if blocks {
+                file.blocks.iter().for_each(|block| out.line(block_line(block)));
+            }
+        }
+        if path.is_none() && info.files.len() < info.total_files as usize {
+            out.line("... give a directory to see the others");
+        }
+        out.line(format!(
+            "{} files: {} healthy, {} under-replicated, {} over-replicated",
+            info.total_files, info.healthy_files, info.under_replicated_files, info.over_replicated_files
+        ));
+        Ok(Exit::Ok)
+    }
+}
+
+/// Changes how many replicas a file, or each file below a directory, should have.
+async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Result<Exit, Failure> {
+    let mut batch = Batch::new(client, out, "changed");
+    let set = |path: &str| {
+        let target = Some(target(path)?);
+        Ok::<_, Failure>(Operation::SetReplicas(SetReplicas { target, replicas }))
+    };
+    if client.stat(path).await?.kind() == Kind::Directory {
+        let mut tree = Tree::below(client, path);
+        while let Some((directory, nodes)) = tree.next().await? {
+            for file in nodes.iter().filter(|node| node.kind() == Kind::File) {
+                let path = join(&directory, &file.name);
+                let operation = set(&path)?;
+                batch.add(path, operation).await?;
+            }
+        }
+    } else {
+        batch.add(path.to_owned(), set(path)?).await?;
+    }
+    batch.finish(out).await
+}
+
+/// Requests every file below a directory.
+async fn below(client: &Client, path: &str) -> Result<GetReplicationInfoResponse, Error> {
+    let visit = |directory: String| async move {
+        let nodes = client.list(&directory).await?;
+        let paths = |kind| {
+            let nodes = nodes.iter().filter(move |node| node.kind() == kind);
+            let paths = nodes.map(|node| join(&directory, &node.name));
+            paths.collect::<Vec<String>>()
+        };
+        let (files, directories) = (paths(Kind::File), paths(Kind::Directory));
+        let ask = |file: String| async move {
+            match client.replication_info(&file).await {
+                // The file was deleted meanwhile.
+                Err(Error::NotFound(_)) => Ok(GetReplicationInfoResponse::default()),
+                info => info,
+            }
+        };
+        let infos = futures::stream::iter(files).map(ask).buffered(FILES_AT_ONCE);
+        let infos: Vec<_> = infos.try_collect().await?;
+        Ok::<_, Error>((infos, directories))
+    };
+    let mut all = GetReplicationInfoResponse::default();
+    walk::in_order(path.to_owned(), 1, visit, |infos| {
+        for info in infos {
+            all.total_files += info.total_files;
+            all.healthy_files += info.healthy_files;
+            all.under_replicated_files += info.under_replicated_files;
+            all.over_replicated_files += info.over_replicated_files;
+            all.files.extend(info.files);
+        }
+        ControlFlow::Continue(())
+    })
+    .await?;
+    Ok(all)
+}
+
+fn block_line(block: &BlockReplicationInfo) -> String {
+    let list = |addresses: &[String]| match addresses {
+        [] => "none".to_string(),
+        addresses => addresses.join(" "),
+    };
+    printable(&format!(
+        "  block {}: on {}; wanted on {}",
+        block.block_id,
+        list(&block.locations),
+        list(&block.expected_locations)
+    ))
+}
+
+fn file_document(file: &ReplicationStatus, blocks: bool) -> Value {
+    let mut document = json!({
+        "path": file.path,
+        "inode": file.inode,
+        "size": file.size,
+        "expected_replicas": file.expected_replicas,
+        "actual_replicas": file.actual_replicas,
+        "status": file.status,
+    });
+    if blocks {
+        let block = |block: &BlockReplicationInfo| {
+            json!({
+                "block": block.block_id,
+                "locations": block.locations,
+                "expected_locations": block.expected_locations,
+                "replica_count": block.replica_count,
+            })
+        };
+        document["blocks"] = file.blocks.iter().map(block).collect();
+    }
+    document
+}

@@ -1,0 +1,160 @@
+//! `security`: makes the certificates of a cluster. It needs no server.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use minfs_security::{Authority, Identity, IssueError, Revoked, Role};
+use serde_json::json;
+
+use crate::shared::door::ADMINISTRATOR;
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::options::duration;
+use crate::shared::output::Output;
+
+/// Make certificates for the servers and users of a secured cluster
+///
+/// No server is needed. docs/guides/security.md says how a cluster is secured.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SecurityCommand {
+    /// Make the CA of a cluster, and the certificate of the first administrator
+    Init(Place),
+    /// Make the certificate of a server or user, or renew it
+    ///
+    /// It gets a directory of its own, with all files that it needs. Copy this directory to the machine where it is used, and
+    /// name it there: as security.dir in config.yaml, with --security-dir or in MINFS_SECURITY_DIR.
+    Issue {
+        #[command(flatten)]
+        place: Place,
+        /// Clients accept a server with this certificate only at these host names and IP addresses; needed for
+        /// third-party clients, such as S3 clients and grpcurl [default: any]
+        #[arg(long = "host", value_name = "HOST[,…]", value_delimiter = ',')]
+        hosts: Vec<String>,
+        /// What it is for: metaserver, dataserver, gateway or user
+        role: Role,
+        /// The id of the MetaServer, DataServer or gateway, or the name of the user
+        name: String,
+    },
+    /// Revoke all certificates that a server or user has so far, because a key was stolen or is not needed any more
+    ///
+    /// This writes crl.pem, beside ca.pem and into the directory of each certificate. Copy it to all servers and clients: they
+    /// refuse revoked certificates as soon as they have it. A certificate that is issued afterwards is valid.
+    Revoke {
+        /// Directory of the CA
+        #[arg(long, value_name = "DIR", default_value = "security")]
+        dir: PathBuf,
+        /// Revoke only the certificate in this file
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["role", "name"])]
+        certificate: Option<PathBuf>,
+        /// What it is for: metaserver, dataserver, gateway or user
+        #[arg(required_unless_present = "certificate")]
+        role: Option<Role>,
+        /// The id of the MetaServer, DataServer or gateway, or the name of the user
+        #[arg(required_unless_present = "certificate")]
+        name: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Place {
+    /// Directory of the CA
+    #[arg(long, value_name = "DIR", default_value = "security")]
+    dir: PathBuf,
+    /// How long the certificate is valid
+    #[arg(long, value_name = "TIME", default_value = "365days", value_parser = duration)]
+    valid: Duration,
+}
+
+pub(crate) fn run(out: &mut Output, command: SecurityCommand) -> Result<Exit, Failure> {
+    match command {
+        SecurityCommand::Init(Place { dir, valid }) => {
+            let authority = Authority::create(&dir)?;
+            out.note(format!(
+                "made a CA in {}: keep ca.key secret, no server needs it",
+                dir.display()
+            ));
+            issue(out, &authority, Role::User, ADMINISTRATOR, &[], valid)
+        }
+        SecurityCommand::Issue {
+            place: Place { dir, valid },
+            hosts,
+            role,
+            name,
+        } => issue(out, &Authority::open(&dir)?, role, &name, &hosts, valid),
+        SecurityCommand::Revoke {
+            dir,
+            certificate,
+            role,
+            name,
+        } => {
+            let authority = Authority::open(&dir)?;
+            let revoked = match (certificate, role, name) {
+                (None, Some(role), Some(name)) => authority.revoke(&Identity { role, name })?,
+                (certificate, ..) => authority.revoke_file(&certificate.unwrap_or_default())?,
+            };
+            print_revoked(out, &revoked, &dir);
+            Ok(Exit::Ok)
+        }
+    }
+}
+
+fn issue(
+    out: &mut Output,
+    authority: &Authority,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    valid: Duration,
+) -> Result<Exit, Failure> {
+    let identity = Identity {
+        role,
+        name: name.to_owned(),
+    };
+    let dir = authority.issue(&identity, hosts, valid)?;
+    print(out, &identity, &dir);
+    Ok(Exit::Ok)
+}
+
+fn print(out: &mut Output, identity: &Identity, dir: &Path) {
+    match out.json() {
+        true => out.document(&json!({
+            "role": identity.role.as_str(),
+            "name": identity.name,
+            "dir": dir,
+        })),
+        false => out.line(format!("{identity}: {}", dir.display())),
+    }
+}
+
+fn print_revoked(out: &mut Output, revoked: &Revoked, dir: &Path) {
+    let Revoked {
+        identity,
+        certificates,
+        may_have_more,
+    } = revoked;
+    match out.json() {
+        true => out.document(&json!({
+            "role": identity.role.as_str(),
+            "name": identity.name,
+            "certificates": certificates,
+            "may_have_more": may_have_more,
+        })),
+        false => out.line(format!("{identity}: {certificates} revoked")),
+    }
+    let list = dir.join("crl.pem");
+    out.remark(format!("copy {} to all servers and clients", list.display()));
+    if *may_have_more {
+        out.remark(format!(
+            "{identity} may have more certificates: this CA is older than its record. Revoke each with --certificate FILE"
+        ));
+    }
+}
+
+impl From<IssueError> for Failure {
+    fn from(error: IssueError) -> Failure {
+        match error {
+            IssueError::File { path, source } => Failure::Local { path, source },
+            mistake => Failure::Usage(mistake.to_string()),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! `share`: a presigned URL of the S3 gateway.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chrono::Utc;
+use clap::Args;
+use minfs_client::proto::object_keys::key_of;
+use minfs_client::{Client, Error};
+use minfs_daemon::addresses;
+use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
+use minfs_s3::presign::{Link, MAX_LIFETIME};
+use serde_json::json;
+
+use crate::shared::content;
+use crate::shared::endpoint::{self, Endpoint};
+use crate::shared::environment::variable;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::options::duration;
+use crate::shared::output::{Output, printable};
+use crate::shared::paths::clean;
+use crate::shared::profiles::Profile;
+
+/// Make a link with which anybody can download a file for a while (a presigned URL)
+///
+/// The link leads to the S3 gateway, and is signed with an S3 key: it has the rights of that key, and ends with it. The key
+/// is that of --key-file, or of MINFS_ACCESS_KEY and MINFS_SECRET_KEY, or that of the AWS CLI if it has an endpoint, too.
+#[derive(Debug, Args)]
+pub(crate) struct Share {
+    /// How long the link works; at most 7 days
+    #[arg(long = "for", aliases = ["expire", "expires-in"], value_name = "TIME", default_value = "1day", value_parser = lifetime)]
+    lasts: Duration,
+    /// The URL at which others reach the S3 gateway [env: MINFS_ENDPOINT] [default: that of the profile or of the AWS CLI, or
+    /// port 9000 on the host of the MetaServer]
+    #[arg(long, alias = "endpoint-url", value_name = "URL")]
+    endpoint: Option<String>,
+    /// A file with an S3 key: `credentials` in the directory of `minfs server`, or what `minfs user key` prints
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// The --root of the gateway
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(crate) root: String,
+    /// The --region of the gateway
+    #[arg(long, value_name = "NAME", default_value = "us-east-1")]
+    region: String,
+    /// Absolute path of a file in a bucket
+    pub(crate) path: String,
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    match duration(text)? {
+        lasts if (Duration::from_secs(1)..=MAX_LIFETIME).contains(&lasts) => Ok(lasts),
+        _ => Err("a link of S3 works for 1 second to 7 days".to_owned()),
+    }
+}
+
+impl Share {
+    pub(crate) async fn run(
+        &self,
+        client: &Client,
+        profile: &Profile,
+        out: &mut Output,
+    ) -> Result<Exit, Failure> {
+        let (path, root) = (clean(&self.path)?, clean(&self.root)?);
+        content::files(client, 1).stat_file(&path).await?;
+        let object = object_of(&path, &root)?;
+        let (endpoint, key) = self.gateway(client, profile)?;
+        let ((scheme, host), now) = (endpoint.parts(), Utc::now());
+        let link = Link {
+            host,
+            object: &object,
+            region: &self.region,
+            made: &now.format("%Y%m%dT%H%M%SZ").to_string(),
+            lifetime: self.lasts,
+        };
+        let target = link.sign(&key);
+        if !endpoint.is_https {
+            check(&endpoint, &target, out).await?;
+        }
+        let url = format!("{scheme}://{host}{target}");
+        let ends = out
+            .style()
+            .time((now.timestamp() + self.lasts.as_secs().cast_signed()) * 1000);
+        out.result(&json!({"path": path, "url": url, "expires": ends}), url);
+        out.note(format!("the link works until {ends}"));
+        Ok(Exit::Ok)
+    }
+
+    fn gateway(&self, client: &Client, profile: &Profile) -> Result<(Endpoint, AccessKey), Failure> {
+        let named = self
+            .endpoint
+            .clone()
+            .or(profile.endpoint.clone())
+            .or(variable("MINFS_ENDPOINT"));
+        let of_variables = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
+        let key = match self.key_file.as_ref().or(profile.key_file.as_ref()) {
+            Some(file) => Some(read_key(file)?),
+            None => of_variables(VARIABLES)?,
+        };
+        // Without an endpoint, the key of the AWS CLI is one for AWS.
+        let aws = (named.is_none() || key.is_none())
+            .then(minfs_backup::aws_cli)
+            .flatten();
+        let aws = aws.filter(|aws| named.is_some() || aws.endpoint.is_some());
+        let (of_aws, aws_key) = aws
+            .map(|aws| {
+                (
+                    aws.endpoint,
+                    AccessKey {
+                        id: aws.key,
+                        secret: aws.secret,
+                    },
+                )
+            })
+            .unzip();
+        let key = match key.or(aws_key) {
+            Some(key) => key,
+            None => of_variables(MINIO_VARIABLES)?.ok_or_else(|| Failure::Usage(NO_KEY.to_owned()))?,
+        };
+        let endpoint = named.or(of_aws.flatten()).unwrap_or_else(|| {
+            let server = client.addresses().into_iter().next().unwrap_or_default();
+            let scheme = client.options().tls.mode().http_scheme();
+            let host = server.rsplit_once(':').map_or("localhost", |(host, _)| host);
+            format!("{scheme}://{host}:{}", addresses::S3)
+        });
+        Ok((Endpoint::parse(&endpoint)?, key))
+    }
+}
+
+const NO_KEY: &str = "a link needs an S3 key: give --key-file, such as `credentials` in the directory of `minfs server`, or set \
+                      MINFS_ACCESS_KEY and MINFS_SECRET_KEY";
+
+fn read_key(file: &Path) -> Result<AccessKey, Failure> {
+    let text = minfs_proto::text_file::read(file).map_err(|error| local_failure(file, error))?;
+    AccessKey::from_text(&text).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
+}
+
+/// `bucket/key` of the file at a clean path.
+fn object_of(path: &str, root: &str) -> Result<String, Error> {
+    let outside = |why: &str| Error::InvalidArgument(format!("S3 does not reach {path}: {why}"));
+    let below = path
+        .strip_prefix(root.trim_end_matches('/'))
+        .and_then(|rest| rest.strip_prefix('/'));
+    let parts = below.and_then(|below| below.split_once('/'));
+    let (bucket, rest) =
+        parts.ok_or_else(|| outside(&format!("only the directories in {root} are buckets")))?;
+    if !minfs_s3::is_bucket_name(bucket) {
+        return Err(outside(
+            "the name of a bucket has only letters, digits, `-`, `_` and `.`",
+        ));
+    }
+    let key = key_of(rest).ok_or_else(|| outside("it belongs to an upload that is not complete"))?;
+    Ok(format!("{bucket}/{key}"))
+}
+
+/// Tries the link, so that nobody gets one that cannot work. The gateway may be reachable only from elsewhere.
+async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<(), Failure> {
+    let (address, host) = (&endpoint.address, endpoint.parts().1);
+    match endpoint::get(address, host, target, "Range: bytes=0-0\r\n", endpoint::WITHIN).await {
+        Ok((status @ (403 | 404), answer)) => {
+            let code = answer
+                .split_once("<Code>")
+                .and_then(|(_, rest)| rest.split_once('<'));
+            let code = code.map_or(status.to_string(), |(code, _)| code.to_owned());
+            Err(Failure::Client(match status {
+                403 => Error::Denied(format!(
+                    "{address} refuses the link with {code}: is the key one of this gateway?"
+                )),
+                _ => Error::NotFound(format!(
+                    "{address} answers the link with {code}: are --endpoint and --root right?"
+                )),
+            }))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => {
+            out.remark(printable(&format!("the link was not tried: {address}: {error}")));
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! `du`, `df`, `quota`: how much space files take, and how much there is.
+
+use clap::Args;
+use minfs_client::proto::refusals;
+use minfs_client::{Client, Error, Kind, Moment, Quota};
+use minfs_daemon::values::parse_bytes;
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::glob;
+use crate::shared::moment::At;
+use crate::shared::output::{Output, Units, join, printable, quota_document, time};
+use crate::shared::tree::Tree;
+
+/// Show the size of directories in bytes
+///
+/// The servers keep the totals, so `du -s` is answered at once, however large the directory is. With --at, all names
+/// are read and added up.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Du {
+    /// Print only the total of each path, not of the directories below it
+    #[arg(short, long)]
+    summarize: bool,
+    #[command(flatten)]
+    units: Units,
+    #[command(flatten)]
+    at: At,
+    /// Absolute paths [default: /]
+    #[arg(value_name = "PATH")]
+    pub(crate) paths: Vec<String>,
+}
+
+/// The total of one path.
+struct Total {
+    path: String,
+    bytes: u64,
+    /// Files, directories and links below it.
+    files: u64,
+}
+
+impl Du {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let client = self.at.client(client).await?;
+        let mut paths = glob::expand(&client, &self.paths).await?;
+        if paths.is_empty() {
+            paths.push("/".to_owned());
+        }
+        let mut documents = Vec::new();
+        for path in paths {
+            let node = client.stat_link(&path).await?;
+            let mut totals = Vec::new();
+            if node.kind() == Kind::Directory && (self.at.is_given() || !self.summarize) {
+                totals = self.walk(&client, &path).await?;
+            }
+            if node.kind() != Kind::Directory || !self.at.is_given() {
+                totals.push(Total {
+                    path,
+                    bytes: node.size,
+                    files: node.files,
+                });
+            }
+            for Total { path, bytes, files } in totals {
+                match out.json() {
+                    true => documents.push(json!({"path": path, "bytes": bytes, "files": files})),
+                    false => out.line(printable(&format!("{:<7} {path}", self.units.show(bytes)))),
+                }
+            }
+        }
+        out.if_json(&json!({"totals": documents}));
+        Ok(Exit::Ok)
+    }
+
+    /// The totals of the directories below `path`. The servers keep those of the present. For an earlier moment they are
+    /// added up here, and that of `path` itself is the last one.
+    async fn walk(&self, client: &Client, path: &str) -> Result<Vec<Total>, Failure> {
+        let mut tree = Tree::below(client, path);
+        let mut totals = Vec::new();
+        let mut whole = Total {
+            path: path.to_owned(),
+            bytes: 0,
+            files: 0,
+        };
+        while let Some((directory, nodes)) = tree.next().await? {
+            for node in nodes {
+                whole.files += 1;
+                if node.kind() != Kind::Directory {
+                    whole.bytes += node.size;
+                } else if !self.at.is_given() {
+                    totals.push(Total {
+                        path: join(&directory, &node.name),
+                        bytes: node.size,
+                        files: node.files,
+                    });
+                }
+            }
+        }
+        if self.at.is_given() {
+            totals.push(whole);
+        }
+        Ok(totals)
+    }
+}
+
+/// Show the space in the cluster
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Df {
+    #[command(flatten)]
+    units: Units,
+}
+
+impl Df {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let (info, root, past) =
+            futures::try_join!(client.cluster_info(), client.stat("/"), client.snapshots())?;
+        let bytes = |mib: i32| u64::try_from(mib).unwrap_or(0) << 20;
+        let capacity: u64 = info.data_server.iter().map(|server| bytes(server.capacity)).sum();
+        let used: u64 = info
+            .data_server
+            .iter()
+            .map(|server| bytes(server.use_capacity))
+            .sum();
+        let free = capacity.saturating_sub(used);
+        let horizon = Moment::of_change(past.horizon).unix_ms();
+        // Only the leader's last check of all blocks knows how much the past has.
+        let stored = client.upkeep().await.ok().and_then(|upkeep| upkeep.stored_bytes);
+        let only_past = stored.map(|stored| stored.saturating_sub(root.size));
+        if out.json() {
+            out.document(&json!({
+                "capacity": capacity,
+                "used": used,
+                "free": free,
+                "files": {"bytes": root.size, "count": root.files},
+                "past": only_past,
+                "past_since": time(horizon),
+                "snapshots": past.snapshots.len(),
+                "snapshots_holding_space": past.holding_space,
+            }));
+            return Ok(Exit::Ok);
+        }
+        let servers = info.data_server.len();
+        let rows = [
+            [
+                "capacity",
+                &self.units.show(capacity),
+                &format!("of {servers} DataServers"),
+            ],
+            [
+                "used",
+                &self.units.show(used),
+                "on their disks, by MinFS and everything else",
+            ],
+            [
+                "free",
+                &self.units.show(free),
+                "when space is short, the past gives way, but snapshots do not",
+            ],
+            [
+                "files",
+                &self.units.show(root.size),
+                &format!("in {} files, directories and links", root.files),
+            ],
+            [
+                "past",
+                &only_past.map_or("-".to_owned(), |bytes| self.units.show(bytes)),
+                "in deleted and older versions, at the last check of all blocks",
+            ],
+        ];
+        let rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();
+        out.table(&rows);
+        if let Some(held) = refusals::held_by(&past.holding_space) {
+            out.line(printable(&held));
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// Show, set or remove the quota of a directory
+///
+/// A change that would exceed a limit is refused (exit code 5).
+#[derive(Debug, Args)]
+pub(crate) struct QuotaOfDirectory {
+    /// The most bytes of all files below the directory, such as 500M or 2T; `none` removes the limit
+    #[arg(long, value_name = "SIZE", value_parser = limit)]
+    bytes: Option<Limit>,
+    /// The most files, directories and links below the directory; `none` removes the limit
+    #[arg(long, value_name = "N", value_parser = limit)]
+    files: Option<Limit>,
+    /// Remove both limits
+    #[arg(long, conflicts_with_all = ["bytes", "files"])]
+    clear: bool,
+    /// Absolute path of a directory
+    pub(crate) path: String,
+}
+
+/// A number, or `none`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Limit(Option<u64>);
+
+fn limit(text: &str) -> Result<Limit, String> {
+    match text.eq_ignore_ascii_case("none") {
+        true => Ok(Limit(None)),
+        false => parse_bytes(text).map(|number| Limit(Some(number))),
+    }
+}
+
+impl QuotaOfDirectory {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let node = client.stat(&self.path).await?;
+        if node.kind() != Kind::Directory {
+            return Err(Error::from(refusals::not_a_directory(&self.path)).into());
+        }
+        let mut quota = node.quota.unwrap_or_default();
+        if self.clear || self.bytes.is_some() || self.files.is_some() {
+            if self.clear {
+                quota = Quota::default();
+            }
+            quota.bytes = self.bytes.map_or(quota.bytes, |limit| limit.0);
+            quota.files = self.files.map_or(quota.files, |limit| limit.0);
+            client.set_quota(&self.path, quota).await?;
+        }
+        if out.json() {
+            out.document(&json!({
+                "path": self.path,
+                "bytes": node.size,
+                "files": node.files,
+                "version_bytes": node.version_bytes,
+                "version_files": node.version_files,
+                "quota": quota_document(quota),
+            }));
+            return Ok(Exit::Ok);
+        }
+        for (what, present, versions, limit) in [
+            ("bytes", node.size, node.version_bytes, quota.bytes),
+            ("files", node.files, node.version_files, quota.files),
+        ] {
+            let limit = limit.map_or("no limit".to_owned(), |limit| format!("at most {limit}"));
+            let has = match versions {
+                0 => present.to_string(),
+                _ => format!("{} ({versions} in noncurrent versions)", present + versions),
+            };
+            out.line(format!("{what}: {has}, {limit}"));
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_have_units() {
+        assert_eq!(limit("1500"), Ok(Limit(Some(1500))));
+        assert_eq!(limit("2T"), Ok(Limit(Some(2 << 40))));
+        assert_eq!(limit("none"), Ok(Limit(None)));
+        for wrong in ["", "M", "-5", "5X", "99999999999P"] {
+            assert!(limit(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The names of users and groups on this machine. The cluster stores their numbers.
+
+use std::collections::HashMap;
+use std::process::Command;
+
+use super::failure::Failure;
+
+/// The accounts of this machine.
+pub(crate) struct Accounts {
+    pub(crate) users: Names,
+    pub(crate) groups: Names,
+}
+
+/// Users or groups.
+pub(crate) struct Names {
+    /// The database of `getent`.
+    database: &'static str,
+    /// In the order of the file.
+    known: Vec<(String, u32)>,
+    by_number: HashMap<u32, usize>,
+}
+
+impl Accounts {
+    /// Reads `/etc/passwd` and `/etc/group`. A file that cannot be read has no names.
+    pub(crate) fn read() -> Self {
+        let read =
+            |path, database| Names::parse(database, &std::fs::read_to_string(path).unwrap_or_default());
+        Self {
+            users: read("/etc/passwd", "passwd"),
+            groups: read("/etc/group", "group"),
+        }
+    }
+
+    /// The owner and the group of a file, as `anna:staff`.
+    pub(crate) fn owner(&self, uid: u32, gid: u32) -> String {
+        format!("{}:{}", self.users.name(uid), self.groups.name(gid))
+    }
+}
+
+impl Names {
+    fn parse(database: &'static str, text: &str) -> Self {
+        let mut names = Self {
+            database,
+            known: Vec::new(),
+            by_number: HashMap::new(),
+        };
+        for (name, number) in text.lines().filter_map(entry) {
+            names.by_number.entry(number).or_insert(names.known.len());
+            names.known.push((name.to_owned(), number));
+        }
+        names
+    }
+
+    /// The name, or the number if it has none.
+    pub(crate) fn name(&self, number: u32) -> String {
+        match self.by_number.get(&number) {
+            Some(index) => self.known[*index].0.clone(),
+            None => number.to_string(),
+        }
+    }
+
+    /// The number of a name, or of a number in digits. A name that is not in the file may come from the network:
+    /// `getent` knows it then.
+    pub(crate) fn number(&self, typed: &str) -> Result<u32, Failure> {
+        if let Some((_, number)) = self.known.iter().find(|(name, _)| name == typed) {
+            return Ok(*number);
+        }
+        if let Ok(number) = typed.parse() {
+            return Ok(number);
+        }
+        let asked = Command::new("getent").args([self.database, typed]).output();
+        let answer = asked.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        let found = answer
+            .unwrap_or_default()
+            .lines()
+            .find_map(|line| Some(entry(line)?.1));
+        found.ok_or_else(|| {
+            let what = if self.database == "passwd" {
+                "user"
+            } else {
+                "group"
+            };
+            Failure::Usage(format!("invalid {what}: {typed:?}"))
+        })
+    }
+}
+
+/// The name and the number in a line such as `anna:x:1000:…`.
+fn entry(line: &str) -> Option<(&str, u32)> {
+    let mut fields = line.split(':');
+    let name = fields.next()?;
+    Some((name, fields.nth(1)?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_numbers_are_found_in_the_file() {
+        let names = Names::parse(
+            "passwd",
+            "root:x:0:0:r:/root:/bin/sh\ntoor:x:0:0::/:\n# no\nanna:x:7:7:::\n",
+        );
+        assert_eq!(
+            (names.name(0), names.name(7), names.name(8)),
+            ("root".into(), "anna".into(), "8".into())
+        );
+        assert_eq!(
+            (names.number("toor").unwrap(), names.number("anna").unwrap()),
+            (0, 7)
+        );
+        assert_eq!(names.number("1234").unwrap(), 1234);
+        let error = names.number("no such user").unwrap_err();
+        assert_eq!(error.to_string(), "invalid user: \"no such user\"");
+    }
+}

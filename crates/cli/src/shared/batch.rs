@@ -1,0 +1,174 @@
+//! One change for each of many paths, with many changes in one request.
+
+use minfs_client::proto::v1;
+use minfs_client::{Client, Error, Kind, Operation};
+use serde::Serialize;
+use serde_json::json;
+
+use super::failure::{Exit, Failure};
+use super::glob::leads_nowhere;
+use super::output::{Output, Raw, print_error, printable};
+
+/// The most changes in one request. Two paths of 4 KiB each fit into the largest request.
+pub(crate) const MAX_CHANGES: usize = 400;
+
+/// A path for which a command failed.
+#[derive(Debug, Serialize)]
+pub(crate) struct Problem {
+    pub(crate) path: String,
+    pub(crate) kind: &'static str,
+    reason: Option<String>,
+    pub(crate) message: String,
+}
+
+impl Problem {
+    pub(crate) fn new(path: String, failure: &Failure) -> Self {
+        Self {
+            path,
+            kind: failure.kind(),
+            reason: failure.reason(),
+            message: failure.to_string(),
+        }
+    }
+}
+
+/// Changes that are sent together. If one is refused, the others still happen.
+pub(crate) struct Batch<'a> {
+    client: &'a Client,
+    /// What happens to a path, such as `removed`: the name of their list in `--json`.
+    what: &'a str,
+    details: Option<Raw>,
+    ignores_missing: bool,
+    waiting: Vec<(String, Operation)>,
+    /// `None`: nobody wants to see them.
+    changed: Option<Vec<String>>,
+    count: u64,
+    failed: Vec<Problem>,
+    first_failure: Option<Failure>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(client: &'a Client, out: &Output, what: &'a str) -> Self {
+        Self {
+            client,
+            what,
+            details: out.details(),
+            ignores_missing: false,
+            waiting: Vec::new(),
+            changed: out.json().then(Vec::new),
+            count: 0,
+            failed: Vec::new(),
+            first_failure: None,
+        }
+    }
+
+    /// The same, but with `ignores` it is no failure if nothing is at a path.
+    pub(crate) fn ignoring_missing(mut self, ignores: bool) -> Self {
+        self.ignores_missing = ignores;
+        self
+    }
+
+    /// Prints a path that a dry run would change, or counts why it would not.
+    ///
+    /// # Errors
+    /// [`Failure::Client`] if the cluster does not answer.
+    pub(crate) fn pretend(
+        &mut self,
+        out: &mut Output,
+        path: String,
+        result: Result<(), Error>,
+    ) -> Result<(), Failure> {
+        match &result {
+            Err(error @ Error::Unavailable(_)) => return Err(error.clone().into()),
+            Ok(()) if !out.json() && self.details.is_none() => {
+                out.line(printable(&format!("{} {path}", self.what)))
+            }
+            Ok(()) | Err(_) => (),
+        }
+        self.count(path, result);
+        Ok(())
+    }
+
+    /// Adds a change of `path`.
+    ///
+    /// # Errors
+    /// [`Failure::Client`] if the cluster does not answer.
+    pub(crate) async fn add(&mut self, path: String, operation: Operation) -> Result<(), Failure> {
+        self.waiting.push((path, operation));
+        match self.waiting.len() < MAX_CHANGES {
+            true => Ok(()),
+            false => self.send().await,
+        }
+    }
+
+    /// Adds a path for which no change is possible.
+    pub(crate) fn fail(&mut self, path: String, failure: Failure) {
+        self.count += 1;
+        self.failed.push(Problem::new(path, &failure));
+        self.first_failure.get_or_insert(failure);
+    }
+
+    async fn send(&mut self) -> Result<(), Failure> {
+        let (paths, operations): (Vec<_>, Vec<_>) = self.waiting.drain(..).unzip();
+        let results = self.client.change_each(operations).await?;
+        for (path, result) in paths.into_iter().zip(results) {
+            self.count(path, result.map(drop));
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, path: String, result: Result<(), Error>) {
+        match result {
+            Err(error) if self.ignores_missing && leads_nowhere(&error) => (),
+            Err(error) => self.fail(path, error.into()),
+            Ok(()) => {
+                self.count += 1;
+                if let Some(details) = &self.details {
+                    details.say(&format!("{} {path}", self.what));
+                }
+                if let Some(changed) = &mut self.changed {
+                    changed.push(path);
+                }
+            }
+        }
+    }
+
+    /// Sends the last changes and prints the failures. On success it prints nothing, except with `--json`.
+    ///
+    /// # Errors
+    /// [`Failure::Client`] if the cluster does not answer. If there was only one path, the reason why it failed.
+    pub(crate) async fn finish(mut self, out: &mut Output) -> Result<Exit, Failure> {
+        self.send().await?;
+        let exit = match self.first_failure {
+            Some(failure) if self.count == 1 => return Err(failure),
+            Some(failure) => failure.exit(),
+            None => Exit::Ok,
+        };
+        if let Some(changed) = self.changed {
+            let mut document = json!({ self.what: changed });
+            if !self.failed.is_empty() {
+                document["failed"] = json!(self.failed);
+            }
+            out.document(&document);
+        } else {
+            for problem in &self.failed {
+                print_error(&printable(&problem.message));
+            }
+        }
+        Ok(exit)
+    }
+}
+
+/// Puts a link in the place of a file or link, in one step.
+pub(crate) async fn replace_by_link(client: &Client, path: &str, create: v1::Create) -> Result<(), Error> {
+    let target = create.target.clone().unwrap_or_default();
+    if client.stat_link(target.clone()).await?.kind() == Kind::Directory {
+        return Err(Error::AlreadyExists(format!("a directory is there: {path}")));
+    }
+    let delete = v1::Delete {
+        target: Some(target),
+        recursive: false,
+    };
+    let changes = vec![Operation::Delete(delete), Operation::Create(create)];
+    client.change_all(changes).await.map(drop)
+}

@@ -1,0 +1,120 @@
+//! The content of one file: from a local file or pipe, and to one or to the output.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+
+use minfs_client::Client;
+use minfs_client::files::{
+    self, Content, Fetched, Files, LocalPath, Preserve, TransferError, TransferOptions,
+};
+
+use super::failure::{Exit, Failure, local_failure};
+use super::output::Output;
+
+/// The note for a file without an MD5 digest.
+pub(crate) const UNVERIFIED: &str = "the cluster has no MD5 of this file: only its length was verified";
+
+pub(crate) fn files(client: &Client, jobs: usize) -> Files {
+    let options = TransferOptions {
+        jobs,
+        ..TransferOptions::default()
+    };
+    Files::new(client.clone(), options)
+}
+
+/// Whether `path` leads to a pipe, a device or a socket.
+async fn is_stream(path: &Path) -> bool {
+    let there = tokio::fs::metadata(path).await;
+    there.is_ok_and(|there| !there.is_file() && !there.is_dir())
+}
+
+/// Whether `path` leads to the file or pipe that is the standard output, as `/dev/stdout` does. Then nothing but the content
+/// may be printed.
+pub(crate) fn is_output(path: &Path) -> bool {
+    let output = io::stdout().as_fd().try_clone_to_owned();
+    match (
+        output.and_then(|output| File::from(output).metadata()),
+        path.metadata(),
+    ) {
+        (Ok(output), Ok(there)) => {
+            (output.dev(), output.ino()) == (there.dev(), there.ino()) && !there.file_type().is_char_device()
+        }
+        _ => false,
+    }
+}
+
+/// The content of what the user has named: a file, a pipe, a device, or `-`.
+pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
+    if local.as_os_str() == "-" {
+        return Ok(Content::new(Box::new(io::stdin()), None, "the input"));
+    }
+    match is_stream(local).await {
+        true => open_stream(local).await,
+        false => Ok(Content::open(local).await?),
+    }
+}
+
+/// Opens a pipe or device. It has no size, and its attributes say nothing about the content.
+pub(crate) async fn open_stream(path: &Path) -> Result<Content, Failure> {
+    let opened = tokio::fs::File::open(path).await;
+    let stream = opened.map_err(|error| local_failure(path, error))?;
+    Ok(Content::new(Box::new(stream.into_std().await), None, path))
+}
+
+/// Downloads a file. If the user has named a pipe or device, the content is written to it.
+pub(crate) async fn download(
+    files: &Files,
+    remote: &str,
+    local: &LocalPath,
+    preserve: Preserve,
+    moved: files::Progress<'_>,
+) -> Result<Fetched, Failure> {
+    let path = local.path();
+    if !local.is_root() || !is_stream(&path).await {
+        return Ok(files.get_to(remote, local, preserve, moved).await?);
+    }
+    let opened = tokio::fs::File::options().write(true).open(&path).await;
+    let stream = opened.map_err(|error| local_failure(&path, error))?;
+    Ok(files
+        .read_to(remote, stream.into_std().await, &path, moved)
+        .await?)
+}
+
+pub(crate) fn remark_on_replicas(out: &Output, under_replicated_blocks: u64) {
+    if under_replicated_blocks > 0 {
+        out.note(format!(
+            "{under_replicated_blocks} blocks have fewer replicas than wanted; the cluster will create the others"
+        ));
+    }
+}
+
+pub(crate) async fn print_content(
+    files: &Files,
+    out: &mut Output,
+    paths: &[String],
+) -> Result<Exit, Failure> {
+    if out.json() {
+        let message = "--json is not possible here: the output is the content of files";
+        return Err(Failure::Usage(message.to_string()));
+    }
+    for path in paths {
+        let read = files
+            .read_to(path, out.raw(), Path::new("the output"), &|_| ())
+            .await;
+        if out.closed() {
+            // The reader closed the pipe. `Output::finish` reports any other error.
+            return Ok(Exit::Ok);
+        }
+        match read {
+            Err(error @ TransferError::Damaged(_)) => {
+                out.remark("the printed content is damaged");
+                return Err(error.into());
+            }
+            read => drop(read?),
+        }
+    }
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,106 @@
+//! The start of `s3` and `console`: both are servers that act for the users of keys.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use clap::Args;
+use futures::future::BoxFuture;
+use minfs_client::Client;
+use minfs_client::keys::{AccessKey, ClusterKeys, MINIO_VARIABLES, OneKey, VARIABLES};
+use minfs_daemon::addresses::{parse_listen, split_list};
+use minfs_daemon::listener::bind_named;
+use minfs_daemon::record::{self, Recorder};
+use minfs_security::Mode;
+use minfs_security::old_clients::parse_network;
+use serde_json::Value;
+use tokio::net::TcpListener;
+
+use super::failure::{Failure, local_failure, wait_for_signal};
+use super::output::Output;
+
+/// The keys of the cluster's users, and that in the environment. `door` names the server in messages.
+pub(crate) fn keys(client: &Client, door: &str) -> Result<Arc<ClusterKeys>, Failure> {
+    let security = client.options().tls.mode();
+    let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
+    let key = match (security, of(VARIABLES)) {
+        (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
+        (Mode::Off, key) => key?,
+        // A secured cluster needs no key here. One that was meant for MinIO must not open it.
+        (Mode::Optional | Mode::Required, key) => key.unwrap_or_else(|why| {
+            log::warn!("{why}");
+            None
+        }),
+    };
+    let key = key.map(|key| OneKey::new(&key.id, &key.secret, &key.id));
+    // Only a secured cluster knows who is a gateway, and gives it the keys of users.
+    if key.is_none() && security == Mode::Off {
+        let [access_key, secret] = VARIABLES;
+        return Err(Failure::Usage(format!(
+            "the {door} of an open cluster needs a key: set {access_key} and {secret} in the environment"
+        )));
+    }
+    Ok(Arc::new(ClusterKeys::new(client, key)))
+}
+
+/// Listens where `--listen` says.
+pub(crate) async fn listen(typed: &str, default_port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
+    let unusable = |source| local_failure(typed, source);
+    let address =
+        parse_listen(typed, default_port).map_err(|why| Failure::Usage(format!("--listen: {why}")))?;
+    let listener = bind_named(&address).await.map_err(unusable)?;
+    let address = listener.local_addr().map_err(unusable)?;
+    Ok((listener, address))
+}
+
+pub(crate) fn record(file: Option<&Path>) -> Result<Recorder, Failure> {
+    Recorder::open(file, record::KEEP).map_err(|error| Failure::Usage(format!("{error} (--record)")))
+}
+
+/// Prints the line for which a script waits. The returned future completes when the server must stop.
+pub(crate) fn announce(
+    out: &mut Output,
+    document: &Value,
+    line: String,
+) -> Result<BoxFuture<'static, ()>, Failure> {
+    out.result(document, line);
+    out.finish()
+        .map_err(|source| local_failure("the output", source))?;
+    Ok(Box::pin(async {
+        wait_for_signal(false).await;
+    }))
+}
+
+/// The option `--trusted-proxy`.
+#[derive(Debug, Clone, Args)]
+pub struct Proxies {
+    /// Address or network of a proxy whose X-Forwarded-For and X-Forwarded-Proto count in bucket policies; may be repeated
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
+    pub trusted_proxy: Vec<minfs_s3::IpNet>,
+}
+
+/// The buckets that a gateway makes at its start.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Buckets {
+    /// Make this bucket if it is missing; may be repeated
+    #[arg(long, value_name = "NAME[,…]", env = "MINFS_BUCKETS", hide_env_values = true, value_parser = buckets)]
+    bucket: Vec<String>,
+}
+
+impl Buckets {
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.bucket.iter().flat_map(|list| split_list(list)).collect()
+    }
+}
+
+fn buckets(list: &str) -> Result<String, String> {
+    match split_list(list).find(|name| !minfs_s3::is_bucket_name(name)) {
+        Some(name) => Err(format!(
+            "`{name}` is no name of a bucket: it has letters, digits, `-`, `_` and `.`, and begins with a letter or digit"
+        )),
+        None => Ok(list.to_owned()),
+    }
+}
+
+/// The name of the first administrator.
+pub(crate) const ADMINISTRATOR: &str = "admin";

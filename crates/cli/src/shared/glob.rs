@@ -1,0 +1,188 @@
+//! Patterns in cluster paths: `*`, `?`, `[a-z]` and `[!a-z]`, in every part of a path.
+//!
+//! The rules are those of shells: a pattern does not match a dot at the beginning of a name, a backslash makes the
+//! next character an ordinary one, and a pattern that matches nothing stands for itself. One rule is added: if a path
+//! exists exactly as it is written, it is not a pattern. So a name with a star can be given to every command.
+
+use minfs_client::{Client, Error, Kind, Reason};
+use regex::Regex;
+
+use super::failure::Failure;
+use super::output::join;
+use super::pattern::{WILDCARDS, translate, whole};
+
+/// Replaces each pattern by the paths that match it, in byte order.
+pub(crate) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
+    let mut expanded = Vec::new();
+    // The command reads what matches. The other names that are listed here are of no interest.
+    let client = &client.on_stand_in(|_, _| ());
+    for path in paths {
+        match matches(client, path).await? {
+            found if found.is_empty() => expanded.push(path.clone()),
+            found => expanded.extend(found),
+        }
+    }
+    Ok(expanded)
+}
+
+async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
+    if !path.contains(WILDCARDS) || exists(client, path).await? {
+        return Ok(Vec::new());
+    }
+    let directory_meant = path.ends_with('/');
+    let mut found = vec!["/".to_owned()];
+    let mut parts = path.split('/').filter(|part| !part.is_empty()).peekable();
+    while let Some(part) = parts.next() {
+        let pattern = Pattern::parse(part);
+        let inner = directory_meant || parts.peek().is_some();
+        let mut next = Vec::new();
+        for directory in found {
+            match pattern.literal() {
+                Some(name) => {
+                    let path = join(&directory, &name);
+                    // Between patterns, only the next listing tells whether it exists.
+                    if parts.peek().is_some() || exists(client, &path).await? {
+                        next.push(path);
+                    }
+                }
+                None => next.extend(children(client, &directory, &pattern, inner).await?),
+            }
+        }
+        found = next;
+    }
+    if directory_meant {
+        found.iter_mut().for_each(|path| path.push('/'));
+    }
+    Ok(found)
+}
+
+/// Whether the error says that nothing is at a path. That a moment has expired does not say so.
+pub(crate) fn leads_nowhere(error: &Error) -> bool {
+    matches!(
+        error.reason(),
+        Some(Reason::NotFound | Reason::ParentNotFound | Reason::NotADirectory | Reason::TooManyLinks)
+    )
+}
+
+async fn exists(client: &Client, path: &str) -> Result<bool, Error> {
+    match client.stat_link(path).await {
+        Ok(_) => Ok(true),
+        Err(error) if leads_nowhere(&error) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The paths in a directory that match. With `inner`, only what can be a directory.
+async fn children(
+    client: &Client,
+    directory: &str,
+    pattern: &Pattern,
+    inner: bool,
+) -> Result<Vec<String>, Error> {
+    let mut pages = client.pages(directory, &pattern.prefix)?;
+    let mut found = Vec::new();
+    loop {
+        let nodes = match pages.next().await {
+            Ok(Some(nodes)) => nodes,
+            Ok(None) => return Ok(found),
+            Err(error) if leads_nowhere(&error) => return Ok(found),
+            Err(error) => return Err(error),
+        };
+        let fits = nodes
+            .iter()
+            .filter(|node| (!inner || node.kind() != Kind::File) && pattern.matches(&node.name));
+        found.extend(fits.map(|node| join(directory, &node.name)));
+    }
+}
+
+/// A pattern for one part of a path.
+struct Pattern {
+    /// The characters with which all matching names begin.
+    prefix: String,
+    /// Whether they are all that it has.
+    is_literal: bool,
+    /// `None`: it matches nothing.
+    regex: Option<Regex>,
+}
+
+impl Pattern {
+    fn parse(text: &str) -> Self {
+        let (mut prefix, mut rest) = (String::new(), text.chars());
+        let is_literal = loop {
+            match rest.next() {
+                None => break true,
+                Some(c) if WILDCARDS.contains(&c) => break false,
+                Some('\\') => prefix.push(rest.next().unwrap_or('\\')),
+                Some(c) => prefix.push(c),
+            }
+        };
+        Self {
+            prefix,
+            is_literal,
+            regex: translate(text, "[^/]*").and_then(|regex| whole(&regex)).ok(),
+        }
+    }
+
+    /// The name, if the pattern matches only one.
+    fn literal(&self) -> Option<String> {
+        self.is_literal.then(|| self.prefix.clone())
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        let is_hidden = name.starts_with('.') && !self.prefix.starts_with('.');
+        !is_hidden && self.regex.as_ref().is_some_and(|regex| regex.is_match(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn patterns_match_as_in_shells() {
+        for (pattern, matching, others) in [
+            (
+                "*.gz",
+                &["a.gz", "a.b.gz", "ü.gz"][..],
+                &["a.gzip", ".gz", ".a.gz", "gz"][..],
+            ),
+            ("a?c", &["abc", "aüc"], &["ac", "abbc"]),
+            ("[a-cx]*", &["a", "bb", "x1"], &["d", "-"]),
+            ("[!a-c]", &["d", "-"], &["a", "dd"]),
+            ("[]-]", &["]", "-"], &["a"]),
+            ("a[b", &["a[b"], &["ab"]),
+            ("[ä-ü]", &["ö"], &["o", "öö"]),
+            ("{a,b}*", &["{a,b}c"], &["ac"]),
+            ("[{]**", &["{", "{a\nb"], &["\\"]),
+            (r"*\\xc3\", &[r"\xc3\"], &["xc3"]),
+            ("[z-a]", &[], &["a", "z"]),
+            (r"\*\?", &["*?"], &["ab"]),
+            ("*a*b*", &["ab", "xaxbx", "aab"], &["ba", "a"]),
+            (".*", &[".a"], &["a"]),
+            ("*", &["a"], &[".a"]),
+        ] {
+            let parsed = Pattern::parse(pattern);
+            for name in matching {
+                assert!(parsed.matches(name), "{pattern} {name}");
+            }
+            for name in others {
+                assert!(!parsed.matches(name), "{pattern} {name}");
+            }
+        }
+        assert_eq!(Pattern::parse(r"a\*b").literal().as_deref(), Some("a*b"));
+        assert_eq!(Pattern::parse("ab*c").prefix, "ab");
+    }
+
+    proptest! {
+        #[test]
+        fn a_name_matches_itself_and_a_star(name in "[a-c*?\\[\\]\\\\-]{1,8}", cut in 0usize..8) {
+            let escaped: String = name.chars().flat_map(|c| ['\\', c]).collect();
+            prop_assert!(Pattern::parse(&escaped).matches(&name));
+            let cut = cut.min(name.len()) * 2;
+            let pattern = format!("{}*{}", &escaped[..cut], &escaped[cut..]);
+            prop_assert!(Pattern::parse(&pattern).matches(&name));
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Local directories for `mirror` and `diff`, and the types of local entries.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use minfs_client::proto::v1::Special;
+use minfs_client::{Kind as RemoteKind, Node};
+use serde::Serialize;
+
+use super::failure::{Failure, local_failure};
+
+/// The type of a local entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    File,
+    Symlink,
+    /// A socket, a pipe, a device.
+    Special,
+}
+
+impl Kind {
+    pub(crate) fn of(kind: fs::FileType) -> Self {
+        if kind.is_dir() {
+            Kind::Directory
+        } else if kind.is_file() {
+            Kind::File
+        } else if kind.is_symlink() {
+            Kind::Symlink
+        } else {
+            Kind::Special
+        }
+    }
+
+    /// That of an entry in the cluster.
+    pub(crate) fn of_node(node: &Node) -> Self {
+        match node.kind() {
+            RemoteKind::Directory => Kind::Directory,
+            RemoteKind::File if node.special() == Special::None => Kind::File,
+            RemoteKind::File => Kind::Special,
+            RemoteKind::Symlink => Kind::Symlink,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Directory => "directory",
+            Kind::File => "file",
+            Kind::Symlink => "symlink",
+            Kind::Special => "special file",
+        }
+    }
+}
+
+/// One local directory.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// In byte order of the names, like the servers' listings.
+    pub(crate) entries: Vec<(String, Kind)>,
+    /// The paths of entries whose names are not UTF-8, converted for display.
+    pub(crate) non_utf8: Vec<String>,
+}
+
+/// The entries that were skipped.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Skipped {
+    pub(crate) symlinks: u64,
+    pub(crate) special_files: u64,
+    pub(crate) non_utf8_names: Vec<String>,
+}
+
+impl Skipped {
+    pub(crate) fn count(&mut self, kind: Kind) {
+        match kind {
+            Kind::Symlink => self.symlinks += 1,
+            Kind::Special => self.special_files += 1,
+            Kind::Directory | Kind::File => (),
+        }
+    }
+
+    pub(crate) fn add(&mut self, more: Skipped) {
+        self.symlinks += more.symlinks;
+        self.special_files += more.special_files;
+        self.non_utf8_names.extend(more.non_utf8_names);
+    }
+
+    /// A sentence for the output; `None` when nothing was skipped.
+    pub(crate) fn sentence(&self) -> Option<String> {
+        let Skipped {
+            symlinks,
+            special_files,
+            non_utf8_names,
+        } = self;
+        if *symlinks == 0 && *special_files == 0 && non_utf8_names.is_empty() {
+            return None;
+        }
+        let names = non_utf8_names.len();
+        Some(format!(
+            "skipped {symlinks} symlinks, {special_files} special files, {names} names not UTF-8"
+        ))
+    }
+}
+
+/// Reads one directory on a separate thread.
+pub(crate) async fn read_directory(path: PathBuf) -> io::Result<Listing> {
+    tokio::task::spawn_blocking(move || read(&path))
+        .await
+        .map_err(io::Error::other)?
+}
+
+fn read(path: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        match entry.file_name().into_string() {
+            Ok(name) => listing.entries.push((name, Kind::of(entry.file_type()?))),
+            Err(_) => listing.non_utf8.push(entry.path().to_string_lossy().into_owned()),
+        }
+    }
+    listing.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+    listing.non_utf8.sort_unstable();
+    Ok(listing)
+}
+
+/// Checks that `path` is a directory or a link to one.
+pub(crate) async fn require_directory(path: &Path) -> Result<(), Failure> {
+    let failed = |source| local_failure(path, source);
+    if tokio::fs::metadata(path).await.map_err(failed)?.is_dir() {
+        return Ok(());
+    }
+    Err(failed(io::Error::from(io::ErrorKind::NotADirectory)))
+}

@@ -1,0 +1,24 @@
+//! What several commands need: the connection, options, paths, output and failures. Nothing here knows a command.
+
+pub(crate) mod accounts;
+pub(crate) mod batch;
+pub(crate) mod connection;
+pub(crate) mod content;
+pub(crate) mod door;
+pub(crate) mod endpoint;
+pub(crate) mod environment;
+pub(crate) mod failure;
+pub(crate) mod glob;
+pub(crate) mod listing;
+pub(crate) mod local;
+pub(crate) mod moment;
+pub(crate) mod options;
+pub(crate) mod output;
+pub(crate) mod paths;
+pub(crate) mod pattern;
+pub(crate) mod profiles;
+pub(crate) mod progress;
+pub(crate) mod size_change;
+pub(crate) mod stand_ins;
+pub(crate) mod tree;
+pub(crate) mod walk;

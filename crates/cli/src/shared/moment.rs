@@ -1,0 +1,70 @@
+//! `--at`: which earlier moment a command shows.
+//!
+//! A time without a zone is a local time. What could mean several moments is refused, and so is a time at which the cluster
+//! did not exist.
+
+use chrono::Local;
+use clap::Args;
+use minfs_client::{Client, Error, Moment};
+use minfs_daemon::times::{is_never_a_name, parse_time};
+
+use super::failure::Failure;
+
+const FORMS: &str = "2026-12-17T07:00:00Z, '2026-12-17 07:00', 'yesterday 14:00', 12:30, '10m ago', or the name of a snapshot";
+
+/// The option `--at`.
+#[derive(Debug, Args)]
+pub(crate) struct At {
+    /// Read an earlier moment: 2026-12-17, '2026-12-17 07:00 UTC', 12:30, yesterday, '10m ago', 7d, or the name of a snapshot.
+    /// Times without a zone are local
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+}
+
+impl From<&str> for At {
+    fn from(typed: &str) -> Self {
+        let at = Some(typed.to_owned());
+        Self { at }
+    }
+}
+
+impl At {
+    /// Whether the option was given.
+    pub(crate) fn is_given(&self) -> bool {
+        self.at.is_some()
+    }
+
+    /// The client that reads this moment.
+    pub(crate) async fn client(&self, client: &Client) -> Result<Client, Failure> {
+        match &self.at {
+            None => Ok(client.clone()),
+            Some(typed) => Ok(client.at(find(client, typed).await?)),
+        }
+    }
+}
+
+async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
+    let now = Local::now();
+    let time = parse_time(typed, now).map_err(Failure::Usage);
+    if !is_never_a_name(typed) {
+        let snapshots = match client.snapshots().await {
+            Err(Error::Denied(_)) if !matches!(time, Ok(None)) => Vec::new(),
+            answer => answer?.snapshots,
+        };
+        if let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.name == typed) {
+            return Ok(Moment::of_change(snapshot.at));
+        }
+    }
+    let time =
+        time?.ok_or_else(|| Error::NotFound(format!("no snapshot or time: {typed} (possible: {FORMS})")))?;
+    if time > now {
+        let message = format!("{typed} is in the future: {}", time.to_rfc3339());
+        return Err(Failure::Usage(message));
+    }
+    let moment = Moment::time(time.timestamp_millis());
+    // The servers refuse the root before the cluster existed. For another path they would only say "not found".
+    match client.at(moment).stat("/").await {
+        Ok(_) | Err(Error::Denied(_)) => Ok(moment),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,67 @@
+//! Cluster paths, and the forms that people give them.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use minfs_client::proto::v1;
+use minfs_client::{Error, Node};
+
+use super::failure::Failure;
+
+const S3_URL: &str = "s3://";
+
+/// What to write for `s3://bucket/key`. It is not taken as it is: it may mean another service, or a gateway with another root.
+fn s3_hint(typed: &str, prefix: &str) -> Option<String> {
+    let rest = typed.strip_prefix(S3_URL)?;
+    Some(format!(
+        "{typed} is a URL of S3. Here a bucket is a directory: write {prefix}/{rest}"
+    ))
+}
+
+/// A cluster path, which may begin with `minfs:`.
+pub(crate) fn cluster_path(typed: &str) -> Result<String, Failure> {
+    if let Some(hint) = s3_hint(typed, "") {
+        return Err(Error::InvalidArgument(hint).into());
+    }
+    Ok(without_prefix(typed).to_owned())
+}
+
+pub(crate) fn without_prefix(typed: &str) -> &str {
+    let path = typed.strip_prefix(REMOTE).filter(|path| path.starts_with('/'));
+    path.unwrap_or(typed)
+}
+
+/// Checks a path that may be local. A local directory may really be called `s3:`.
+pub(crate) fn check_place(place: &OsStr) -> Result<(), Failure> {
+    match s3_hint(&place.to_string_lossy(), REMOTE) {
+        Some(hint) if !Path::new(S3_URL).exists() => Err(Failure::Usage(hint)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The prefix of cluster paths in commands that take local paths too.
+pub(crate) const REMOTE: &str = "minfs:";
+
+/// An absolute path as the target of a change.
+pub(crate) fn target(path: &str) -> Result<v1::Target, Error> {
+    match path.starts_with('/') {
+        true => Ok(path.into()),
+        false => Err(Error::InvalidArgument(format!("path is not absolute: {path:?}"))),
+    }
+}
+
+/// A path as the servers understand it.
+pub(crate) fn clean(path: &str) -> Result<String, Error> {
+    let clean = minfs_proto::path::CleanPath::parse(path);
+    let clean = clean.map_err(|invalid| Error::InvalidArgument(invalid.to_string()))?;
+    Ok(clean.as_str().to_owned())
+}
+
+/// `None` for what does not exist.
+pub(crate) fn existing(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
+    match node {
+        Ok(node) => Ok(Some(node)),
+        Err(Error::NotFound(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,87 @@
+//! Wildcards: `*`, `?`, `[a-z]`, `[!a-z]`, `[[:digit:]]`, and a backslash before an ordinary character. None matches a slash.
+
+use globset::GlobBuilder;
+use regex::Regex;
+
+/// The characters that have a meaning in a pattern, beside the backslash.
+pub(crate) const WILDCARDS: [char; 3] = ['*', '?', '['];
+
+/// The regular expression for a pattern, without anchors. `**` becomes `double_star`.
+///
+/// # Errors
+/// The message says what is wrong.
+pub(crate) fn translate(pattern: &str, double_star: &str) -> Result<String, String> {
+    let mut pieces = Vec::new();
+    for piece in pieces_of(pattern) {
+        let mut builder = GlobBuilder::new(&piece);
+        let glob = builder.literal_separator(true).allow_unclosed_class(true).build();
+        let glob = glob.map_err(|error| format!("`{pattern}` is no pattern: {}", error.kind()))?;
+        let regex = glob.regex().trim_start_matches("(?-u)^");
+        pieces.push(with_characters(regex.strip_suffix('$').unwrap_or(regex)));
+    }
+    Ok(pieces.join(double_star))
+}
+
+/// The matcher for whole texts.
+///
+/// # Errors
+/// The message says what is wrong.
+pub(crate) fn whole(regex: &str) -> Result<Regex, String> {
+    Regex::new(&format!("(?s)^(?:{regex})$"))
+        .map_err(|_| "the pattern is too long, or matches nothing".to_owned())
+}
+
+/// Cuts a pattern at each `**`, and escapes what only globset gives a meaning: braces, and a backslash at the end.
+fn pieces_of(mut rest: &str) -> Vec<String> {
+    let (mut pieces, mut piece) = (Vec::new(), String::new());
+    while let Some(first) = rest.chars().next() {
+        let behind = &rest[first.len_utf8()..];
+        let length = match first {
+            '*' if behind.starts_with('*') => {
+                pieces.push(std::mem::take(&mut piece));
+                rest = rest.trim_start_matches('*');
+                continue;
+            }
+            '\\' if !behind.is_empty() => behind.chars().next().map_or(0, char::len_utf8),
+            '[' => length_of_set(behind).unwrap_or(0),
+            _ => 0,
+        };
+        if length == 0 && "{}[\\".contains(first) {
+            piece.push('\\');
+        }
+        piece.push(first);
+        piece.push_str(&behind[..length]);
+        rest = &behind[length..];
+    }
+    pieces.push(piece);
+    pieces
+}
+
+/// The bytes of a set behind its `[`. A `]` at the beginning belongs to the set. `None`: it does not end.
+fn length_of_set(text: &str) -> Option<usize> {
+    let members = text.strip_prefix(['!', '^']).unwrap_or(text);
+    let first = members.chars().next()?.len_utf8();
+    Some(text.len() - members.len() + first + members[first..].find(']')? + 1)
+}
+
+/// globset matches bytes, so `?` would not match `ü`. This turns its escaped bytes back into characters.
+fn with_characters(regex: &str) -> String {
+    let (mut bytes, mut rest) = (Vec::new(), regex.as_bytes());
+    while let [first, behind @ ..] = rest {
+        rest = match (first, behind) {
+            (b'\\', [b'x', high, low, behind @ ..]) => {
+                bytes.extend(u8::from_str_radix(&String::from_utf8_lossy(&[*high, *low]), 16));
+                behind
+            }
+            (b'\\', [escaped, behind @ ..]) => {
+                bytes.extend([*first, *escaped]);
+                behind
+            }
+            _ => {
+                bytes.push(*first);
+                behind
+            }
+        };
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,118 @@
+//! Profiles: options that are typed once. Each is a YAML file.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use config::{Config, File, FileFormat};
+use minfs_daemon::values::parse_id;
+use minfs_proto::{home, text_file};
+use serde::{Deserialize, Serialize};
+
+use super::environment::Environment;
+use super::failure::{Failure, local_failure};
+
+/// The profile that is used when no server is named.
+const DEFAULT: &str = "default";
+
+/// Each setting has the name and the form of its option.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Profile {
+    pub(crate) server: Option<String>,
+    pub(crate) etcd: Option<String>,
+    pub(crate) timeout: Option<String>,
+    #[serde(alias = "security-dir")]
+    pub(crate) security_dir: Option<PathBuf>,
+    pub(crate) tls: Option<String>,
+    #[serde(alias = "token-file")]
+    pub(crate) token_file: Option<PathBuf>,
+    pub(crate) endpoint: Option<String>,
+    #[serde(alias = "key-file")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
+impl Profile {
+    pub(crate) fn names_servers(&self) -> bool {
+        self.server.is_some() || self.etcd.is_some()
+    }
+
+    /// These settings, completed by `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        let (server, etcd) = match self.names_servers() {
+            true => (self.server, self.etcd),
+            false => (other.server, other.etcd),
+        };
+        Self {
+            server,
+            etcd,
+            timeout: self.timeout.or(other.timeout),
+            security_dir: self.security_dir.or(other.security_dir),
+            tls: self.tls.or(other.tls),
+            token_file: self.token_file.or(other.token_file),
+            endpoint: self.endpoint.or(other.endpoint),
+            key_file: self.key_file.or(other.key_file),
+        }
+    }
+
+    pub(crate) fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        [&mut self.security_dir, &mut self.token_file, &mut self.key_file]
+            .into_iter()
+            .flatten()
+    }
+
+    /// The text of its file.
+    pub(crate) fn text(&self) -> Result<String, Failure> {
+        let settings = serde_json::to_value(self).map_err(|error| Failure::Usage(error.to_string()))?;
+        let settings = settings.as_object().into_iter().flatten();
+        let set = settings.filter(|(_, value)| !value.is_null());
+        Ok(set.map(|(name, value)| format!("{name}: {value}\n")).collect())
+    }
+
+    /// `None`: there is no such file.
+    pub(crate) fn read(path: &Path) -> Result<Option<Self>, Failure> {
+        let text = match text_file::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(|error| local_failure(path, error))?,
+        };
+        let parsed = Config::builder().add_source(File::from_str(&text, FileFormat::Yaml));
+        let parsed = parsed.build().and_then(Config::try_deserialize::<Self>);
+        let mut profile = parsed.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+        // A profile works from every directory, and moves with the files beside it.
+        let dir = path.parent().unwrap_or(path);
+        profile.paths().for_each(|it| *it = dir.join(home::expand(&it)));
+        Ok(Some(profile))
+    }
+}
+
+pub(crate) fn directory(environment: &Environment) -> Result<&Path, Failure> {
+    let missing = || Failure::Usage("there is no place for profiles: set HOME or XDG_CONFIG_HOME".to_owned());
+    environment.profiles.as_deref().ok_or_else(missing)
+}
+
+pub(crate) fn file_of(name: &str, environment: &Environment) -> Result<PathBuf, Failure> {
+    parse_id(name).map_err(|why| Failure::Usage(format!("the name of a profile {why}")))?;
+    Ok(directory(environment)?.join(format!("{name}.yaml")))
+}
+
+/// The profile of this name, or in this file.
+pub(crate) fn read(name: &str, environment: &Environment) -> Result<Profile, Failure> {
+    let path = match name.contains('/') || name.ends_with(".yaml") {
+        true => home::expand(name),
+        false => file_of(name, environment)?,
+    };
+    Profile::read(&path)?.ok_or_else(|| {
+        let path = path.display();
+        Failure::Usage(format!(
+            "there is no profile {path}: `minfs profile list` shows the names"
+        ))
+    })
+}
+
+/// The profile `default`, or an empty one.
+pub(crate) fn read_default(environment: &Environment) -> Result<Profile, Failure> {
+    // A service may have no access to its home directory.
+    match file_of(DEFAULT, environment).ok().filter(|path| path.exists()) {
+        Some(path) => Ok(Profile::read(&path)?.unwrap_or_default()),
+        None => Ok(Profile::default()),
+    }
+}
