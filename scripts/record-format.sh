@@ -6,7 +6,8 @@
 # PROGRAMS is the directory with metaserver, dataserver and minfs of the release; docs/formats.md lists the commits. The result
 # is tests/golden/formats/FORMAT.tar.gz: one MetaServer that was stopped. With `killed` it is FORMAT-killed.tar.gz: three, which
 # were killed, and meta-0 earlier than the others. The archive has the data directories, what was written (files/, and
-# snapshot/ as it was at the snapshot), and what the release said about it (listing.json).
+# snapshot/ as it was at the snapshot), and what the release said about it (listing.json, answers.tsv).
+# From format 14 on, it needs root, FUSE and the AWS CLI.
 set -euo pipefail
 if (($# < 2)); then
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
@@ -21,7 +22,7 @@ nodes=(0)
 host=127.0.0.77
 work=$(mktemp -d)
 declare -A pids
-trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; rm -rf "$work"' EXIT
+trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; fusermount3 -quz "$work/mnt" || true; rm -rf "$work"' EXIT
 cd "$work"
 
 stop() {
@@ -101,6 +102,79 @@ fill() {
     remove "$1/gone"
 }
 
+# overwrite FILE OFFSET BYTES
+overwrite() {
+    head -c "$3" <(seq -f "$2 $3 %400g" 1000) | dd of="$1" bs=1M seek="$2" oflag=seek_bytes conv=notrunc,fsync status=none
+}
+
+# What only a mount makes. The mount stays, so the state has its session.
+fill_mount() {
+    directory /mounted
+    write /mounted/patched 700000
+    mkdir mnt
+    minfs mount /mounted mnt >mount.log 2>&1 &
+    pids[mount]=$!
+    eventually mountpoint mnt
+    local dir
+    for dir in mnt files/mounted; do
+        overwrite $dir/patched 1000 10
+        overwrite $dir/patched 280000 50000
+        overwrite $dir/sparse 1000000 20000
+        truncate -s 2000000 $dir/sparse
+        mkdir $dir/below
+        overwrite $dir/linked 0 30000
+        ln $dir/linked $dir/below/linked
+    done
+    mkfifo mnt/pipe.special
+    mknod mnt/character.special c 1 3
+    mknod mnt/block.special b 7 200
+    python3 -c 'import os, stat; os.mknod("mnt/socket.special", stat.S_IFSOCK | 0o600); os.setxattr("mnt/linked", "user.colour", b"blue")'
+    chown 12:34 mnt/patched
+    touch -d @1700000000.123456789 mnt/linked
+    sync mnt mnt/linked
+}
+
+s3() {
+    AWS_ACCESS_KEY_ID=anna AWS_SECRET_ACCESS_KEY=a-secret-of-anna AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true \
+        aws --endpoint-url "http://$host:17190" --output text s3api "$@"
+}
+
+# object BUCKET KEY BYTES [OPTION…]: also keeps the content as versions/BUCKET/KEY/ID.
+object() {
+    local id
+    mkdir -p "files/$1" "versions/$1/$2"
+    head -c "$3" <(seq -f "$2 $3 %4000g" 1000) >"files/$1/$2"
+    id=$(s3 put-object --bucket "$1" --key "$2" --body "files/$1/$2" --query VersionId "${@:4}")
+    cp "files/$1/$2" "versions/$1/$2/$id"
+}
+
+# Each version in the bucket `locked` has a lock. In `site`, everybody may read `page` and `by-acl`.
+fill_buckets() {
+    MINFS_ACCESS_KEY=anna MINFS_SECRET_KEY=a-secret-of-anna minfs s3 --listen $host:17190 --monitoring-port 0 >s3.log 2>&1 &
+    pids[s3]=$!
+    eventually grep serving s3.log
+    s3 create-bucket --bucket locked --object-lock-enabled-for-bucket
+    object locked compliance 40000 --object-lock-mode COMPLIANCE --object-lock-retain-until-date 2120-01-01T00:00:00Z
+    object locked held 100 --object-lock-legal-hold-status ON
+    s3 put-object-lock-configuration --bucket locked --object-lock-configuration \
+        'ObjectLockEnabled=Enabled,Rule={DefaultRetention={Mode=GOVERNANCE,Years=90}}'
+    object locked governance 200
+    object locked governance 30000
+    s3 delete-object --bucket locked --key governance
+    rm files/locked/governance
+
+    s3 create-bucket --bucket site
+    s3 put-bucket-policy --bucket site --policy '{"Version": "2012-10-17", "Statement": [
+        {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::site/page*"},
+        {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::site/page-denied"}]}'
+    object site page 10 --content-type text/html --metadata colour=red --tagging team=a
+    object site page-denied 10
+    object site private 10
+    object site by-acl 10 --acl public-read
+    rm -r versions/site
+    stop TERM s3
+}
+
 # Whether the lost DataServer is in no file's record any more.
 repaired() {
     local found
@@ -129,7 +203,24 @@ stop KILL ds-2
 eventually repaired /early/deep/er/blocks
 [[ -z $killed ]] || stop KILL meta-0
 fill /late
+if ((format >= 14)); then
+    fill_buckets >/dev/null
+    fill_mount
+    # Only the MetaServer has this content.
+    kill -STOP "${pids[ds-0]}" "${pids[ds-1]}"
+    write /late/undelivered 5000
+    stop KILL ds-0
+    stop KILL ds-1
+    for path in /mounted/linked /locked{,/compliance,/held} /site{,/page,/by-acl}; do
+        printf 'stat %s\t%s\n' "$path" "$(minfs --json stat "$path")"
+    done >answers.tsv
+fi
 minfs --json ls -lR / >listing.json
+if ((format >= 14)); then
+    stop KILL mount
+    fusermount3 -uz mnt
+    rmdir mnt
+fi
 
 for server in "${!pids[@]}"; do
     stop "$([[ -n $killed ]] && echo KILL || echo TERM)" "$server"

@@ -8,13 +8,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use minfs::encoding::FORMAT;
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::proto::v1::DeleteVersion;
+use minfs_client::{Client, Operation, Reason};
+use object_store::{GetOptions, ObjectStore};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::http;
 use crate::support::minfs::{done, got, put};
 use crate::support::process::program;
+use crate::support::s3_gateway::{self, Gateway};
 use crate::support::wait::until;
 
 fn archive(name: &str) -> PathBuf {
@@ -43,6 +49,8 @@ fn cluster_of(nodes: usize) -> Cluster {
         election_timeout: if nodes == 1 { "200ms" } else { "1s" },
         // The DataServers come at new addresses. They are refused until the old ones have been silent for this long.
         cluster: "{ default_replication: 2, heartbeat_timeout: 2s }",
+        // The longest retention, because what was deleted in an archive is restored.
+        history: "{ min_free: 0, keep: 365d }",
         ..Setup::default()
     })
 }
@@ -67,6 +75,9 @@ fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Starts the old DataServers, at new addresses, and compares everything with what the release had.
 async fn compare(old: &Path, cluster: &mut Cluster) {
     cluster.complete().await;
+    if old.join("files/mounted").exists() {
+        compare_mounted(&cluster.any_client().await).await;
+    }
     let mut data = DataServers::new(cluster.servers(), 2);
     for n in 0..2 {
         fs::rename(old.join(format!("ds-{n}")), data.data_dir(n)).unwrap();
@@ -115,9 +126,15 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
         "{found:#?}"
     );
     for (expected, found) in expected.iter().zip(found) {
-        for (key, value) in expected.as_object().unwrap() {
-            assert_eq!(found[key], *value, "{key} of {found}");
-        }
+        assert_has(&found, expected);
+    }
+    for line in fs::read_to_string(old.join("answers.tsv"))
+        .unwrap_or_default()
+        .lines()
+    {
+        let (command, expected) = line.split_once('\t').unwrap();
+        let found = done(&servers, &Vec::from_iter(command.split(' ').chain(["--json"])));
+        assert_has(&found.parse().unwrap(), &expected.parse().unwrap());
     }
 
     // New blocks must not take the numbers of old ones.
@@ -129,7 +146,11 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
             let copy = cluster.dir().join(name);
             done(
                 &servers,
-                &[&["sync", "minfs:/", copy.to_str().unwrap()], at].concat(),
+                &[
+                    &["sync", "--exclude=*.special", "minfs:/", copy.to_str().unwrap()],
+                    at,
+                ]
+                .concat(),
             );
             let (found, expected) = (tree(&copy), tree(&old.join(name)));
             assert!(
@@ -144,6 +165,89 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
         assert!(done(&servers, &["quota", "/early"]).contains("at most 1073741824"));
         done(&servers, &["restore", "/late/gone"]);
         assert_eq!(got(&servers, "/late/gone/below/file").len(), 30_000);
+    }
+    if old.join("versions").exists() {
+        let gateway = Gateway::start(&servers, &[]);
+        locks_bind(old, &client, &gateway).await;
+        policies_bind(&gateway).await;
+    }
+}
+
+/// Later releases may add fields.
+fn assert_has(found: &Value, expected: &Value) {
+    for (key, value) in expected.as_object().unwrap() {
+        assert_eq!(found[key], *value, "{key} of {found}");
+    }
+}
+
+/// What no listing shows of a mount's files. No DataServer runs yet, so none has rewritten them.
+async fn compare_mounted(client: &Client) {
+    let [mount] = &client.mounts().await.unwrap()[..] else {
+        panic!("the archive has one session")
+    };
+    client.end_mount(mount.id).await.unwrap();
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let first_block = async |path| {
+        files
+            .open(path)
+            .await
+            .unwrap()
+            .block_at(0)
+            .await
+            .unwrap()
+            .unwrap()
+    };
+    assert_eq!(first_block("/mounted/patched").await.extents, 4);
+    assert!(first_block("/mounted/sparse").await.is_hole);
+    let linked = client.stat("/mounted/below/linked").await.unwrap();
+    assert_eq!((linked.mtime_ms, linked.mtime_ns), (1_700_000_000_123, 456_789));
+    assert_eq!(linked.extended["user.colour"], b"blue");
+}
+
+/// No version in the bucket `locked` can be deleted, each has its content, and a new file gets the default retention.
+async fn locks_bind(old: &Path, client: &Client, gateway: &Gateway) {
+    let s3 = s3_gateway::client(&gateway.endpoint, "locked");
+    let mut versions = tree(&old.join("versions/locked"));
+    versions.retain(|path, _| path.iter().count() == 2);
+    assert_eq!(versions.len(), 4);
+    for (path, content) in versions {
+        let (key, id) = path.to_str().unwrap().split_once('/').unwrap();
+        let delete = Operation::DeleteVersion(DeleteVersion {
+            bucket: Some("/locked".into()),
+            key: key.to_owned(),
+            id: id.to_owned(),
+            bypass_governance: key != "governance",
+            ..DeleteVersion::default()
+        });
+        assert_eq!(
+            client.change(delete).await.unwrap_err().reason(),
+            Some(Reason::ObjectLocked),
+            "{path:?}"
+        );
+        let options = GetOptions {
+            version: Some(id.to_owned()),
+            ..GetOptions::default()
+        };
+        let found = s3.get_opts(&key.into(), options).await.unwrap();
+        assert!(found.bytes().await.unwrap() == content, "{path:?}");
+    }
+    client.copy("/new", "/locked/new", false).await.unwrap();
+    for path in ["/locked/new", "/locked"] {
+        let refused = client.delete_forever(path, true).await.unwrap_err();
+        assert_eq!(refused.reason(), Some(Reason::ObjectLocked), "{path}");
+    }
+}
+
+async fn policies_bind(gateway: &Gateway) {
+    let address = gateway.endpoint.strip_prefix("http://").unwrap();
+    for (key, status) in [
+        ("page", 200),
+        ("by-acl", 200),
+        ("page-denied", 403),
+        ("private", 403),
+    ] {
+        let answer = http::get(address, &format!("/site/{key}")).await.unwrap();
+        assert_eq!(answer.0, status, "{key}: {answer:?}");
     }
 }
 
@@ -179,6 +283,8 @@ formats! {
     format_9_opens: 9, false;
     format_10_opens: 10, false;
     the_log_of_format_10_is_applied: 10, true;
+    format_14_opens: 14, false;
+    the_log_of_format_14_is_applied: 14, true;
 }
 
 #[test]

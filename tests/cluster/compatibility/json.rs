@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::Command;
 
+use minfs_client::Session;
 use minfs_security::Secrets;
 use serde_json::Value;
 
@@ -78,6 +79,15 @@ const FILES: &str = "\
     touch /mirrored/more
     diff tree /mirrored
     mirror tree/ /mirrored
+    public --on /tree
+    public /tree/small
+    public
+    public --off /tree
+    profile set work --endpoint https://localhost:1
+    profile list
+    profile delete work
+    share --endpoint https://localhost:1 /tree/small
+    completions bash
     frobnicate";
 
 const OPERATORS: &str = "\
@@ -87,6 +97,7 @@ const OPERATORS: &str = "\
     replicas /tree/large
     replicas --set 3 /tree/large
     fsck
+    fsck --deep /tree
     fsck --allow-mass-delete
     init-cluster --dir new h1 h2 h3
     ready 1
@@ -116,6 +127,10 @@ impl Script {
     fn command(&self, line: &str) -> Command {
         let mut command = minfs(&self.servers, &["--json"]);
         command.args(line.split(' ')).current_dir(&self.dir);
+        command
+            .env("XDG_CONFIG_HOME", &self.dir)
+            .env("MINFS_ACCESS_KEY", "anna")
+            .env("MINFS_SECRET_KEY", "a-secret-of-anna");
         if line.starts_with("token") {
             command.env("MINFS_TOKEN_FILE", "token");
         }
@@ -141,9 +156,6 @@ impl Script {
     /// `s3` or `console`.
     fn start_gateway(&mut self, name: &str) {
         let mut command = self.command(&format!("{name} --listen 127.0.0.1:0"));
-        command
-            .env("MINFS_ACCESS_KEY", "anna")
-            .env("MINFS_SECRET_KEY", "a-secret-of-anna");
         let mut gateway = command.spawn().unwrap();
         let line = BufReader::new(gateway.stdout.take().unwrap()).lines().next();
         gateway.kill().unwrap();
@@ -197,6 +209,9 @@ async fn documents() -> Documents {
     })
     .await;
     script.run_all(OPERATORS);
+    let session = Session::open(&client).await.unwrap();
+    script.run("mounts --quiet", "");
+    script.run("mounts --end $", &session.id().to_string());
     let place = dir.path().join("backups").display().to_string();
     fs::create_dir(&place).unwrap();
     let created = script.run("backup create $", &place);

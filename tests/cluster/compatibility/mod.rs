@@ -3,15 +3,19 @@
 //! The surface of the release is in `tests/golden/release/`, one fact per line. Each of these facts must still be true. More may
 //! be true, so additions pass. CONTRIBUTING.md says how a release records its surface.
 
-// These two are only compiled. `crates/client/src/lib.rs` shows that a removal fails.
+// The `api` modules are only compiled. `crates/client/src/lib.rs` shows that a removal fails.
 #[allow(dead_code, clippy::needless_update)]
 mod client_api;
+#[allow(dead_code, clippy::type_complexity)]
+mod client_api_0_4;
 mod command_lines;
 #[allow(deprecated)]
 mod first_client;
 mod json;
 #[allow(dead_code, clippy::needless_update)]
 mod proto_api;
+#[allow(dead_code)]
+mod proto_api_0_4;
 mod protos;
 mod settings;
 
