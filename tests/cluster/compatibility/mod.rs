@@ -6,7 +6,7 @@
 // The `api` modules are only compiled. `crates/client/src/lib.rs` shows that a removal fails.
 #[allow(dead_code, clippy::needless_update)]
 mod client_api;
-#[allow(dead_code, clippy::type_complexity)]
+#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
 mod client_api_0_4;
 mod command_lines;
 #[allow(deprecated)]
