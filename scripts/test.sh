@@ -30,12 +30,21 @@ test_programs() {
         sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort
 }
 
+# Runs the programs that test_programs has listed in a file.
+run_each() {
+    local package program
+    while IFS=$'\t' read -r -u 3 package program; do
+        echo "+ $program"
+        (cd "$package" && "$program")
+    done 3<"$1"
+}
+
 # The programs are run without cargo, which would wait for any other build. The cluster tests leave the processors idle for a part of
 # their time. The other tests are built meanwhile, with low priority.
 run_all() {
     # What a second build would need is not worth its cost for one run.
     export CARGO_INCREMENTAL=0
-    local cluster package program status=0
+    local cluster status=0
     cluster="$(test_programs --test cluster | cut -f 2)"
     work="$(mktemp -d)"
     trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
@@ -46,13 +55,17 @@ run_all() {
     grep -q '/deps/minfs-' "$work/programs"
     grep -q '/deps/minfs_client-' "$work/programs"
     cut -f 2 "$work/programs" | xargs -d '\n' scripts/checks/long.py --check
-    MINFS_BIN_DIR="${MINFS_BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/debug}" test_console >"$work/console" 2>&1 &
-    while IFS=$'\t' read -r -u 3 package program; do
-        [[ "$program" == "$cluster" ]] || (cd "$package" && set -x && "$program")
-    done 3<"$work/programs"
+    # Many of these wait for disks and timers, so they run in two queues.
+    local second='/deps/(minfs_[a-z0-9_]+|registrar_etcd)-'
+    (
+        MINFS_BIN_DIR="${MINFS_BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/debug}" test_console
+        run_each <(grep -E "$second" "$work/programs")
+    ) >"$work/second" 2>&1 &
+    local queue=$!
+    run_each <(grep -vE "$second|/deps/cluster-" "$work/programs")
     (set -x && cargo test --locked --workspace --doc)
-    wait $! || status=$?
-    cat "$work/console"
+    wait "$queue" || status=$?
+    cat "$work/second"
     return "$status"
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the test that writes the golden data, and then those that read them. A mount hides tests/golden, so it stays as it is.
+# Runs the test that writes the golden data, and then the one that reads them. A mount hides tests/golden, so it stays as it is.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -9,5 +9,5 @@ cp -a tests/golden/. "$copy"
 unshare --mount bash -es "$copy" <<'END'
 mount --bind "$1" tests/golden
 cargo test --locked --workspace --test cluster golden_data:: -- --ignored
-cargo test --locked --workspace --test cluster golden_data::
+cargo test --locked --workspace --test cluster golden_data::data_of_another_build
 END

@@ -37,6 +37,7 @@ impl Stream<'_> {
     /// The addresses of the DataServers that get the next `count` files.
     async fn named(&mut self, count: u32) -> BTreeSet<String> {
         let mut named = BTreeSet::new();
+        let mut node = self.cluster.raw(self.at);
         for _ in 0..count {
             self.files += 1;
             let request = GetBlockLocationsRequest {
@@ -44,12 +45,7 @@ impl Stream<'_> {
                 size: 1,
                 ..Default::default()
             };
-            let answer = self
-                .cluster
-                .raw(self.at)
-                .get_block_locations(request)
-                .await
-                .unwrap();
+            let answer = node.get_block_locations(request).await.unwrap();
             let blocks = answer.into_inner().block_locations;
             named.extend(blocks.into_iter().flat_map(|block| block.locations));
         }

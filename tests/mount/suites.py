@@ -80,6 +80,8 @@ def pjdfstest(a, b):
     process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), env=os.environ | {"NO_COLOR": "1"})
     said, _ = process.communicate(timeout=LONG)
     assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
+    # The mount guide names these, with the reasons. No other test may be left out.
+    assert " 14 skipped, 384 passed" in said, said
     return re.search("Summary: (.*)", said)[1]
 
 

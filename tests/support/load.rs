@@ -122,8 +122,8 @@ impl Load {
 
     /// Waits until `more` further creates are acknowledged through each of these nodes.
     pub async fn goes_on_through(&self, nodes: &[usize], more: usize) {
-        for node in nodes {
-            let goal = self.count_of(*node) + more;
+        let goals: Vec<_> = nodes.iter().map(|node| self.count_of(*node) + more).collect();
+        for (node, goal) in nodes.iter().zip(goals) {
             until(
                 &format!("{more} more creates through node {node}"),
                 EVENTUALLY,
