@@ -77,6 +77,12 @@ def a_copy_has_only_the_tags_of_its_source(original, backend, source, bucket_nam
     backend.put_object_tagging(backend.get_object(bucket_name, key_name), tags)
 
 
+@corrects(S3Response, "_acl_from_headers")
+def an_object_without_an_acl_is_private(original, response, headers):
+    # moto gives it the ACL of its bucket, or after a multipart upload lets everybody read it. The test sends no ACL in a body.
+    return original(response, headers) or models.get_canned_acl("private")
+
+
 @corrects(S3Backend, "list_objects")
 def deleted_keys_make_no_common_prefix(original, backend, bucket, *args, **more):
     keys, prefixes, *rest = original(backend, bucket, *args, **more)
