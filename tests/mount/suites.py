@@ -247,7 +247,7 @@ class Postgres:
 
     def kill(self):
         self.server.send_signal(signal.SIGSTOP)
-        children = Path(f"/proc/{self.server.pid}/task/{self.server.pid}/children").read_text().split()
+        children = run("pgrep", "--parent", self.server.pid).split()
         for pid in [*map(int, children), self.server.pid]:
             os.kill(pid, signal.SIGKILL)
         self.server.wait()
