@@ -87,7 +87,6 @@ for what in "$@"; do
     exercisers) crates=(pjdfstest@0.2.2 fsx@0.3.2) ;;
     workloads)
         need fio fio
-        need pgrep procps
         need stress-ng stress-ng
         [[ -x /sbin/mkfs.ext4 ]] || packages+=(e2fsprogs)
         need rsync rsync

@@ -245,9 +245,11 @@ class Postgres:
         until("PostgreSQL is ready", lambda: self.server.poll() is not None or self.start("pg_isready").wait() == 0, LONG)
         assert self.server.poll() is None, "PostgreSQL does not start"
 
-    def kill(self):
+    def kill_with(self, mount):
+        # Without its mount, a running server would end by itself.
         self.server.send_signal(signal.SIGSTOP)
-        children = run("pgrep", "--parent", self.server.pid).split()
+        mount.kill()
+        children = Path(f"/proc/{self.server.pid}/task/{self.server.pid}/children").read_text().split()
         for pid in [*map(int, children), self.server.pid]:
             os.kill(pid, signal.SIGKILL)
         self.server.wait()
@@ -269,8 +271,7 @@ def postgres(a, b):
             until("pgbench commits", lambda: int(db.value(history)) >= scaled(10_000, 100), LONG)
             committed = int(db.value(history))
         finally:
-            doomed.kill()
-            children = db.kill()
+            children = db.kill_with(doomed)
         load.communicate()
         until("PostgreSQL has ended", lambda: all(map(has_ended, children)))
     db.data = a / "data"
