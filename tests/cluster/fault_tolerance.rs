@@ -93,6 +93,8 @@ async fn a_grown_cluster_with_its_snapshots_and_history_survives_its_first_host(
     says(&client, survives).await;
     for command in ["fsck", "cluster"] {
         assert!(done(&servers, &[command]).contains(survives), "{command}");
+        let json: serde_json::Value = serde_json::from_str(&done(&servers, &["--json", command])).unwrap();
+        assert_eq!(json["fault_tolerance"]["hosts"], 1, "{command}");
     }
 
     done(&servers, &["mkdir", "/tmp"]);

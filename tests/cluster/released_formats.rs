@@ -49,8 +49,7 @@ fn cluster_of(nodes: usize) -> Cluster {
         election_timeout: if nodes == 1 { "200ms" } else { "1s" },
         // The DataServers come at new addresses. They are refused until the old ones have been silent for this long.
         cluster: "{ default_replication: 2, heartbeat_timeout: 2s }",
-        // The longest retention, because what was deleted in an archive is restored.
-        history: "{ min_free: 0, keep: 365d }",
+        history: "{ min_free: 0 }",
         ..Setup::default()
     })
 }

@@ -25,7 +25,7 @@ const FILES_AT_ONCE: usize = 16;
 /// delete replicas in the background; `minfs fsck` shows how far they are.
 #[derive(Debug, Args)]
 pub(crate) struct Replicas {
-    /// The new replication factor of the file, or of all files below the directory
+    /// The new replication factor of the file, or of all files below the directory, with their versions, snapshots and history
     #[arg(long, value_name = "N", requires = "path", conflicts_with = "blocks")]
     set: Option<u32>,
     /// Show every block with the DataServers that report it and those that should have it; always on for
@@ -107,6 +107,19 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
         }
     } else {
         batch.add(path.to_owned(), set(path)?).await?;
+    }
+    // The past comes last, because a file that is replaced meanwhile goes there.
+    batch.send().await?;
+    match client.set_past_replicas(path, replicas).await {
+        Err(Error::Server {
+            code: tonic::Code::Unimplemented,
+            ..
+        }) => {
+            out.remark(
+                "versions and snapshots keep their replicas: repeat this when the MetaServers are upgraded",
+            );
+        }
+        done => done?,
     }
     batch.finish(out).await
 }

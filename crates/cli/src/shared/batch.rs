@@ -108,7 +108,7 @@ impl<'a> Batch<'a> {
         self.first_failure.get_or_insert(failure);
     }
 
-    async fn send(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn send(&mut self) -> Result<(), Failure> {
         let (paths, operations): (Vec<_>, Vec<_>) = self.waiting.drain(..).unzip();
         let results = self.client.change_each(operations).await?;
         for (path, result) in paths.into_iter().zip(results) {

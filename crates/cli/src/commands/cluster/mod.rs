@@ -64,6 +64,10 @@ impl Cluster {
             return admit(client, out, &self.admit).await;
         }
         let view = view::cluster(client).await;
+        let tolerance = match view.data_servers {
+            Some(_) => view::fault_tolerance(client).await.ok().flatten(),
+            None => None,
+        };
         let notices = view.advice.iter().map(|advice| printable(&advice.to_string()));
         let (exit, error) = match view.health {
             Health::Healthy => (Exit::Ok, None),
@@ -79,6 +83,9 @@ impl Cluster {
                 "data_servers": view.data_servers.map(|all| Vec::from_iter(all.iter().map(data_servers::document))),
                 "notices": Vec::from_iter(notices),
             });
+            if let Some(found) = tolerance {
+                document["fault_tolerance"] = json!(found);
+            }
             if let Some(error) = error {
                 document["error"] = error.document();
             }
@@ -91,6 +98,9 @@ impl Cluster {
             Some(servers) => data_servers::print(out, servers, view.relocations),
             None => out.line("DataServers: unknown, the cluster does not answer"),
         }
+        tolerance
+            .iter()
+            .for_each(|found| out.line(format!("\n{}", printable(&found.to_string()))));
         notices.for_each(|notice| out.line(notice));
         if let Some(error) = error {
             out.remark(printable(&error.to_string()));

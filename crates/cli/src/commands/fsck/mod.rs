@@ -2,9 +2,11 @@
 
 mod deep;
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use minfs_client::Client;
-use minfs_client::view::{self, Advice, DataServer, FileCheck, FileReport, Verdict};
+use minfs_client::view::{self, Advice, DataServer, FaultTolerance, FileCheck, FileReport, Verdict};
 use minfs_proto::admin::{BlockProblem, DataServerUpkeep, GetUpkeepResponse};
 use serde_json::{Value, json};
 
@@ -51,7 +53,9 @@ impl Fsck {
         }
         let (path, max_problems) = (self.path.as_deref(), self.max_problems);
         let below = path.unwrap_or_default();
+        let begun = Instant::now();
         let result = view::check_files(client, below, max_problems).await?;
+        let tolerance = fault_tolerance(client, begun.elapsed() * 3).await?;
         let content = match self.deep.then_some(self.rate) {
             Some(rate) => Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?),
             None => None,
@@ -66,9 +70,15 @@ impl Fsck {
             content
                 .iter()
                 .for_each(|content| document["deep"] = json!(content));
+            tolerance
+                .iter()
+                .for_each(|found| document["fault_tolerance"] = json!(found));
             out.document(&document);
         } else {
             out.line(verdict.to_string());
+            tolerance
+                .iter()
+                .for_each(|found| out.line(printable(&found.to_string())));
             print_files(out, &result);
             content.iter().for_each(|content| content.print(out));
             if matches!(verdict, Verdict::Missing(_)) {
@@ -82,6 +92,19 @@ impl Fsck {
             Verdict::Degraded | Verdict::Missing(_) => Exit::Differences,
             Verdict::Damaged(_) => Exit::Damaged,
         })
+    }
+}
+
+/// Waits for a check that is newer than this call. The leader needs about as long for it as for the pages of all files.
+async fn fault_tolerance(client: &Client, patience: Duration) -> Result<Option<FaultTolerance>, Failure> {
+    let begun = Instant::now();
+    loop {
+        let (waited, found) = (begun.elapsed(), view::fault_tolerance(client).await?);
+        let is_new = |found: &FaultTolerance| found.known && Duration::from_millis(found.age_ms) <= waited;
+        if found.as_ref().is_none_or(is_new) || begun.elapsed() > patience {
+            return Ok(found);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
