@@ -1,7 +1,7 @@
 //! Tells a node that has moved from a copy of its data directory. Both have the same incarnation.
 //!
 //! A node with a new address asks its recorded address and the other members before it serves anybody ([`CopyCheck`]). Each
-//! member answers with [`objection`]. The wiring stops a node that is a copy.
+//! member answers with `objection`. The wiring stops a node that is a copy.
 //!
 //! Invariant: of two processes with one incarnation, the one at the address in the newest membership stays.
 
