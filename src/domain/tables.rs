@@ -168,6 +168,20 @@ pub trait Tables: ReadTables {
     fn keep_part(&mut self);
     /// Ends the part, and reverts its changes.
     fn roll_back(&mut self) -> Result<(), Self::Error>;
+    /// Runs a rule that may be refused after it has changed something, and reverts it then.
+    fn all_or_none(
+        &mut self,
+        rule: impl FnOnce(&mut Self) -> Result<Applied, Self::Error>,
+    ) -> Result<Applied, Self::Error> {
+        self.begin_part()?;
+        let applied = rule(self);
+        match applied {
+            Ok(Err(_)) => self.roll_back()?,
+            // Who stops a rule reverts more than this part.
+            Ok(Ok(_)) | Err(_) => self.keep_part(),
+        }
+        applied
+    }
     /// Writes an entry. Replaces one with the same name.
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), Self::Error>;
     /// Removes an entry.

@@ -27,7 +27,8 @@ use crate::domain::command::{
     Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
 use crate::domain::state::{
-    Piece, SessionId, Stamp, Tenure, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_VERSIONS,
+    Piece, SessionId, Stamp, Tenure, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS,
+    WITH_OBJECT_LOCK, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -96,12 +97,15 @@ fn format_of_op(op: &Op) -> u32 {
         Op::Upkeep(
             UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. },
         ) => WITH_LIMITS,
-        Op::Session(group) if group.returned.is_empty() => group
-            .ops
-            .iter()
-            .map(format_of_client_op)
-            .fold(WITH_MOUNTS, u32::max),
-        Op::Session(_) | Op::Upkeep(UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_)) => WITH_LEASES,
+        Op::Session(group) => {
+            let least = match (group.expected.is_empty(), group.returned.is_empty()) {
+                (false, _) => WITH_CREATION_TIMES,
+                (true, false) => WITH_LEASES,
+                (true, true) => WITH_MOUNTS,
+            };
+            group.ops.iter().map(format_of_client_op).fold(least, u32::max)
+        }
+        Op::Upkeep(UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_)) => WITH_LEASES,
         Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
         Op::Upkeep(
@@ -140,6 +144,11 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
     {
         command.caller.subject = Subject::Anyone;
     }
+    if let Op::Session(group) = &mut command.op
+        && format < WITH_CREATION_TIMES
+    {
+        group.expected.clear();
+    }
     if format < WITH_CRC32C {
         for op in command.op.client_ops_mut() {
             if let ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. } = op {
@@ -155,6 +164,9 @@ fn is_of_version(part: &Part) -> bool {
 
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
+        ClientOp::Mount(MountOp::CreateUnnamed { .. } | MountOp::RenameWhiteout { .. }) => {
+            WITH_CREATION_TIMES
+        }
         ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
         ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
         ClientOp::Create {

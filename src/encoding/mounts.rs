@@ -17,7 +17,7 @@ use super::{
     target_from_proto,
 };
 use crate::domain::command::{
-    ClientOp, Handle, LockAction, MountOp, NewKind, SessionGroup, Source, Write, WriteRange,
+    ClientOp, Expected, Handle, LockAction, MountOp, NewKind, SessionGroup, Source, Write, WriteRange,
 };
 use crate::domain::state::{Lock, SessionId, Special, Time};
 
@@ -27,6 +27,12 @@ const MAX_OFFSET: u64 = i64::MAX as u64;
 pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest {
     let step = |(n, (op, time)): (usize, (&ClientOp, &Time))| v1::Step {
         has_returned: group.returned.contains(&n),
+        expected: group.expected.get(&n).map(|it| v1::Expected {
+            is_directory: it.is_directory,
+            inode: it.inode.map(|inode| inode.0),
+            replaced: it.replaced.map(|inode| inode.0),
+            has_attributes: it.has_attributes,
+        }),
         operation: Some(operation_to_proto(op)),
         time: Some(time_to_proto(*time)),
     };
@@ -55,6 +61,10 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
     let returned = (0..request.steps.len())
         .filter(|n| request.steps[*n].has_returned)
         .collect();
+    let steps = request.steps.iter().enumerate();
+    let expected = steps
+        .filter_map(|(n, step)| Some(expected_from_proto(step.expected?, step).map(|it| (n, it))))
+        .collect::<Result<_, _>>()?;
     let steps = request.steps.into_iter().map(step);
     let (ops, times) = steps.collect::<Result<_, DecodeError>>()?;
     Ok(SessionGroup {
@@ -63,7 +73,32 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
         ops,
         times,
         returned,
+        expected,
     })
+}
+
+fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expected, DecodeError> {
+    let v1::Expected {
+        is_directory,
+        inode,
+        replaced,
+        has_attributes,
+    } = expected;
+    let fits = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
+        Some(P::Delete(_)) => replaced.is_none() && has_attributes.is_none(),
+        Some(P::Rename(_) | P::RenameWhiteout(_)) => has_attributes.is_none(),
+        Some(P::SetInode(_)) => (is_directory, inode, replaced) == (None, None, None),
+        _ => false,
+    };
+    match fits {
+        true => Ok(Expected {
+            is_directory,
+            inode: inode.map(InodeId),
+            replaced: replaced.map(InodeId),
+            has_attributes,
+        }),
+        false => Err(invalid("`expected` does not fit the operation of its step")),
+    }
 }
 
 /// Encodes a time.
@@ -136,6 +171,21 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
     match op {
         MountOp::OpenSession => P::OpenSession(v1::OpenSession {}),
         MountOp::CloseSession => P::CloseSession(v1::CloseSession {}),
+        MountOp::CreateUnnamed { target, attributes } => P::CreateUnnamed(v1::CreateUnnamed {
+            target: Some(target_to_proto(target)),
+            attributes: attributes_to_proto(attributes),
+        }),
+        MountOp::RenameWhiteout {
+            from,
+            to,
+            replaces,
+            attributes,
+        } => P::RenameWhiteout(v1::RenameWhiteout {
+            from: Some(target_to_proto(from)),
+            to: Some(target_to_proto(to)),
+            replaces: *replaces,
+            attributes: attributes_to_proto(attributes),
+        }),
         MountOp::Link { file, to } => P::Link(v1::Link {
             file: handle_to_proto(file),
             to: Some(target_to_proto(to)),

@@ -345,6 +345,16 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
         P::Lease(lease) => ClientOp::Mount(MountOp::Lease(super::leases::lease_from_proto(lease)?)),
         P::OpenSession(_) => ClientOp::Mount(MountOp::OpenSession),
         P::CloseSession(_) => ClientOp::Mount(MountOp::CloseSession),
+        P::CreateUnnamed(create) => ClientOp::Mount(MountOp::CreateUnnamed {
+            target: target_from_proto(create.target)?,
+            attributes: attributes_from_proto(create.attributes)?,
+        }),
+        P::RenameWhiteout(rename) => ClientOp::Mount(MountOp::RenameWhiteout {
+            from: target_from_proto(rename.from)?,
+            to: target_from_proto(rename.to)?,
+            replaces: rename.replaces,
+            attributes: attributes_from_proto(rename.attributes)?,
+        }),
         P::Link(link) => ClientOp::Mount(MountOp::Link {
             file: handle_from_proto(link.file)?,
             to: target_from_proto(link.to)?,

@@ -40,6 +40,8 @@ wordings! {
         ParentNotFound: parent_not_found(path) = "parent directory not found: {path}";
         WriteNotOpen: no_staged_write(inode, block, path) =
             "no staged write of inode {inode} begins with block {block}: {path}";
+        StaleHandle: unexpected_inode(path) = "the name stands for another file than expected: {path}";
+        StaleHandle: lock_revoked(path) = "its lock was taken away with the right to it: {path}";
         StaleHandle: stale_handle(inode, path) = "inode {inode} is gone, last seen at {path}";
     }
     InvalidArgument {
@@ -63,6 +65,7 @@ wordings! {
         QuotaExceeded: quota_reserved(path, limit, unit, open) =
             "quota exceeded: {path} may have {limit} {unit}, and unfinished writes have {open}";
         QuotaExceeded: beyond_quota(size, path) = "quota exceeded: there is no room for {size} bytes: {path}";
+        ConditionFailed: no_attribute(name, path) = "there is no attribute {name}: {path}";
         ConditionFailed: other_version_required(path) = "changed since the required version: {path}";
         ConditionFailed: other_version_written(path) =
             "the file has changed since the version that the write builds on: {path}";

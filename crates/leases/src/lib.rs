@@ -42,7 +42,7 @@ pub const REVOKE_AFTER: Duration = Duration::from_millis(2500);
 /// A session whose write lease is recalled ends when it is silent for so long.
 pub const END_SILENT_AFTER: Duration = Duration::from_millis(9300);
 
-/// One that is still renewed ends so long after the recall. It may wait for DataServers.
+/// One that is still renewed ends when its queue has not moved for so long.
 pub const END_SLOW_AFTER: Duration = Duration::from_secs(30);
 
 /// The inode numbers of one reservation.

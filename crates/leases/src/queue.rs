@@ -8,9 +8,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// No further step returns early while so many wait, or so many bytes, or one waits for so long. So a recall ends soon.
-const MAX_STEPS: usize = 4096;
-const MAX_BYTES: usize = 32 << 20;
+pub(crate) const MAX_STEPS: usize = 4096;
+const MAX_BYTES: usize = 8 << 20;
 const MAX_DELAY: Duration = Duration::from_millis(500);
+
+/// Beyond so many bytes, only as many wait as were committed in the last [`PACE`]. So that holds on a slow link, too.
+const MIN_BYTES: usize = 256 << 10;
+const PACE: Duration = Duration::from_secs(1);
+
+/// About what a step has beside its content.
+const STEP_BYTES: usize = 128;
 
 /// See the module.
 #[derive(Debug)]
@@ -20,6 +27,9 @@ pub struct Queue<T> {
     /// The time and the bytes of each returned step.
     returned: VecDeque<(Duration, usize)>,
     bytes: usize,
+    /// The same of those that were queued and committed lately.
+    recent: VecDeque<(Duration, usize)>,
+    recent_bytes: usize,
     committed: u64,
     has_ended: bool,
 }
@@ -41,6 +51,8 @@ impl<T> Default for Queue<T> {
             steps: VecDeque::new(),
             returned: VecDeque::new(),
             bytes: 0,
+            recent: VecDeque::new(),
+            recent_bytes: 0,
             committed: 0,
             has_ended: false,
         }
@@ -59,14 +71,21 @@ impl<T> Queue<T> {
             .returned
             .front()
             .is_none_or(|(since, _)| now < *since + MAX_DELAY);
-        is_quick && !self.has_ended && self.returned.len() < MAX_STEPS && self.bytes < MAX_BYTES
+        is_quick
+            && !self.has_ended
+            && self.returned.len() < MAX_STEPS
+            && self.bytes < self.recent_bytes.clamp(MIN_BYTES, MAX_BYTES)
     }
 
     /// Adds a step that returns now.
     pub fn push_returned(&mut self, step: T, bytes: usize, now: Duration) {
         self.steps.push_back((step, true));
-        self.returned.push_back((now, bytes));
-        self.bytes += bytes;
+        self.returned.push_back((now, STEP_BYTES + bytes));
+        self.bytes += STEP_BYTES + bytes;
+        while let Some(&(_, old)) = self.recent.front().filter(|(at, _)| *at + PACE < now) {
+            self.recent.pop_front();
+            self.recent_bytes -= old;
+        }
     }
 
     /// How many steps have returned early. A barrier waits until [`Self::committed`] has reached this number.
@@ -104,8 +123,12 @@ impl<T> Queue<T> {
         }
         let (step, has_returned) = self.steps.pop_front()?;
         self.has_ended |= has_returned && verdict != Verdict::Done && !planted!(GoesOnAfterRefusal);
-        if has_returned && !self.has_ended {
-            self.bytes -= self.returned.pop_front().map_or(0, |(_, bytes)| bytes);
+        if has_returned
+            && !self.has_ended
+            && let Some((at, bytes)) = self.returned.pop_front()
+        {
+            self.recent.push_back((at, bytes));
+            (self.bytes, self.recent_bytes) = (self.bytes - bytes, self.recent_bytes + bytes);
             self.committed += 1;
         }
         Some(step)

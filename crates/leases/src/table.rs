@@ -61,6 +61,8 @@ pub struct Standing {
     pub has_reads: bool,
     /// It has ended.
     pub has_ended: bool,
+    /// The number of its last request that has carried out a step. The caller knows it, and fills it in.
+    pub progress: u64,
 }
 
 /// Takes leases away, if a recall still stands.
@@ -473,6 +475,7 @@ pub fn standing<S: Store>(store: &S) -> Result<Vec<Standing>, S::Error> {
             has_reads: counts(store, session)?.0 > 0,
             last_recall: account.recalls,
             has_ended: account.has_ended,
+            progress: 0,
         });
     }
     Ok(all)

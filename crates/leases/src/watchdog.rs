@@ -6,14 +6,25 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::queue::MAX_STEPS;
 use crate::table::{Revocation, Standing};
 use crate::{END_SILENT_AFTER, END_SLOW_AFTER, REVOKE_AFTER};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Watchdog {
-    /// By session: since when its recalls up to each number are known, the oldest first.
-    seen: BTreeMap<u64, VecDeque<(u64, Duration)>>,
+    seen: BTreeMap<u64, Seen>,
+}
+
+/// What is known of one session.
+#[derive(Debug, Default)]
+struct Seen {
+    /// Since when its recalls up to each number are known, the oldest first. Each has the count of `moves` at that time.
+    recalls: VecDeque<(u64, Duration, usize)>,
+    progress: u64,
+    /// How often its queue has moved, and when last.
+    moves: usize,
+    moved: Option<Duration>,
 }
 
 impl Watchdog {
@@ -27,16 +38,28 @@ impl Watchdog {
         let (mut before, mut due) = (std::mem::take(&mut self.seen), Vec::new());
         for it in standing {
             let Standing { session, recall, .. } = *it;
-            let mut seen = before.remove(&session).unwrap_or_default();
-            seen.retain(|(through, _)| *through >= recall);
-            if seen.back().is_none_or(|(through, _)| *through < it.last_recall) {
-                seen.push_back((it.last_recall, now));
+            let mut seen = before.remove(&session).unwrap_or(Seen {
+                progress: it.progress,
+                ..Seen::default()
+            });
+            seen.recalls.retain(|(through, ..)| *through >= recall);
+            if seen
+                .recalls
+                .back()
+                .is_none_or(|(through, ..)| *through < it.last_recall)
+            {
+                seen.recalls.push_back((it.last_recall, now, seen.moves));
             }
-            let age = seen.front().map_or(Duration::ZERO, |(_, since)| now - *since);
+            let (_, since, moves) = seen.recalls[0];
+            // A recall waits behind one full queue at most.
+            if it.progress > seen.progress && seen.moves - moves < MAX_STEPS {
+                (seen.progress, seen.moves, seen.moved) = (it.progress, seen.moves + 1, Some(now));
+            }
+            let (age, still) = (now - since, seen.moved.map_or(Duration::MAX, |moved| now - moved));
             self.seen.insert(session, seen);
             // Read leases go first: then no write lease may be in the way.
-            let is_dead = !it.has_reads && silence(session) >= END_SILENT_AFTER;
-            let ends = it.has_ended || is_dead || age >= END_SLOW_AFTER;
+            let is_dead = !it.has_reads && silence(session).min(still) >= END_SILENT_AFTER;
+            let ends = it.has_ended || is_dead || age.min(still) >= END_SLOW_AFTER;
             let wait = if planted!(RevokedEarly) {
                 REVOKE_AFTER / 2
             } else {

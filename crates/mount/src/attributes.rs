@@ -76,11 +76,11 @@ pub(crate) fn attr_of(number: u64, node: &Node) -> FileAttr {
     FileAttr {
         ino: INodeNo(number),
         size,
-        blocks: size.div_ceil(512),
+        blocks: size.saturating_sub(node.holes).div_ceil(512),
         atime: node.atime.map_or(mtime, local_time),
         mtime,
         ctime: node.ctime.map_or(changed, local_time),
-        crtime: UNIX_EPOCH,
+        crtime: node.created.map_or(UNIX_EPOCH, local_time),
         kind: file_type(node),
         perm: (node.mode & 0o7777) as u16,
         nlink: u32::try_from(node.links.unwrap_or(1)).unwrap_or(1),

@@ -38,6 +38,8 @@ fn of_reason(reason: Reason) -> Errno {
         Reason::NoSpace | Reason::AttributesTooLarge | Reason::LimitReached => Errno::ENOSPC,
         Reason::FormatNotRaised => Errno::EROFS,
         Reason::StaleHandle => Errno::ESTALE,
+        // Only an extended attribute is a condition that reaches a program.
+        Reason::ConditionFailed => Errno::ENODATA,
         Reason::TooManyNames => Errno::EMLINK,
         Reason::NotSupported | Reason::ObjectLocked => Errno::EPERM,
         _ => Errno::EIO,

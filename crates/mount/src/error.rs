@@ -42,7 +42,7 @@ pub enum Error {
         /// Its error.
         source: io::Error,
     },
-    /// Buffered writes were refused while the mount ended.
+    /// Writes were lost, and no `fsync` has reported that.
     #[error("buffered writes of {0} files are lost: the log says why")]
     LostWrites(usize),
 }

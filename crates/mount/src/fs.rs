@@ -1,7 +1,7 @@
 //! The state of one mount, which all requests share.
 //!
 //! Invariant: no mutex is held across an `await`. Where two are held, the table of files comes first, then a file, then the small
-//! files, then the leases or the inodes.
+//! files or the losses, then the leases or the inodes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +20,7 @@ use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles};
 use crate::inodes::{Address, Inodes, Place, ROOT, Tree, What};
 use crate::leases::Leases;
 use crate::listing::Listing;
+use crate::losses::Losses;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::past::Links;
@@ -28,6 +29,9 @@ use crate::sessions::Sessions;
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// So many open files are looked at in the background at once.
+const FOLLOWERS: usize = 32;
 
 /// Files and directories share these numbers, because `getattr` may name either.
 static NEXT_HANDLE: AtomicU64 = AtomicU64::new(1);
@@ -73,6 +77,7 @@ pub(crate) struct Fs {
     root: Address,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
+    losses: Mutex<Losses>,
     /// The files that are open or have buffered writes, by the kernel's number.
     pub(crate) files: Mutex<HashMap<u64, Arc<File>>>,
     pub(crate) open_files: Handles<OpenFile>,
@@ -82,6 +87,7 @@ pub(crate) struct Fs {
     pub(crate) write_buffer: Arc<Semaphore>,
     pub(crate) read_ahead: Arc<Semaphore>,
     pub(crate) known_bytes: Arc<Semaphore>,
+    pub(crate) followers: Semaphore,
     pub(crate) small_files: Mutex<SmallFiles>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) notices: Arc<Notices>,
@@ -114,6 +120,7 @@ impl Fs {
             root: Address::of_directory(Tree { moment, id: 0 }, root),
             sessions: Sessions::default(),
             inodes: Mutex::default(),
+            losses: Mutex::default(),
             files: Mutex::default(),
             open_files: Handles::default(),
             listings: Handles::default(),
@@ -121,6 +128,7 @@ impl Fs {
             write_buffer: Arc::new(Semaphore::new(MAX_BUFFERED)),
             read_ahead: Arc::new(Semaphore::new(5 * eighth)),
             known_bytes: Arc::new(Semaphore::new(eighth)),
+            followers: Semaphore::new(FOLLOWERS),
             small_files: Mutex::new(SmallFiles::new(2 * eighth as u64)),
             leases: Leases::new(most, notices.clone()),
             notices,
@@ -134,6 +142,10 @@ impl Fs {
 
     pub(crate) fn inodes(&self) -> MutexGuard<'_, Inodes> {
         locked(&self.inodes)
+    }
+
+    pub(crate) fn losses(&self) -> MutexGuard<'_, Losses> {
+        locked(&self.losses)
     }
 
     pub(crate) fn what(&self, number: u64) -> What {
@@ -150,8 +162,8 @@ impl Fs {
 
     /// The place of an inode, then that of its directory, and so on, as far as they are known.
     pub(crate) fn places_up_from(&self, number: u64) -> Vec<Place> {
-        let mut inodes = self.inodes();
-        let mut place_of = |number| inodes.get(number).map(|inode| inode.place.clone());
+        let inodes = self.inodes();
+        let place_of = |number| inodes.last_place(number);
         // Renames of other clients can leave a circle here.
         std::iter::successors(place_of(number), |place| place_of(place.parent))
             .take(MAX_DEPTH as usize)
@@ -169,5 +181,10 @@ impl Fs {
     /// The inode that the kernel knows by this number. Of what is in `.past`, it is none.
     pub(crate) fn inode_of(&self, number: u64) -> u64 {
         if number == ROOT { self.root.inode } else { number }
+    }
+
+    /// The other way round.
+    pub(crate) fn number_of(&self, inode: u64) -> u64 {
+        if inode == self.root.inode { ROOT } else { inode }
     }
 }

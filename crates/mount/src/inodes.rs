@@ -15,6 +15,8 @@ use minfs_client::proto::ids::ID_LIMIT;
 use minfs_client::proto::v1::Handle;
 use minfs_client::{Kind, Moment, Node, Target};
 
+use crate::exports::Forgotten;
+
 /// The kernel's number of the mounted directory.
 pub(crate) const ROOT: u64 = 1;
 
@@ -129,6 +131,7 @@ pub(crate) struct Inode {
 pub(crate) struct Inodes {
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<Place, u64>,
+    forgotten: Forgotten,
     clock: u64,
 }
 
@@ -143,6 +146,12 @@ impl Inodes {
 
     pub(crate) fn at(&self, place: &Place) -> Option<u64> {
         self.by_place.get(place).copied()
+    }
+
+    /// Where an inode was seen last, also if the kernel has forgotten it.
+    pub(crate) fn last_place(&self, number: u64) -> Option<Place> {
+        let known = self.by_number.get(&number).map(|inode| &inode.place);
+        known.or_else(|| self.forgotten.get(number)).cloned()
     }
 
     /// Counts a lookup that the kernel gets.
@@ -169,8 +178,17 @@ impl Inodes {
         if let Some(inode) = self.get(number) {
             inode.lookups = inode.lookups.saturating_sub(lookups);
             if inode.lookups == 0 {
-                self.remove(number);
+                self.drop_entry(number);
             }
+        }
+    }
+
+    fn drop_entry(&mut self, number: u64) {
+        if let Some(inode) = self
+            .remove(number)
+            .filter(|inode| !inode.was_removed || inode.attr.nlink > 1)
+        {
+            self.forgotten.add(number, inode.place);
         }
     }
 
@@ -224,7 +242,7 @@ impl Inodes {
             inode.used = self.clock;
             surplus.push((number, inode.clone()));
             if inode.attr.kind == FileType::Directory && number < ID_LIMIT {
-                self.remove(number);
+                self.drop_entry(number);
             }
         }
         surplus

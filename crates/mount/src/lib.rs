@@ -12,16 +12,19 @@
 //! - `kernel`: translates requests. `requests`, `processes`: run and interrupt them. `notices`: what the kernel is told
 //! - `fs`: the shared state. `inodes`: what the kernel knows. `sessions`: the session and its pins
 //! - `names`, `metadata`, `listing`, `space`: directories, attributes and `statfs`
+//! - `xattrs`, `acl`: extended attributes and ACLs. `exports`: file handles for NFS
 //! - `leases`: their cache, and the changes that return before they are committed
 //! - `long_names`: names that are too long when they are escaped
 //! - `past`: the directory `.past`
-//! - `file`: open files
+//! - `file`: open files. `losses`: lost writes, until `fsync` reports them
 //! - `attributes`, `errno`: the cluster's attributes and errors as the kernel's
 //! - `metrics`, `error`
 
+mod acl;
 mod attributes;
 mod errno;
 mod error;
+mod exports;
 mod file;
 mod fs;
 mod inodes;
@@ -29,6 +32,7 @@ mod kernel;
 mod leases;
 mod listing;
 mod long_names;
+mod losses;
 mod metadata;
 mod metrics;
 mod mount_point;
@@ -39,6 +43,7 @@ mod processes;
 mod requests;
 mod sessions;
 mod space;
+mod xattrs;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -271,7 +276,10 @@ impl Mounted {
             join_all(fs.all_files().iter().map(|file| file.write_mapped_pages(&fs))).await;
             self.upkeep.shutdown().await;
             self.closing = fs.sessions.refuse(Errno::EIO).or(self.closing.take());
-            let lost = fs.leases.close().await + fs.flush_all().await.len();
+            fs.leases.close().await;
+            fs.end_queue();
+            fs.flush_all().await;
+            let lost = fs.losses().unreported();
             writes_given_up().await;
             if let Some(session) = self.closing.take() {
                 let _ = tokio::time::timeout(CLOSE_WITHIN, session.close()).await;

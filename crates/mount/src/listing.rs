@@ -4,6 +4,8 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use fuser::{Errno, FileType, INodeNo, ReplyDirectory};
 use minfs_client::Node;
@@ -46,7 +48,12 @@ impl Entry {
     }
 }
 
-pub(crate) type Listing = Mutex<Window>;
+/// One `open` of a directory.
+pub(crate) struct Listing {
+    window: Arc<Mutex<Window>>,
+    /// The time of [`Losses`](crate::losses::Losses) at its last `fsync`.
+    pub(crate) synced: AtomicU64,
+}
 
 /// Consecutive entries of a directory.
 #[derive(Default)]
@@ -77,6 +84,15 @@ impl Window {
 }
 
 impl Fs {
+    /// Returns the handle.
+    pub(crate) async fn open_directory(self: &Arc<Self>, number: u64) -> u64 {
+        let (window, synced) = (Arc::default(), self.losses().now().into());
+        if number == ROOT {
+            self.store_closed().await;
+        }
+        self.listings.add(Listing { window, synced })
+    }
+
     /// A window that has `offset`, unless the directory ends before it.
     pub(crate) async fn list(
         &self,
@@ -84,7 +100,7 @@ impl Fs {
         handle: u64,
         offset: u64,
     ) -> Result<OwnedMutexGuard<Window>> {
-        let mut window = self.listings.get(handle)?.lock_owned().await;
+        let mut window = self.listings.get(handle)?.window.clone().lock_owned().await;
         if offset == 0 || offset < window.start || window.end() == 0 {
             let parent = self
                 .inodes()

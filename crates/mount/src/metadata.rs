@@ -1,26 +1,20 @@
-//! Reads and changes attributes, extended attributes and links.
+//! Reads and changes attributes, and reads symbolic links.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, INodeNo, TimeOrNow, XattrFlags};
+use fuser::{Errno, FileAttr, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
-use minfs_client::proto::v1::SetInode;
-use minfs_client::{AttributeChange, Node, Operation};
+use minfs_client::proto::v1::{Expected, SetInode};
+use minfs_client::{AttributeChange, Operation};
 
 use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
+use crate::file::Occasion;
 use crate::fs::Fs;
 use crate::inodes::What;
 use crate::leases::Effect;
-
-/// The kernel asks for it before each write, to remove it.
-pub(crate) const CAPABILITY: &str = "security.capability";
-
-/// `ls -l` asks each file for it, until it hears that the file system has no labels.
-const LABEL: &str = "security.selinux";
 
 /// What `setattr` changes.
 #[derive(Default)]
@@ -29,47 +23,26 @@ pub(crate) struct Changes {
     pub(crate) size: Option<u64>,
     pub(crate) atime: Option<TimeOrNow>,
     pub(crate) mtime: Option<TimeOrNow>,
-}
-
-/// Whether programs see this extended attribute. Those of S3 are in no namespace of Linux, and the kernel would not enforce ACLs.
-fn is_shown(name: &str) -> bool {
-    ["user.", "trusted.", "security."]
-        .iter()
-        .any(|namespace| name.starts_with(namespace))
+    /// Whether the extended attributes that it names must exist, or must not.
+    pub(crate) has_attributes: Option<bool>,
 }
 
 impl Fs {
-    /// The attributes as they are now. `None`: it is part of `.past`.
-    async fn node(&self, number: u64) -> Result<Option<Node>> {
-        if let Some(file) = self.open_file(number) {
-            file.refresh(self, Duration::ZERO).await?;
-            return Ok(Some(file.node()));
-        }
-        match self.what(number) {
-            What::Real(address) => self.stat(&address).await.map(Some),
-            What::Past(_) | What::Link(_) => Ok(None),
-        }
-    }
-
     /// The kernel names a `handle` before it reads from its pages. `stat` names none.
-    pub(crate) async fn getattr(&self, number: u64, handle: Option<u64>) -> Result<FileAttr> {
+    pub(crate) async fn getattr(self: &Arc<Self>, number: u64, handle: Option<u64>) -> Result<FileAttr> {
         // Its pages must not be read after a lock is lost.
         if let Some(open) = handle.and_then(|handle| self.open_files.get(handle).ok()) {
             open.check()?;
         }
+        let occasion = handle.map_or(Occasion::Stat, |_| Occasion::Read);
         let attr = match (self.open_file(number), self.what(number)) {
-            (Some(file), _) => {
-                match handle {
-                    Some(_) => file.catch_up(self, file.max_age(self)).await?,
-                    None => file.refresh(self, Duration::ZERO).await?,
-                }
-                Ok(Some(file.attr()))
-            }
-            (None, What::Real(address)) => {
-                let node = self.stat(&address).await;
+            (Some(file), _) => Ok(Some(file.catch_up(self, occasion).await?)),
+            (None, What::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
+                // It was opened meanwhile.
+                (Ok(node), Some(file)) => file.attr_beside(self, &node).await.map(Some),
                 // So the root shows its inode in the cluster, too.
-                node.map(|node| Some(attr_of(address.tree.number(node.inode), &node)))
-            }
+                (node, _) => node.map(|node| Some(attr_of(address.tree.number(node.inode), &node))),
+            },
             (None, What::Past(_) | What::Link(_)) => Ok(None),
         };
         match (attr, self.inodes().get(number)) {
@@ -93,8 +66,9 @@ impl Fs {
         number: u64,
         changes: Changes,
     ) -> Result<FileAttr> {
-        if let Some(size) = changes.size {
-            self.file(number)?.truncate(self, pid, size).await?;
+        let truncated = changes.size.map(|_| self.file(number)).transpose()?;
+        if let Some((file, size)) = truncated.as_ref().zip(changes.size) {
+            file.truncate(self, pid, size).await?;
         }
         let only_truncates = changes.size.is_some()
             && changes.attributes == AttributeChange::default()
@@ -105,7 +79,10 @@ impl Fs {
         if !only_truncates {
             self.set_inode(pid, number, changes).await?;
         }
-        self.getattr(number, None).await
+        match truncated {
+            Some(file) => file.show_truncated(self).await,
+            None => self.getattr(number, None).await,
+        }
     }
 
     pub(crate) async fn set_inode(self: &Arc<Self>, pid: u32, number: u64, changes: Changes) -> Result<()> {
@@ -128,7 +105,13 @@ impl Fs {
             .get(number)
             .map(|inode| self.inode_of(inode.place.parent));
         let effect = Effect::Set(address.inode, parent, set.clone().into());
-        let changed = self.change(pid, Operation::SetInode(set), time, effect).await;
+        let expected = Expected {
+            has_attributes: changes.has_attributes,
+            ..Expected::default()
+        };
+        let changed = self
+            .change(pid, (Operation::SetInode(set), expected), time, effect)
+            .await;
         changed.map_err(gone)?;
         match self.open_file(number) {
             Some(file) => file.refresh(self, Duration::ZERO).await,
@@ -142,62 +125,5 @@ impl Fs {
             What::Link(to) => Ok(to.into()),
             What::Past(_) => Err(Errno::EINVAL),
         }
-    }
-
-    pub(crate) async fn getxattr(&self, number: u64, name: &str) -> Result<Vec<u8>> {
-        if !is_shown(name) {
-            return Err(Errno::EOPNOTSUPP);
-        }
-        let node = match self.open_file(number).filter(|_| name == CAPABILITY) {
-            Some(file) => Some(file.node()),
-            None => self.node(number).await?,
-        };
-        node.and_then(|mut node| node.extended.remove(name))
-            .ok_or(if name == LABEL {
-                Errno::EOPNOTSUPP
-            } else {
-                Errno::ENODATA
-            })
-    }
-
-    /// The names, each with a zero behind it.
-    pub(crate) async fn listxattr(&self, number: u64, is_root: bool) -> Result<Vec<u8>> {
-        let node = self.node(number).await?.unwrap_or_default();
-        let mut names: Vec<_> = node.extended.into_keys().collect();
-        names.retain(|name| is_shown(name) && (is_root || !name.starts_with("trusted.")));
-        names.sort();
-        let names = names.iter().map(|name| unescape(name).into_vec());
-        Ok(names.flat_map(|name| name.into_iter().chain([0])).collect())
-    }
-
-    /// Without a `value`, it removes the attribute.
-    pub(crate) async fn setxattr(
-        self: &Arc<Self>,
-        pid: u32,
-        number: u64,
-        (name, value): (String, Option<Vec<u8>>),
-        flags: XattrFlags,
-    ) -> Result<()> {
-        if !is_shown(&name) {
-            return Err(Errno::EOPNOTSUPP);
-        }
-        self.present(number)?;
-        if !flags.is_empty() {
-            match self
-                .node(number)
-                .await?
-                .is_some_and(|node| node.extended.contains_key(&name))
-            {
-                true if flags.contains(XattrFlags::XATTR_CREATE) => return Err(Errno::EEXIST),
-                false if flags.contains(XattrFlags::XATTR_REPLACE) => return Err(Errno::ENODATA),
-                true | false => (),
-            }
-        }
-        let mut changes = Changes::default();
-        match value {
-            Some(value) => drop(changes.attributes.set_extended.insert(name, value)),
-            None => changes.attributes.remove_extended.push(name),
-        }
-        self.set_inode(pid, number, changes).await
     }
 }

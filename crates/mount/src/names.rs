@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
 use minfs_client::proto::path::MAX_PATH_BYTES;
-use minfs_client::proto::v1::{Create, CreateSpecial, Delete, Link, Rename, Special};
-use minfs_client::{AttributeChange, Kind, Node, Operation, Replace, Target};
+use minfs_client::proto::v1::{
+    Create, CreateSpecial, CreateUnnamed, Delete, Expected, Link, Rename, RenameWhiteout, Special, Time,
+};
+use minfs_client::{AttributeChange, Kind, Node, Operation, Outcome, Replace, Target};
 use rustix::fs::OFlags;
 
+use crate::acl;
 use crate::attributes::{SETGID, attr_of, now, set_written};
 use crate::errno::Result;
 use crate::file::has;
@@ -16,6 +19,11 @@ use crate::inodes::{Address, Place, What};
 use crate::leases::{Effect, Name};
 use crate::metadata::Changes;
 use crate::past::PAST;
+
+const STICKY: u16 = 0o1000;
+
+/// Where a file without a name counts for rights and quotas, in its directory.
+const UNNAMED: &str = "#unnamed";
 
 /// What a new name stands for. `mode` has the type and the permissions, as in `stat`.
 pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
@@ -39,6 +47,16 @@ pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
     }
 }
 
+fn attributes_of(node: &Node) -> AttributeChange {
+    AttributeChange {
+        mode: Some(node.mode),
+        uid: Some(node.uid),
+        gid: Some(node.gid),
+        set_extended: node.extended.clone(),
+        ..AttributeChange::default()
+    }
+}
+
 impl Name {
     fn new(parent: &Address, place: &Place, inode: Option<u64>) -> Self {
         Name {
@@ -57,7 +75,7 @@ impl Name {
 }
 
 impl Fs {
-    pub(crate) async fn lookup(&self, place: Place) -> Result<FileAttr> {
+    pub(crate) async fn lookup(self: &Arc<Self>, place: Place) -> Result<FileAttr> {
         let parent = match self.what(place.parent) {
             What::Real(parent) => parent,
             What::Past(directory) => return self.lookup_moment(directory, place).await,
@@ -69,15 +87,25 @@ impl Fs {
             }
             node => node?,
         };
-        // The answer may lack buffered writes, or be older than their commit.
+        self.found(&parent, place, &node).await
+    }
+
+    /// The answer to a lookup that has found `node`.
+    pub(crate) async fn found(
+        self: &Arc<Self>,
+        parent: &Address,
+        place: Place,
+        node: &Node,
+    ) -> Result<FileAttr> {
+        // That may lack buffered writes, or be older than their commit.
         let shown = match self.open_file(parent.tree.number(node.inode)) {
             Some(file) => {
-                file.move_to(parent.of_child(&place.name, &node));
-                Some(file.attr_beside(self, &node).await?)
+                file.move_to(parent.of_child(&place.name, node));
+                Some(file.attr_beside(self, node).await?)
             }
             None => None,
         };
-        let attr = self.enter(&parent, place, &node);
+        let attr = self.enter(parent, place, node);
         Ok(shown.unwrap_or(attr))
     }
 
@@ -85,34 +113,40 @@ impl Fs {
     pub(crate) fn enter(&self, parent: &Address, place: Place, node: &Node) -> FileAttr {
         let address = parent.of_child(&place.name, node);
         let attr = attr_of(parent.tree.number(node.inode), node);
+        self.carry_loss(attr.ino.0, place.parent);
         self.inodes().remember(place, What::Real(address), attr);
         attr
     }
 
+    /// Gives a new `node` its times, and what it inherits from its directory.
+    async fn inherit(&self, parent: &Address, node: &mut Node, umask: u32) -> Result<Time> {
+        let above = self.stat(parent).await?;
+        acl::inherit(node, &above, umask);
+        if above.mode & SETGID != 0 {
+            node.gid = above.gid;
+            node.mode |= if node.kind() == Kind::Directory { SETGID } else { 0 };
+        }
+        let time = now();
+        set_written(node, time);
+        (node.atime, node.created) = (Some(time), Some(time));
+        Ok(time)
+    }
+
     /// Creates `node`.
-    pub(crate) async fn make(&self, pid: u32, place: Place, mut node: Node) -> Result<FileAttr> {
+    pub(crate) async fn make(
+        &self,
+        pid: u32,
+        place: Place,
+        mut node: Node,
+        umask: u32,
+    ) -> Result<(FileAttr, Node)> {
         let parent = self.present(place.parent)?;
         if node.link_to.len() > MAX_PATH_BYTES {
             return Err(Errno::ENAMETOOLONG);
         }
-        // The kernel has just asked for them, to check the permissions.
-        let known = self.inodes().get(place.parent).map(|inode| inode.attr);
-        let above = match known {
-            Some(attr) => attr,
-            None => attr_of(place.parent, &self.stat(&parent).await?),
-        };
-        if u32::from(above.perm) & SETGID != 0 {
-            node.gid = above.gid;
-            node.mode |= if node.kind() == Kind::Directory { SETGID } else { 0 };
-        }
-        let target = Some(parent.child(&place.name));
-        let attributes = Some(AttributeChange {
-            mode: Some(node.mode),
-            uid: Some(node.uid),
-            gid: Some(node.gid),
-            set_extended: place.attribute().into_iter().collect(),
-            ..AttributeChange::default()
-        });
+        let time = self.inherit(&parent, &mut node, umask).await?;
+        node.extended.extend(place.attribute());
+        let (target, attributes) = (Some(parent.child(&place.name)), Some(attributes_of(&node)));
         let operation = match node.special() {
             Special::None => Operation::Create(Create {
                 target,
@@ -127,13 +161,47 @@ impl Fs {
                 attributes,
             }),
         };
-        let time = now();
-        set_written(&mut node, time);
-        (node.name, node.atime) = (place.name.to_string(), Some(time));
+        node.name = place.name.to_string();
         node.links = (node.kind() == Kind::Directory).then_some(2);
         let effect = Effect::Create(Name::new(&parent, &place, None), node.clone().into());
-        node.inode = self.change(pid, operation, time, effect).await?;
-        Ok(self.enter(&parent, place, &node))
+        node.inode = self
+            .change(pid, (operation, Expected::default()), time, effect)
+            .await?;
+        Ok((self.enter(&parent, place, &node), node))
+    }
+
+    /// Creates and opens a file without a name. Returns its attributes and its handle.
+    pub(crate) async fn create_unnamed(
+        &self,
+        pid: u32,
+        directory: u64,
+        (mut node, umask): (Node, u32),
+        flags: i32,
+    ) -> Result<(FileAttr, u64)> {
+        let parent = self.present(directory)?;
+        let time = self.inherit(&parent, &mut node, umask).await?;
+        let create = Operation::CreateUnnamed(CreateUnnamed {
+            target: Some(parent.child(UNNAMED)),
+            attributes: Some(attributes_of(&node)),
+        });
+        (node.inode, node.links) = match self
+            .sessions
+            .change(pid, (create, Expected::default()), time)
+            .await
+        {
+            Ok(Outcome::Created(created)) => (created.inode, Some(0)),
+            // The servers are older, or their format is. Programs then make a file with a name.
+            Ok(_) | Err(Errno::EINVAL | Errno::EROFS) => return Err(Errno::EOPNOTSUPP),
+            Err(errno) => return Err(errno),
+        };
+        let (attr, what) = (
+            attr_of(node.inode, &node),
+            What::Real(parent.of_child(UNNAMED, &node)),
+        );
+        // No file has this name.
+        self.inodes()
+            .remember(Place::new(directory, "/".as_ref()), what, attr);
+        Ok((attr, self.open_created(node.inode, node, flags)?))
     }
 
     /// Creates and opens a file. Returns its attributes and its handle.
@@ -141,12 +209,12 @@ impl Fs {
         self: &Arc<Self>,
         pid: u32,
         place: Place,
-        node: Node,
+        (node, umask): (Node, u32),
         flags: i32,
     ) -> Result<(FileAttr, u64)> {
         loop {
-            match self.make(pid, place.clone(), node.clone()).await {
-                Ok(attr) => return Ok((attr, self.open_created(attr.ino.0, node, flags)?)),
+            match self.make(pid, place.clone(), node.clone(), umask).await {
+                Ok((attr, node)) => return Ok((attr, self.open_created(attr.ino.0, node, flags)?)),
                 Err(Errno::EEXIST) if !has(flags, OFlags::EXCL) => (),
                 Err(errno) => return Err(errno),
             }
@@ -161,16 +229,18 @@ impl Fs {
                 true => self.open_existing(pid, attr.ino.0, flags).await,
                 false => Err(Errno::ESTALE),
             };
-            let opened = opened.inspect_err(|_| self.inodes().forget(attr.ino.0, 1));
-            return Ok((attr, opened?));
+            return opened.inspect_err(|_| self.inodes().forget(attr.ino.0, 1));
         }
     }
 
-    async fn open_existing(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<u64> {
+    async fn open_existing(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<(FileAttr, u64)> {
         if has(flags, OFlags::TRUNC) {
             self.file(number)?.truncate(self, pid, 0).await?;
         }
-        self.open(pid, number, flags).await
+        Ok((
+            self.getattr(number, None).await?,
+            self.open(pid, number, flags).await?,
+        ))
     }
 
     pub(crate) async fn link(self: &Arc<Self>, pid: u32, number: u64, place: Place) -> Result<FileAttr> {
@@ -184,22 +254,34 @@ impl Fs {
             to: Some(to.clone()),
         };
         let effect = Effect::Link(Name::new(&parent, &place, None), number);
-        self.change(pid, Operation::Link(link), now(), effect).await?;
+        self.change(pid, (Operation::Link(link), Expected::default()), now(), effect)
+            .await?;
         address.target = to;
+        self.open_file(number)
+            .inspect(|file| file.move_to(address.clone()));
+        self.carry_loss(number, place.parent);
         let attr = self.getattr(number, None).await?;
         self.inodes().remember(place, What::Real(address), attr);
         Ok(attr)
     }
 
-    /// Removes a file, a link or an empty directory.
-    pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place) -> Result<()> {
+    /// Removes an empty directory if `is_directory`, and otherwise anything else.
+    pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place, is_directory: bool) -> Result<()> {
+        let seen = self.inodes().at(&place);
+        let is_sticky = self.is_sticky(place.parent).await?;
+        let expected = Expected {
+            is_directory: Some(is_directory),
+            inode: seen.filter(|_| is_sticky),
+            ..Expected::default()
+        };
         let name = self.to_change(&place).await?;
         let (removed, target) = (name.inode, Some(name.target()));
         let delete = Operation::Delete(Delete {
             target,
             recursive: false,
         });
-        self.change(pid, delete, now(), Effect::Remove(name)).await?;
+        self.change(pid, (delete, expected), now(), Effect::Remove(name))
+            .await?;
         self.left_their_leases([removed, None]);
         self.inodes().unlink(&place);
         Ok(())
@@ -211,13 +293,15 @@ impl Fs {
         from: Place,
         to: Place,
         flags: RenameFlags,
+        whiteout: Option<Owner>,
     ) -> Result<()> {
-        let replace = match flags {
+        let replace = match flags - RenameFlags::RENAME_WHITEOUT {
             RenameFlags::RENAME_NOREPLACE => Replace::No,
             RenameFlags::RENAME_EXCHANGE => Replace::Exchange,
             flags if flags.is_empty() => Replace::Yes,
             _ => return Err(Errno::EINVAL),
         };
+        let expected = self.expected_of_rename(&from, &to, replace).await?;
         let (old, new) = (self.to_change(&from).await?, self.to_change(&to).await?);
         let (source, destination, moving, replaced) = (old.target(), new.target(), old.inode, new.inode);
         self.prepare_for(pid, moving, &to).await?;
@@ -225,10 +309,30 @@ impl Fs {
             self.prepare_for(pid, replaced, &from).await?;
         }
         let outdated = from.attribute().filter(|_| from.name != to.name);
-        let rename = Rename {
-            from: Some(source.clone()),
-            to: Some(destination.clone()),
-            replace: replace.into(),
+        let (at, new_at) = (Some(source.clone()), Some(destination.clone()));
+        let (rename, effect) = match whiteout {
+            None => (
+                Operation::Rename(Rename {
+                    from: at,
+                    to: new_at,
+                    replace: replace.into(),
+                }),
+                Effect::Rename(old.clone(), new.clone(), replace),
+            ),
+            Some(owner) => {
+                let mut device = new_node(0, owner);
+                device.extended.extend(from.attribute());
+                let (replaces, attributes) = (replace == Replace::Yes, Some(attributes_of(&device)));
+                (
+                    Operation::RenameWhiteout(RenameWhiteout {
+                        from: at,
+                        to: new_at,
+                        replaces,
+                        attributes,
+                    }),
+                    Effect::Whiteout(old.clone(), new.clone()),
+                )
+            }
         };
         let is_directory = |number| {
             self.inodes()
@@ -238,8 +342,11 @@ impl Fs {
         if moving.into_iter().chain(replaced).any(is_directory) {
             self.leases.before_moving_directory();
         }
-        let effect = Effect::Rename(old.clone(), new.clone(), replace);
-        self.change(pid, Operation::Rename(rename), now(), effect).await?;
+        match self.change(pid, (rename, expected), now(), effect).await {
+            // The kernel has checked the kinds, so a name has changed since. It looks both up again.
+            Err(Errno::EISDIR | Errno::ENOTDIR) => return Err(Errno::ESTALE),
+            changed => changed?,
+        };
         self.leases.moved(&old, &new);
         if replace == Replace::Exchange {
             self.leases.moved(&new, &old);
@@ -248,6 +355,7 @@ impl Fs {
         let moved = self.inodes().unlink(&from);
         let exchanged = self.inodes().unlink(&to).filter(|_| replace == Replace::Exchange);
         for (number, place, target) in [(moved, to, destination), (exchanged, from, source)] {
+            number.inspect(|number| self.carry_loss(*number, place.parent));
             let address = number.and_then(|number| self.inodes().relink(number, place, target));
             if let Some((file, address)) = number.and_then(|number| self.open_file(number)).zip(address) {
                 file.move_to(address);
@@ -266,6 +374,40 @@ impl Fs {
             }
         }
         Ok(())
+    }
+
+    /// There, the kernel allows a change because of the file's owner.
+    async fn is_sticky(&self, directory: u64) -> Result<bool> {
+        // The kernel has just asked for them, to check the permissions.
+        let known = self.inodes().get(directory).map(|inode| inode.attr);
+        let attr = match known {
+            Some(attr) => attr,
+            None => attr_of(directory, &self.stat(&self.present(directory)?).await?),
+        };
+        Ok(attr.perm & STICKY != 0)
+    }
+
+    /// What the kernel's checks rely on. To move a directory, a program needs a permission of that, too.
+    async fn expected_of_rename(&self, from: &Place, to: &Place, replace: Replace) -> Result<Expected> {
+        let sticky = (
+            self.is_sticky(from.parent).await?,
+            self.is_sticky(to.parent).await?,
+        );
+        let mut inodes = self.inodes();
+        let (moved, replaced) = (inodes.at(from), inodes.at(to));
+        let is_directory = moved
+            .and_then(|it| inodes.get(it))
+            .map(|it| it.attr.kind == FileType::Directory);
+        Ok(Expected {
+            is_directory,
+            inode: moved.filter(|_| sticky.0 || is_directory == Some(true)),
+            replaced: match replace {
+                Replace::Yes => sticky.1.then_some(replaced.unwrap_or(0)),
+                Replace::Exchange => replaced,
+                Replace::No => None,
+            },
+            ..Expected::default()
+        })
     }
 
     /// Lets an inode get the name `place`, if that is a shortened one.

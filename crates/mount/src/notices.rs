@@ -44,13 +44,34 @@ impl Notices {
         }
     }
 
-    /// Drops the pages of a file. The kernel first writes those that `mmap` has changed. `guard` is held until that has ended.
-    pub(crate) async fn drop_pages(&self, number: u64, guard: impl Send + 'static) {
+    /// Drops the pages of a file if `drops`; the kernel first writes those that `mmap` has changed. Then stores its `last` byte,
+    /// which raises the kernel's size. `guard` is held until that has ended.
+    pub(crate) async fn show(
+        &self,
+        number: u64,
+        drops: bool,
+        last: Option<(u64, u8)>,
+        guard: impl Send + 'static,
+    ) {
         self.send(move |notifier, _| {
-            let _guard = guard;
-            notifier.inval_inode(INodeNo(number), 0, 0)
+            let (_guard, number) = (guard, INodeNo(number));
+            if drops {
+                notifier.inval_inode(number, 0, 0)?;
+            }
+            let Some((offset, byte)) = last else {
+                return Ok(());
+            };
+            notifier.store(number, offset, &[byte])?;
+            // The byte may be overwritten by now.
+            notifier.inval_inode(number, offset as i64, 1)
         })
         .await;
+    }
+
+    /// Drops the pages that have these bytes.
+    pub(crate) async fn drop_range(&self, number: u64, offset: u64, length: usize) {
+        self.send(move |notifier, _| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
+            .await;
     }
 
     /// Makes the kernel ask for the attributes of an inode again. That never waits.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use futures::future::join_all;
-use minfs_client::proto::v1::Time;
+use minfs_client::proto::v1::{Expected, Time};
 use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -75,9 +75,19 @@ impl Sessions {
     }
 
     /// Carries out a change for the thread `pid`.
-    pub(crate) async fn change(&self, pid: u32, operation: Operation, time: Time) -> Result<Outcome> {
+    pub(crate) async fn change(
+        &self,
+        pid: u32,
+        (operation, expected): (Operation, Expected),
+        time: Time,
+    ) -> Result<Outcome> {
         loop {
-            match self.of(pid).await?.change(operation.clone(), time).await {
+            match self
+                .of(pid)
+                .await?
+                .change_if(expected, operation.clone(), time)
+                .await
+            {
                 // It has neither happened nor returned, so the next session may have it.
                 Err(error) if error.reason() == Some(Reason::SessionEnded) => (),
                 outcome => return outcome.map_err(errno),
@@ -142,7 +152,7 @@ impl Fs {
                     "session {} has ended: its locks and buffered writes are lost",
                     session.id()
                 );
-                self.lose_queued(&self.leases.end());
+                self.end_queue();
                 for file in self.all_files() {
                     locked(&self.sessions.lost_locks).extend(file.lose_locks());
                     file.seal(&self);

@@ -1,5 +1,7 @@
 //! `statfs`: the nearest quota, within the space of the DataServers.
 
+use std::sync::Arc;
+
 use minfs_client::proto::path::MAX_NAME_BYTES;
 use minfs_client::{Moment, Node};
 
@@ -33,7 +35,10 @@ impl Space {
 }
 
 impl Fs {
-    pub(crate) async fn space(&self, number: u64) -> Result<Space> {
+    pub(crate) async fn space(self: &Arc<Self>, number: u64) -> Result<Space> {
+        if number == ROOT {
+            self.store_closed().await;
+        }
         let client = self.client(Moment::PRESENT);
         let servers = patiently(|| client.cluster_info()).await?.data_server;
         let replicas = self

@@ -201,11 +201,31 @@ impl AllocationPlanner {
         if have < QUORUM.min(plan.replication as usize) {
             return Err(refusals::too_few_for_inline(QUORUM, have).into());
         }
-        let bytes = self.state.read(|view| view.content_bytes());
-        match bytes.is_ok_and(|bytes| bytes <= inline::MAX_BYTES) {
+        match self.has_inline_room(inline::MAX_BYTES) {
             true => Ok(()),
             false => Err(refusals::too_much_inline().into()),
         }
+    }
+
+    fn has_inline_room(&self, most: u64) -> bool {
+        let bytes = self.state.read(|view| view.content_bytes());
+        bytes.is_ok_and(|bytes| bytes <= most)
+    }
+
+    /// A plan with DataServers that take no blocks now.
+    fn plan_for_later(&self, size: u64) -> Option<AllocationPlan> {
+        let servers = records(&self.state).ok()?;
+        let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
+        let known = servers
+            .iter()
+            .zip(places)
+            .filter(|(known, _)| known.own_from.is_some() && known.mode != ServerMode::Forgotten);
+        let known = Vec::from_iter(known.map(|(known, place)| (known.server, place)));
+        let replicas = placement::Replicas {
+            at_least: 1,
+            ..self.settings.replicas
+        };
+        placement::plan(&known, size, self.settings.block_size, replicas, self.last_start)
     }
 
     /// Plans an allocation of `size` bytes (more than 0) for the leader of `term`. Successive allocations start at
@@ -243,9 +263,14 @@ impl AllocationPlanner {
 
     /// The plan of a Write with `inline` bytes of content. It has no DataServers if there is none, or if the MetaServers cannot take
     /// it. Then apply refuses this Write, and not the other changes of its request.
-    pub fn plan_write(&mut self, inline: u64, term: u64, now: Instant) -> AllocationPlan {
+    ///
+    /// A Write that `has_returned` is of a closed file. The MetaServers keep its content until DataServers are back.
+    pub fn plan_write(&mut self, inline: u64, has_returned: bool, term: u64, now: Instant) -> AllocationPlan {
         let plan = (inline > 0).then(|| self.plan(inline, term, now).ok()).flatten();
-        let plan = plan.filter(|plan| self.check_inline(plan).is_ok());
+        let plan = match has_returned && inline > 0 && self.has_inline_room(inline::MAX_RETURNED_BYTES) {
+            true => plan.or_else(|| self.plan_for_later(inline)),
+            false => plan.filter(|plan| self.check_inline(plan).is_ok()),
+        };
         plan.unwrap_or(AllocationPlan {
             block_size: self.settings.block_size,
             replication: self.settings.replicas.wanted,
@@ -267,6 +292,7 @@ impl AllocationPlanner {
             .min(self.settings.replicas.wanted as usize)
             .max(self.settings.replicas.at_least as usize);
         ample.count() >= needed
+            && self.has_inline_room(inline::MAX_BYTES)
             && self
                 .state
                 .size()

@@ -185,6 +185,8 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::Write(write) => ("write", path(&write.file.target), None),
         ClientOp::Mount(MountOp::OpenSession) => ("open_session", String::new(), None),
         ClientOp::Mount(MountOp::CloseSession) => ("close_session", String::new(), None),
+        ClientOp::Mount(MountOp::CreateUnnamed { target, .. }) => ("create", path(target), None),
+        ClientOp::Mount(MountOp::RenameWhiteout { from, to, .. }) => ("rename", path(from), Some(to)),
         ClientOp::Mount(MountOp::Link { file, to }) => ("link", path(&file.target), Some(to)),
         ClientOp::Mount(MountOp::SetInode { file, .. }) => ("set_attributes", path(&file.target), None),
         ClientOp::Mount(MountOp::Lease(_)) => (LEASE, String::new(), None),

@@ -14,7 +14,7 @@ use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::actors::unix_ms;
 use crate::config::ReadMode;
-use crate::domain::command::{AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Outcome, Refusal};
+use crate::domain::command::{AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal};
 use crate::domain::state::{Tenure, WITH_LIMITS, WITH_OBJECT_LOCK};
 use crate::encoding::{drop_newer_fields, encode_batch, format_of};
 use crate::raft::types::{Batch, BatchOutcome};
@@ -78,7 +78,11 @@ impl RaftNodeActor {
                     (format >= WITH_LIMITS && command.op.decides_size()).then_some(max_file_size);
                 check_format(command, format)?;
                 let mut shared = SharedPlan::default();
-                for op in command.op.client_ops_mut() {
+                let returned = match &command.op {
+                    Op::Session(group) => group.returned.clone(),
+                    Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => Default::default(),
+                };
+                for (n, op) in command.op.client_ops_mut().iter_mut().enumerate() {
                     match op {
                         ClientOp::Allocate { size, plan, .. } | ClientOp::Stage { size, plan, .. }
                             if plan.is_none() =>
@@ -92,7 +96,8 @@ impl RaftNodeActor {
                             *plan = Some(new);
                         }
                         ClientOp::Write(write) => {
-                            write.plan = Some(planner.plan_write(write.inline_bytes() as u64, term, now));
+                            let inline = write.inline_bytes() as u64;
+                            write.plan = Some(planner.plan_write(inline, returned.contains(&n), term, now));
                         }
                         ClientOp::Mount(MountOp::Lease(LeaseOp::Reserve { lacks_space })) => {
                             *lacks_space = !planner.has_ample_space(term, now);

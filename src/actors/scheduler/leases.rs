@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use actix::fut::ActorFutureExt;
 use actix::{AsyncContext, Context, Handler};
-use minfs_leases::{Watchdog, table};
+use minfs_leases::Watchdog;
+use minfs_leases::table::{self, Standing};
 
 use super::SchedulerActor;
 use super::messages::LeaseCheckDue;
-use crate::domain::command::UpkeepOp;
+use crate::domain::command::{Outcome, UpkeepOp};
 use crate::domain::mounts::claims::Leases;
 use crate::domain::state::SessionId;
+use crate::domain::tables::ReadTables;
 
 /// The time between two checks.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
@@ -52,6 +54,19 @@ impl LeasesState {
     }
 }
 
+/// The recalls that stand, each with the progress of its session.
+fn standing<T: ReadTables>(tables: &T) -> Result<Vec<Standing>, T::Error> {
+    let mut all = table::standing(&Leases(tables))?;
+    for it in &mut all {
+        if let Some(last) = tables.session_answer(SessionId(it.session))?
+            && matches!(&last.applied, Ok(Outcome::Group(answers)) if answers.iter().any(Result::is_ok))
+        {
+            it.progress = last.sequence;
+        }
+    }
+    Ok(all)
+}
+
 impl Handler<LeaseCheckDue> for SchedulerActor {
     type Result = ();
 
@@ -59,7 +74,7 @@ impl Handler<LeaseCheckDue> for SchedulerActor {
         if !self.leadership.is_leader() {
             return;
         }
-        let standing = match self.state.read(|view| table::standing(&Leases(view))) {
+        let standing = match self.state.read(|view| standing(view)) {
             Ok(standing) => standing,
             Err(error) => return log::error!("the leases cannot be read: {error}"),
         };

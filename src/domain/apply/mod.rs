@@ -27,16 +27,18 @@ use crate::domain::access::rights::Access;
 use crate::domain::access::users;
 use crate::domain::blocks::{data_servers, epoch, replicas, replication};
 use crate::domain::command::{
-    Applied, ClientOp, Command, Condition, Group, MountOp, Op, Outcome, Refusal, UpkeepOp,
+    Applied, ClientOp, Command, Condition, Expected, Group, MountOp, Op, Outcome, Refusal, UpkeepOp,
 };
 use crate::domain::content::{allocations, compose, finalize, inline, write_at};
 use crate::domain::history::past::Cause;
 use crate::domain::history::{expiry, forget};
 use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{leases, locks, sessions};
-use crate::domain::names::{links, namespace, restore};
+use crate::domain::names::{expected, links, namespace, restore};
 use crate::domain::objects::{bucket_commands, keys};
-use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
+use crate::domain::state::{
+    Counters, Directory, Right, Stamp, Time, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS,
+};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::object_lock;
 use crate::domain::tree::quotas::Quotas;
@@ -156,7 +158,11 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         }
         Op::Session(group) => {
             let change = |tables: &mut Metered<'_, T>, n: usize| {
-                let step = Some((group.times[n], group.returned.contains(&n)));
+                let step = Some((
+                    group.times[n],
+                    group.returned.contains(&n),
+                    group.expected.get(&n),
+                ));
                 perform_with_stamp(tables, command, &access, (began, now, step), &group.ops[n])
             };
             let is_last = |n, answer: &Applied| {
@@ -188,13 +194,15 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
     }
 }
 
+type Step<'s> = (Time, bool, Option<&'s Expected>);
+
 /// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `step`: the time of a
-/// step of a session, and whether it has returned.
+/// step of a session, whether it has returned, and what it expects.
 fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    (began, time_ms, step): (Stamp, i64, Option<(Time, bool)>),
+    (began, time_ms, step): (Stamp, i64, Option<Step<'_>>),
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -203,8 +211,11 @@ fn perform_with_stamp<T: Tables>(
             "a DataServer may only replace the content of files that need it",
         )));
     }
-    let stamp = tables.counters()?.last_stamp.next(time_ms);
-    let (time, has_returned) = step.unwrap_or((Time::of_ms(command.time_ms), false));
+    let Counters {
+        last_stamp, format, ..
+    } = tables.counters()?;
+    let stamp = last_stamp.next(time_ms);
+    let (time, has_returned, expects) = step.unwrap_or((Time::of_ms(command.time_ms), false, None));
     if tables.claims.are_possible {
         tables.claims.counted = leases::counted(op, has_returned);
     }
@@ -213,11 +224,15 @@ fn perform_with_stamp<T: Tables>(
         began,
         now_ms: command.time_ms,
         time,
+        created: (format >= WITH_CREATION_TIMES).then_some(time),
         session: command.op.session(),
         inode: None,
         caller: &command.caller.name,
         access,
     };
+    if let Some(expects) = expects {
+        allowed!(expected::check(tables, cause, op, expects)?);
+    }
     let applied = match has_returned {
         true => leases::returned(tables, cause, op, |tables, cause| {
             perform_client_op(tables, cause, op, command)
@@ -488,7 +503,10 @@ fn perform_client_op<T: Tables>(
             size,
             plan,
         } => write_at::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
-        ClientOp::Write(write) => write_at::write(tables, cause, write, command.max_file_size),
+        ClientOp::Write(write) => {
+            allowed!(locks::check_not_revoked(tables, cause, &write.file)?);
+            write_at::write(tables, cause, write, command.max_file_size)
+        }
         ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
     }
 }
@@ -505,6 +523,16 @@ fn perform_mount_op<T: Tables>(
             let session = allowed!(locks::session_of(tables, cause)?);
             sessions::end(tables, session.id).map(|()| Ok(Outcome::Changed))
         }
+        MountOp::CreateUnnamed { target, attributes } => {
+            allowed!(locks::session_of(tables, cause)?);
+            links::create_unnamed(tables, cause, target, attributes)
+        }
+        MountOp::RenameWhiteout {
+            from,
+            to,
+            replaces,
+            attributes,
+        } => links::rename_whiteout(tables, cause, (from, to), *replaces, attributes),
         MountOp::Link { file, to } => links::link(tables, cause, file, to),
         MountOp::SetInode {
             file,

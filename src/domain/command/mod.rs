@@ -32,7 +32,7 @@ pub use caller::{Caller, Credential, Limit, Subject};
 pub use client::{
     AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Replace,
 };
-pub use mounts::{Handle, LeaseOp, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
+pub use mounts::{Expected, Handle, LeaseOp, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
 pub use upkeep::{Orphan, UpkeepOp};
 pub use user::{UserChange, UserOp};
 

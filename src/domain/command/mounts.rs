@@ -1,6 +1,6 @@
 //! What mounts ask for. `minfs.proto` explains each part for clients.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use minfs_leases::Mode;
@@ -31,6 +31,21 @@ pub struct SessionGroup {
     pub times: Vec<Time>,
     /// The indices of those that have returned under a write lease. Nothing happens behind one of them that fails.
     pub returned: BTreeSet<usize>,
+    /// What some of them expect, by their indices.
+    pub expected: BTreeMap<usize, Expected>,
+}
+
+/// What a kernel or a mount has checked before a step. `None`: anything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expected {
+    /// Whether what is deleted or renamed is a directory.
+    pub is_directory: Option<bool>,
+    /// Its inode.
+    pub inode: Option<InodeId>,
+    /// The inode that a rename replaces, if it replaces one.
+    pub replaced: Option<InodeId>,
+    /// Whether the extended attributes exist that are set or removed.
+    pub has_attributes: Option<bool>,
 }
 
 /// A change of a session, or of a file that is named by its inode.
@@ -40,6 +55,24 @@ pub enum MountOp {
     OpenSession,
     /// Ends the session of the request.
     CloseSession,
+    /// Creates a file without a name.
+    CreateUnnamed {
+        /// Where it counts for rights and quotas.
+        target: Target,
+        /// Its attributes.
+        attributes: AttributeChange,
+    },
+    /// Renames, and leaves the character device 0:0 at the old name.
+    RenameWhiteout {
+        /// The old name.
+        from: Target,
+        /// The new name.
+        to: Target,
+        /// What is there may be replaced.
+        replaces: bool,
+        /// Those of the device.
+        attributes: AttributeChange,
+    },
     /// Gives a file or a symbolic link one more name.
     Link {
         /// What gets the name.
@@ -198,13 +231,23 @@ impl Write {
 impl MountOp {
     /// Sessions, pins and locks have limits of their own. A program needs them to free space, too.
     pub(super) fn grows_state(&self) -> bool {
-        matches!(self, MountOp::Link { .. } | MountOp::SetInode { .. })
+        matches!(
+            self,
+            MountOp::Link { .. }
+                | MountOp::SetInode { .. }
+                | MountOp::CreateUnnamed { .. }
+                | MountOp::RenameWhiteout { .. }
+        )
     }
 
     pub(super) fn size_hint(&self) -> usize {
         match self {
             MountOp::OpenSession | MountOp::CloseSession | MountOp::Unpin(_) => 0,
             MountOp::Lease(_) => minfs_proto::limits::MAX_DESCRIPTION,
+            MountOp::CreateUnnamed { target, attributes } => target.size_hint() + attributes.size_hint(),
+            MountOp::RenameWhiteout {
+                from, to, attributes, ..
+            } => 2 * from.size_hint() + to.size_hint() + attributes.size_hint(),
             MountOp::Link { file, to } => file.target.size_hint() + to.size_hint(),
             MountOp::SetInode { file, attributes, .. } => file.target.size_hint() + attributes.size_hint(),
             MountOp::Pin(file) | MountOp::Lock { file, .. } => file.target.size_hint(),

@@ -213,7 +213,7 @@ pub(crate) fn next_version(
                 special: None,
                 ..old.attributes.clone()
             },
-            None => Attributes::new_for(&kind).owned_by(cause.access.owner()),
+            None => cause.new_attributes(&kind),
         },
         kind,
         origin: Origin::default(),

@@ -27,6 +27,9 @@ pub const KEPT_BYTES: u64 = 64 << 20;
 /// With more bytes of contents, because DataServers do not take them, the leader accepts no more.
 pub const MAX_BYTES: u64 = 2 * KEPT_BYTES;
 
+/// The same for files that mounts have closed already. Mounts close no further ones early beyond [`MAX_BYTES`].
+pub const MAX_RETURNED_BYTES: u64 = 4 * MAX_BYTES;
+
 /// What a client puts into a file.
 pub(crate) struct NewContent<'a> {
     pub(crate) content: &'a [u8],

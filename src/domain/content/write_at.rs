@@ -106,14 +106,7 @@ pub(crate) fn write<T: Tables>(
     write: &Write,
     max_size: Option<u64>,
 ) -> Result<Applied, T::Error> {
-    tables.begin_part()?;
-    let applied = write_or_refuse(tables, cause, write, max_size);
-    match applied {
-        Ok(Err(_)) => tables.roll_back()?,
-        // Who stops a rule reverts more than this part.
-        Ok(Ok(_)) | Err(_) => tables.keep_part(),
-    }
-    applied
+    tables.all_or_none(|tables| write_or_refuse(tables, cause, write, max_size))
 }
 
 fn write_or_refuse<T: Tables>(

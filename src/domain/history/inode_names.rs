@@ -150,6 +150,37 @@ pub(crate) fn unlinked<T: Tables>(
     save(tables, cause.stamp, entry.inode, names)
 }
 
+/// Keeps a new file without a name, as if it was deleted at `place`.
+pub(crate) fn keep_unnamed<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    place: Name<'_>,
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    let names = Names {
+        changed: cause.time,
+        deleted: Some(Unlinked {
+            is_linkable: true,
+            ..hide(tables, place, entry)?
+        }),
+        ..Names::default()
+    };
+    save(tables, cause.stamp, entry.inode, names)
+}
+
+/// Whether a file in [`HIDDEN`] has never had a name. Older formats have none, and must not pay for the question.
+pub(crate) fn is_linkable<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    inode: InodeId,
+) -> Result<bool, T::Error> {
+    Ok(cause.created.is_some()
+        && tables
+            .names(inode)?
+            .and_then(|names| names.deleted)
+            .is_some_and(|it| it.is_linkable))
+}
+
 /// Keeps a file that has lost its last name.
 fn hide<T: Tables>(tables: &mut T, (directory, name): Name<'_>, entry: &Entry) -> Result<Unlinked, T::Error> {
     add_references(tables, entry)?;
@@ -162,7 +193,7 @@ fn hide<T: Tables>(tables: &mut T, (directory, name): Name<'_>, entry: &Entry) -
     let mut deleted = Unlinked {
         path,
         quotas: quotas.map(|(inode, _)| inode).collect(),
-        reserved: 0,
+        ..Unlinked::default()
     };
     if !deleted.quotas.is_empty() && tables.is_held(entry.inode)? {
         reserve_bytes(tables, &mut deleted, entry.size)?;

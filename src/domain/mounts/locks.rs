@@ -2,16 +2,18 @@
 //!
 //! Invariants:
 //! - Among sessions that have not ended, no two locks conflict.
+//! - A lock keeps nobody out once its user has lost the right to take it, however that has happened.
 //! - [`Session::holds`] is the number of its holds and of the locks in them.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
-use crate::domain::command::{Applied, Handle, LockAction, Outcome, Refusal};
-use crate::domain::history::inode_names::{count_deleted, unpinned};
+use crate::domain::access::rights::Access;
+use crate::domain::command::{Applied, Credential, Handle, LockAction, Outcome, Refusal, Subject};
+use crate::domain::history::inode_names::{count_deleted, other_names, unpinned};
 use crate::domain::history::past::Cause;
-use crate::domain::names::inodes::resolve;
-use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp};
+use crate::domain::names::inodes::{Found, resolve};
+use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp, WITH_CREATION_TIMES};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
 
@@ -105,11 +107,32 @@ pub(crate) fn lock<T: Tables>(
     let session = allowed!(session_of(tables, cause)?);
     // A lock can be given up whatever has become of the file and of the rights.
     if action != LockAction::Release {
-        let needs_write = action == LockAction::Take && lock.is_exclusive && !lock.is_flock;
-        let right = if needs_write { Right::Write } else { Right::Read };
-        allowed!(resolve(tables, cause.access.to(right), file, Stamp::PRESENT)?);
-        if let Some(conflict) = conflict(tables, session.id, file.inode, &lock)? {
-            return Ok(Ok(conflict));
+        let right = if action == LockAction::Take {
+            right_for(&lock)
+        } else {
+            Right::Read
+        };
+        let found = allowed!(resolve(tables, cause.access.to(right), file, Stamp::PRESENT)?);
+        allowed!(check_not_revoked(tables, cause, file)?);
+        while let Some((holder, met)) = conflict(tables, session.id, file.inode, &lock)? {
+            if holder.id == session.id || may_keep(tables, cause, &holder, &found, &met)? {
+                // Who has it within its session is nobody else's business.
+                let lock = Lock {
+                    owner: 0,
+                    is_flock: false,
+                    ..met
+                };
+                return Ok(Ok(Outcome::LockConflict {
+                    session: holder.id,
+                    lock,
+                }));
+            }
+            let old = tables.hold(file.inode, holder.id)?;
+            let revoked = Hold {
+                locks: Vec::new(),
+                is_revoked: true,
+            };
+            allowed!(put_hold(tables, holder, file.inode, old.as_ref(), &revoked)?);
         }
     }
     let old = tables.hold(file.inode, session.id)?;
@@ -119,17 +142,80 @@ pub(crate) fn lock<T: Tables>(
         LockAction::Release if old.is_some() => without(held, &lock),
         LockAction::Release | LockAction::Test => return Ok(Ok(Outcome::Changed)),
     };
-    let held = put_hold(tables, session, file.inode, old.as_ref(), &Hold { locks })?;
+    let is_revoked = old.as_ref().is_some_and(|hold| hold.is_revoked);
+    let held = put_hold(
+        tables,
+        session,
+        file.inode,
+        old.as_ref(),
+        &Hold { locks, is_revoked },
+    )?;
     Ok(held.map(|()| Outcome::Changed))
 }
 
-/// The first lock that is in the way of `wanted`.
+fn right_for(lock: &Lock) -> Right {
+    match lock.is_exclusive && !lock.is_flock {
+        true => Right::Write,
+        false => Right::Read,
+    }
+}
+
+/// Whether the user of `holder` could take `lock` now, at any name of the file.
+fn may_keep<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    holder: &Session,
+    found: &Found,
+    lock: &Lock,
+) -> Result<bool, T::Error> {
+    if holder.user.is_empty() || tables.counters()?.format < WITH_CREATION_TIMES {
+        return Ok(true);
+    }
+    let user = Subject::User(Credential {
+        user: holder.user.clone(),
+        key: None,
+        limits: Vec::new(),
+        by_policy: Default::default(),
+    });
+    let Ok(access) = Access::of(tables, &user, cause.now_ms)? else {
+        return Ok(false);
+    };
+    let others = other_names(tables, found.place(), &found.entry)?;
+    for (directory, name) in [(found.directory, found.name.clone())].into_iter().chain(others) {
+        if access
+            .to(right_for(lock))
+            .is_met(tables, directory, &name, Some(&found.entry))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Refuses a session that may still believe in a lock that it has lost. That ends when it gives up its pin.
+pub(crate) fn check_not_revoked<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    file: &Handle,
+) -> Result<Result<(), Refusal>, T::Error> {
+    Ok(match cause.session {
+        Some(id)
+            if tables.counters()?.format >= WITH_CREATION_TIMES
+                && tables.hold(file.inode, id)?.is_some_and(|hold| hold.is_revoked) =>
+        {
+            Err(refusals::lock_revoked(&file.target).into())
+        }
+        Some(_) | None => Ok(()),
+    })
+}
+
+/// The first lock that is in the way of `wanted`, and who has it.
 fn conflict<T: ReadTables>(
     tables: &T,
     id: SessionId,
     inode: InodeId,
     wanted: &Lock,
-) -> Result<Option<Outcome>, T::Error> {
+) -> Result<Option<(Session, Lock)>, T::Error> {
     for (session, hold) in tables.holds(inode)? {
         let is_in_the_way = |lock: &Lock| {
             lock.is_flock == wanted.is_flock
@@ -138,15 +224,9 @@ fn conflict<T: ReadTables>(
                 && overlap(lock, wanted)
         };
         if let Some(lock) = hold.locks.into_iter().find(is_in_the_way)
-            && tables.session(session)?.is_some_and(|session| !session.has_ended)
+            && let Some(holder) = tables.session(session)?.filter(|session| !session.has_ended)
         {
-            // Who has it within its session is nobody else's business.
-            let lock = Lock {
-                owner: 0,
-                is_flock: false,
-                ..lock
-            };
-            return Ok(Some(Outcome::LockConflict { session, lock }));
+            return Ok(Some((holder, lock)));
         }
     }
     Ok(None)

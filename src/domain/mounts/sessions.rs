@@ -14,7 +14,7 @@ use super::locks::release_hold;
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
 use crate::domain::history::inode_names::end_forward;
-use crate::domain::state::{Session, SessionId, Stamp, WITH_LEASES};
+use crate::domain::state::{Session, SessionId, Stamp, WITH_CREATION_TIMES, WITH_LEASES};
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::domain::tree::walk::{allowed, assign_inode};
 
@@ -25,8 +25,9 @@ const MAX_SESSIONS_OF_USER: usize = 4096;
 /// The most records that one command clears.
 const CLEARED_AT_ONCE: u32 = 512;
 
-/// [`Session::user`] and [`Session::credential`].
-fn owner(subject: &Subject) -> (&str, u64) {
+/// [`Session::user`] and [`Session::credential`]. `is_renewable`: the key and the expiry are left out, so a new token goes on with
+/// the session.
+fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
     let Subject::User(Credential {
         user, key, limits, ..
     }) = subject
@@ -34,8 +35,16 @@ fn owner(subject: &Subject) -> (&str, u64) {
         return ("", 0);
     };
     let mut digest = Xxh3::new();
-    digest.update(key.as_deref().unwrap_or_default().as_bytes());
-    for limit in limits {
+    digest.update(
+        key.as_deref()
+            .filter(|_| !is_renewable)
+            .unwrap_or_default()
+            .as_bytes(),
+    );
+    for limit in limits
+        .iter()
+        .filter(|it| !(is_renewable && matches!(it, Limit::Until(_))))
+    {
         digest.update(&[0]);
         match limit {
             Limit::Until(ms) => digest.update(&ms.to_be_bytes()),
@@ -60,14 +69,30 @@ pub fn check<T: ReadTables>(
     if allowed!(Access::of(tables, subject, now_ms)?).only_rewrites() {
         return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
     }
+    let is_renewable = tables.counters()?.format >= WITH_CREATION_TIMES;
+    // It may have been opened in an older format.
+    let owners = [owner(subject, false), owner(subject, is_renewable)];
     Ok(match tables.session(id)? {
-        Some(session)
-            if !session.has_ended && (session.user.as_str(), session.credential) == owner(subject) =>
-        {
+        Some(session) if !session.has_ended && owners.contains(&(&session.user, session.credential)) => {
             Ok(())
         }
         Some(_) | None => Err(refusals::session_ended(id.0).into()),
     })
+}
+
+/// Whether the last request of a session has met a lock of `holder`. That proves a right where the holder works.
+///
+/// # Errors
+/// Those of the tables.
+pub fn has_met_lock_of<T: ReadTables>(
+    tables: &T,
+    id: SessionId,
+    holder: SessionId,
+) -> Result<bool, T::Error> {
+    let is_of_holder =
+        |it: &Applied| matches!(it, Ok(Outcome::LockConflict { session, .. }) if *session == holder);
+    let last = tables.session_answer(id)?.map(|last| last.applied);
+    Ok(matches!(last, Some(Ok(Outcome::Group(answers))) if answers.iter().any(is_of_holder)))
 }
 
 /// Calls `perform` for a request of a session, unless it is a repeat, and keeps its answer.
@@ -105,7 +130,7 @@ pub(crate) fn once<T: Tables>(
 
 /// Begins a session.
 pub(crate) fn open<T: Tables>(tables: &mut T, subject: &Subject) -> Result<Applied, T::Error> {
-    let (user, credential) = owner(subject);
+    let (user, credential) = owner(subject, tables.counters()?.format >= WITH_CREATION_TIMES);
     let sessions = tables.sessions()?;
     if sessions.len() >= MAX_SESSIONS {
         return Ok(Err(refusals::too_many_sessions(MAX_SESSIONS).into()));

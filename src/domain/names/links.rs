@@ -1,16 +1,18 @@
-//! The rules that name a file by its inode, and change no content: hard links and attributes.
+//! The rules that only mounts need, and that change no content: hard links, files without a name, whiteouts and attributes.
 
 use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::refusals;
 
-use super::inodes::{Revision, resolve, revise};
-use super::namespace::{check_settings, set_attributes_of};
+use super::inodes::{Found, Revision, resolve, revise};
+use super::namespace::{check_settings, create, rename, set_attributes_of, unplaced_entry};
 use crate::domain::blocks::pieces::add_references;
-use crate::domain::command::{Applied, AttributeChange, Handle, Outcome, Refusal, Target};
+use crate::domain::command::{Applied, AttributeChange, Handle, NewKind, Outcome, Refusal, Replace, Target};
 use crate::domain::history::change_versions::{note_versioning, store};
-use crate::domain::history::inode_names::{linked, present_other_names};
+use crate::domain::history::inode_names::{
+    Name, forget_deleted, is_linkable, keep_unnamed, linked, moved, present_other_names,
+};
 use crate::domain::history::past::{Cause, keep_as_it_was};
-use crate::domain::state::{Change, Entry, HIDDEN, Origin, Role, Stamp, Time};
+use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Special, Stamp, Time};
 use crate::domain::tables::Tables;
 use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::check_quotas;
@@ -38,10 +40,13 @@ pub(crate) fn link<T: Tables>(
     if found.entry.is_directory() {
         return Ok(Err(refusals::link_to_directory(&file.target).into()));
     }
-    if found.directory == HIDDEN {
-        return Ok(Err(Refusal::not_found(format!("not found: {}", file.target))));
-    }
     let new = (place.directory, place.name.as_str());
+    if found.directory == HIDDEN {
+        return match is_linkable(tables, cause, file.inode)? {
+            true => tables.all_or_none(|tables| give_first_name(tables, cause, &found, new)),
+            false => Ok(Err(Refusal::not_found(format!("not found: {}", file.target)))),
+        };
+    }
     for (directory, name) in [found.place(), new] {
         if versioning_at(tables, directory, name)?.is_some() {
             return Ok(Err(refusals::link_with_versioning(to).into()));
@@ -62,6 +67,73 @@ pub(crate) fn link<T: Tables>(
     linked(tables, cause, found.place(), new, &entry)?;
     add_totals(tables, place.directory, growth, Some(cause.time))?;
     Ok(Ok(Outcome::Changed))
+}
+
+/// Creates a file that is like a deleted one, until [`link`] names it.
+pub(crate) fn create_unnamed<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    target: &Target,
+    attributes: &AttributeChange,
+) -> Result<Applied, T::Error> {
+    let place = allowed!(place_of(
+        tables,
+        cause.to_write(),
+        target,
+        Stamp::PRESENT,
+        LastLink::Keep
+    )?);
+    let mut entry = allowed!(unplaced_entry(
+        tables,
+        cause,
+        (EntryKind::empty_file(), None),
+        attributes
+    )?);
+    entry.origin.ctime = cause.ctime();
+    keep_unnamed(tables, cause, (place.directory, &place.name), &entry)?;
+    Ok(Ok(Outcome::Created { inode: entry.inode }))
+}
+
+fn give_first_name<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    found: &Found,
+    new: Name<'_>,
+) -> Result<Applied, T::Error> {
+    let mut entry = Entry {
+        origin: Origin::default(),
+        ..found.entry.clone()
+    };
+    add_references(tables, &entry)?;
+    // This frees what it has reserved of its quotas, so that it counts once.
+    forget_deleted(tables, cause.now_ms, &entry)?;
+    let growth = weight(tables, &entry)?;
+    allowed!(check_quotas(tables, new.0, growth, &[])?);
+    store(tables, cause, new, &mut entry, &AttributeChange::default())?;
+    moved(tables, cause, found.place(), new, &entry)?;
+    add_totals(tables, new.0, growth, Some(cause.time))?;
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Renames, and marks the old name as deleted for overlayfs.
+pub(crate) fn rename_whiteout<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (from, to): (&Target, &Target),
+    replaces: bool,
+    attributes: &AttributeChange,
+) -> Result<Applied, T::Error> {
+    tables.all_or_none(|tables| {
+        let replace = if replaces { Replace::Yes } else { Replace::No };
+        allowed!(rename(tables, cause, from, to, replace)?);
+        create(
+            tables,
+            cause,
+            from,
+            &NewKind::Special(Special::CharacterDevice(0)),
+            attributes,
+        )
+    })
 }
 
 /// Changes the attributes and the times of a file, link or directory.

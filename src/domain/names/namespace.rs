@@ -71,6 +71,41 @@ pub(crate) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> 
     Ok(())
 }
 
+/// A new entry with its inode, which is in no directory yet.
+pub(super) fn unplaced_entry<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (kind, special): (EntryKind, Option<Special>),
+    attributes: &AttributeChange,
+) -> Result<Result<Entry, Refusal>, T::Error> {
+    let mut entry = Entry {
+        inode: InodeId::NONE,
+        since: cause.stamp,
+        mtime_ms: 0,
+        size: 0,
+        attributes: Attributes {
+            atime: cause.ctime(),
+            special,
+            ..cause.new_attributes(&kind)
+        },
+        kind,
+        origin: Origin {
+            writer: cause.session.map(|session| Writer {
+                session,
+                is_new: true,
+            }),
+            ..Origin::default()
+        },
+    };
+    entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
+    allowed!(set_attributes_of(&mut entry, attributes));
+    entry.inode = match cause.inode {
+        Some(reserved) => reserved,
+        None => allowed!(assign_inode(tables)?),
+    };
+    Ok(Ok(entry))
+}
+
 /// Creates an entry at a free place.
 pub(crate) fn new_entry<T: Tables>(
     tables: &mut T,
@@ -88,31 +123,7 @@ pub(crate) fn new_entry<T: Tables>(
     if kind == EntryKind::Directory {
         allowed!(check_new(tables, directory, 1)?);
     }
-    let mut entry = Entry {
-        inode: InodeId::NONE,
-        since: cause.stamp,
-        mtime_ms: 0,
-        size: 0,
-        attributes: Attributes {
-            atime: cause.ctime(),
-            special,
-            ..Attributes::new_for(&kind).owned_by(cause.access.owner())
-        },
-        kind,
-        origin: Origin {
-            writer: cause.session.map(|session| Writer {
-                session,
-                is_new: true,
-            }),
-            ..Origin::default()
-        },
-    };
-    entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
-    allowed!(set_attributes_of(&mut entry, attributes));
-    entry.inode = match cause.inode {
-        Some(reserved) => reserved,
-        None => allowed!(assign_inode(tables)?),
-    };
+    let mut entry = allowed!(unplaced_entry(tables, cause, (kind, special), attributes)?);
     if entry.is_directory() {
         place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
     }

@@ -106,6 +106,7 @@ fn put_copy<T: Tables>(
     };
     // A copy of a public bucket is private.
     copy.attributes.access.clear();
+    copy.attributes.created = cause.created;
     if copy.is_directory() {
         place_new_directory(tables, inode, (directory, &name), cause.time)?;
     }

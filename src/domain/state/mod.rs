@@ -20,7 +20,8 @@ mod version;
 pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
-    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_LEASES, WITH_MOUNTS, Writer,
+    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_CREATION_TIMES, WITH_LEASES,
+    WITH_MOUNTS, Writer,
 };
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
@@ -267,6 +268,8 @@ pub struct Attributes {
     pub mtime_ns: u32,
     /// The last access, as a program has set it: reads do not. `None`: the same as the mtime.
     pub atime: Option<Time>,
+    /// When it was created. `None`: in an older format.
+    pub created: Option<Time>,
     /// What an empty file is, if not a regular one.
     pub special: Option<Special>,
     /// The policy and the ACL of a bucket. No extended attribute, because those are copied, and older formats let any writer
@@ -289,6 +292,7 @@ impl Attributes {
             extended: BTreeMap::new(),
             mtime_ns: 0,
             atime: None,
+            created: None,
             special: None,
             access: Vec::new(),
         }

@@ -10,6 +10,9 @@ pub const WITH_MOUNTS: u32 = 13;
 /// The first format with leases.
 pub const WITH_LEASES: u32 = 14;
 
+/// The first format with creation times, files without a name, expectations of steps, and locks that end with their right.
+pub const WITH_CREATION_TIMES: u32 = 15;
+
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path
 /// leads into it, and it has no past.
 pub const HIDDEN: InodeId = InodeId(ID_LIMIT);
@@ -63,7 +66,7 @@ pub struct Session {
     pub id: SessionId,
     /// Whose it is. Empty in an open cluster.
     pub user: String,
-    /// A digest of the key and the limits that the user has shown. So a token with fewer rights cannot use the session.
+    /// A digest of the limits that the user has shown. So a token with fewer rights cannot use the session.
     pub credential: u64,
     /// It takes no requests, and its locks do not count. The record goes with its last [`Hold`].
     pub has_ended: bool,
@@ -76,6 +79,8 @@ pub struct Session {
 pub struct Hold {
     /// Those of one owner and kind do not overlap.
     pub locks: Vec<Lock>,
+    /// Its locks were taken away, and the mount may not know it. So it may neither write nor lock the file.
+    pub is_revoked: bool,
 }
 
 /// An advisory lock.
@@ -118,4 +123,6 @@ pub struct Unlinked {
     pub quotas: Vec<InodeId>,
     /// The bytes that it has reserved of these. It counts while it is pinned or written.
     pub reserved: u64,
+    /// It has never had a name, and may get one.
+    pub is_linkable: bool,
 }

@@ -43,6 +43,8 @@ struct SessionRecord {
 struct HoldRecord {
     #[prost(message, repeated, tag = "1")]
     locks: Vec<LockRecord>,
+    #[prost(bool, tag = "2")]
+    is_revoked: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -89,6 +91,8 @@ struct UnlinkedRecord {
     quotas: Vec<u64>,
     #[prost(uint64, tag = "3")]
     reserved: u64,
+    #[prost(bool, tag = "4")]
+    is_linkable: bool,
 }
 
 pub fn encode_session(session: &Session) -> Vec<u8> {
@@ -121,7 +125,8 @@ pub fn encode_hold(hold: &Hold) -> Vec<u8> {
         pid: lock.pid,
     };
     let locks = hold.locks.iter().map(record).collect();
-    encode(&HoldRecord { locks })
+    let is_revoked = hold.is_revoked;
+    encode(&HoldRecord { locks, is_revoked })
 }
 
 pub fn decode_hold(bytes: &[u8]) -> Result<Hold, StorageError> {
@@ -135,7 +140,8 @@ pub fn decode_hold(bytes: &[u8]) -> Result<Hold, StorageError> {
         pid: record.pid,
     };
     let locks = record.locks.into_iter().map(lock).collect();
-    Ok(Hold { locks })
+    let is_revoked = record.is_revoked;
+    Ok(Hold { locks, is_revoked })
 }
 
 pub fn encode_names(names: &Names) -> Vec<u8> {
@@ -151,6 +157,7 @@ pub fn encode_names(names: &Names) -> Vec<u8> {
             path: deleted.path.clone(),
             quotas: deleted.quotas.iter().map(|directory| directory.0).collect(),
             reserved: deleted.reserved,
+            is_linkable: deleted.is_linkable,
         }),
     })
 }
@@ -166,6 +173,7 @@ pub fn decode_names(bytes: &[u8]) -> Result<Names, StorageError> {
             path: deleted.path,
             quotas: deleted.quotas.into_iter().map(InodeId).collect(),
             reserved: deleted.reserved,
+            is_linkable: deleted.is_linkable,
         }),
     })
 }

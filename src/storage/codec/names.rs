@@ -93,6 +93,8 @@ struct EntryRecord {
     lock: Option<LockRecord>,
     #[prost(bytes = "vec", tag = "29")]
     access: Vec<u8>,
+    #[prost(message, optional, tag = "30")]
+    created: Option<TimeRecord>,
 }
 
 /// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
@@ -222,6 +224,7 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         extended,
         mtime_ns,
         atime,
+        created,
         special,
         access,
     } = &entry.attributes;
@@ -240,6 +243,7 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         stands_in_earlier: entry.since.0.saturating_sub(entry.first().0),
         mtime_ns: *mtime_ns,
         atime: atime.map(TimeRecord::from),
+        created: created.map(TimeRecord::from),
         ctime: entry.origin.ctime.map(TimeRecord::from),
         special: special.into(),
         device,
@@ -319,6 +323,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             extended: record.extended,
             mtime_ns: record.mtime_ns,
             atime: record.atime.map(Time::from),
+            created: record.created.map(Time::from),
             special: decoded(
                 "directory entry",
                 special_from_proto(record.special, record.device),

@@ -65,6 +65,7 @@ impl Rig {
         let times = vec![Time { ms: self.now, ns: 7 }; ops.len()];
         Op::Session(SessionGroup {
             returned: Default::default(),
+            expected: Default::default(),
             session,
             number,
             ops,

@@ -143,6 +143,7 @@ impl Mount {
         self.requests += 1;
         let group = SessionGroup {
             returned: Default::default(),
+            expected: Default::default(),
             session: self.session,
             number: self.requests,
             ops: vec![ClientOp::Write(Box::new(write))],

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use minfs_leases::{Queue, Renewal};
 use minfs_proto::refusals;
-use minfs_proto::v1::{CloseSession, OpenSession, RenewSessionRequest, SetInode, Time};
+use minfs_proto::v1::{CloseSession, Expected, OpenSession, RenewSessionRequest, SetInode, Time};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -172,24 +172,43 @@ impl Session {
     /// The refusal of the change. If the session ends: [`Reason::SessionEnded`] for a change that has not happened, otherwise
     /// [`Error::OutcomeUnknown`].
     pub fn change(&self, operation: Operation, time: Time) -> BoxFuture<'static, Result<Outcome>> {
+        self.change_if(Expected::default(), operation, time)
+    }
+
+    /// The same, but it is refused unless `expected` holds. Clusters of an older format ignore that.
+    pub fn change_if(
+        &self,
+        expected: Expected,
+        operation: Operation,
+        time: Time,
+    ) -> BoxFuture<'static, Result<Outcome>> {
         let (session, began) = (self.clone(), Instant::now());
-        let mut attempt = self.change_once(operation.clone(), time);
+        let mut attempt = self.attempt(expected, operation.clone(), time);
         Box::pin(async move {
             loop {
                 match attempt.await {
                     Err(error) if error.reason() == Some(Reason::Leased) => Self::pause(began).await,
                     result => return result,
                 }
-                attempt = session.change_once(operation.clone(), time);
+                attempt = session.attempt(expected, operation.clone(), time);
             }
         })
     }
 
-    /// The same, but it fails with [`Reason::Leased`].
+    /// As [`Self::change`], but it fails with [`Reason::Leased`].
     pub fn change_once(&self, operation: Operation, time: Time) -> BoxFuture<'static, Result<Outcome>> {
+        self.attempt(Expected::default(), operation, time)
+    }
+
+    fn attempt(
+        &self,
+        expected: Expected,
+        operation: Operation,
+        time: Time,
+    ) -> BoxFuture<'static, Result<Outcome>> {
         let (answer, answered) = oneshot::channel();
         let mut waiting = Waiting::new(operation, time);
-        waiting.answer = Some(answer);
+        (waiting.answer, waiting.expected) = (Some(answer), expected);
         self.push(waiting);
         Box::pin(async move {
             let stopped = |_| Err(Error::OutcomeUnknown("the session's task has stopped".to_owned()));

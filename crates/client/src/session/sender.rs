@@ -7,12 +7,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_leases::Verdict;
 use minfs_proto::refusals;
-use minfs_proto::v1::{self, CloseSession, SessionRequest, Step, Time};
+use minfs_proto::v1::{self, CloseSession, Expected, SessionRequest, Step, Time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -25,6 +25,13 @@ use crate::{Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 /// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields.
 const MAX_BYTES: usize = 120 << 10;
 
+/// Requests begin small. They grow while they take less than this, and shrink otherwise: a slow link must carry each in time.
+const QUICK: Duration = Duration::from_millis(500);
+const MIN_BYTES: usize = MAX_BYTES / 32;
+
+/// What has returned waits so long for a new token. The servers keep a silent session no longer.
+const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
+
 /// Content has few fields, so it counts with this share. A request may have 1 MiB.
 const CONTENT_SHARE: usize = 6;
 
@@ -35,6 +42,7 @@ const LINGER: Duration = Duration::from_millis(40);
 pub(super) struct Waiting {
     pub operation: Operation,
     pub time: Time,
+    pub expected: Expected,
     pub answer: Option<oneshot::Sender<Result<Outcome>>>,
     /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
     pub content: Option<Arc<(Files, Patch)>>,
@@ -51,6 +59,7 @@ impl Waiting {
         Waiting {
             operation,
             time,
+            expected: Expected::default(),
             answer: None,
             content: None,
             staged: None,
@@ -80,6 +89,7 @@ impl Waiting {
                 operation,
                 time: Some(self.time),
                 has_returned,
+                expected: Some(self.expected).filter(|it| *it != Expected::default()),
             },
             bytes,
         )
@@ -95,7 +105,7 @@ impl Waiting {
 impl State {
     /// Returns when the session has ended, or when nobody can add a step any more.
     pub(super) async fn send_all(&self, mut added: mpsc::Receiver<()>) {
-        let mut number = 0;
+        let (mut number, mut most) = (0, MIN_BYTES);
         while !self.progress.borrow().has_ended {
             let is_empty = locked(&self.queue).steps().len() == 0;
             if is_empty {
@@ -114,7 +124,21 @@ impl State {
                 _ = progress.wait_for(|it| it.has_ended) => break,
                 () = self.stage() => number += 1,
             }
-            self.send_next(number).await;
+            let (steps, bytes) = match self.next_steps(most) {
+                Ok(next) => next,
+                Err(error) => {
+                    self.answer([Err(error)]);
+                    continue;
+                }
+            };
+            let sent = Instant::now();
+            if !steps.is_empty() {
+                self.send_next(number, steps).await;
+            }
+            most = match sent.elapsed() < QUICK {
+                true => most.max(2 * bytes.min(most)).min(MAX_BYTES),
+                false => (most / 4).max(MIN_BYTES),
+            };
         }
         let (left, is_refused) = {
             let mut queue = locked(&self.queue);
@@ -176,8 +200,9 @@ impl State {
         }
     }
 
-    /// The steps of the next request. An error: the first one cannot be sent.
-    fn next_steps(&self) -> Result<Vec<Step>> {
+    /// The steps of the next request, up to `most` bytes, and the bytes that it would have liked. An error: the first one cannot be
+    /// sent.
+    fn next_steps(&self, most: usize) -> Result<(Vec<Step>, usize)> {
         let mut queue = locked(&self.queue);
         queue.withdraw(|waiting| waiting.answer.as_ref().is_some_and(oneshot::Sender::is_closed));
         let (mut steps, mut bytes) = (Vec::new(), 0);
@@ -187,23 +212,17 @@ impl State {
             }
             let (step, more) = waiting.step(has_returned);
             bytes += if waiting.goes_alone { MAX_BYTES } else { more };
-            if waiting.needs_staging() || waiting.failure.is_some() || bytes > MAX_BYTES && !steps.is_empty()
-            {
+            if waiting.needs_staging() || waiting.failure.is_some() || bytes > most && !steps.is_empty() {
                 break;
             }
             waiting.was_sent = true;
             steps.push(step);
         }
-        Ok(steps)
+        Ok((steps, bytes))
     }
 
     /// Sends the first steps. Answers and removes those whose outcome is known.
-    async fn send_next(&self, number: u64) {
-        let steps = match self.next_steps() {
-            Ok(steps) if steps.is_empty() => return,
-            Ok(steps) => steps,
-            Err(error) => return self.answer([Err(error)]),
-        };
+    async fn send_next(&self, number: u64, steps: Vec<Step>) {
         let (count, attempts) = (steps.len(), AtomicU32::new(0));
         let answer = tokio::select! {
             biased;
@@ -227,6 +246,8 @@ impl State {
         match error {
             _ if !results.is_empty() => self.answer(results.into_iter().take(count)),
             None | Some(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => sleep(INTERVAL / 10).await,
+            // The fence has passed, so there is a new token.
+            Some(refusal) if is_expiry(&refusal) => (),
             Some(refusal) if count == 1 => self.answer([Err(refusal)]),
             Some(_) => locked(&self.queue)
                 .steps()
@@ -301,8 +322,15 @@ impl State {
 
     /// What has happened of the request `number`. An error: nobody can tell any more.
     async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
+        let began = Instant::now();
+        let has_returned_steps = || locked(&self.queue).steps().any(|(_, has_returned)| has_returned);
         loop {
             match self.send(number, Vec::new(), &AtomicU32::new(0)).await {
+                Err(error)
+                    if is_expiry(&error) && has_returned_steps() && began.elapsed() < RENEWED_WITHIN =>
+                {
+                    ()
+                }
                 Err(error) if !error.is_user_mistake() => {
                     log::warn!("session {} waits for the MetaServers: {error}", self.id);
                 }
@@ -333,4 +361,8 @@ impl State {
             });
         Ok(answer.await?.results.into_iter().map(result_of).collect())
     }
+}
+
+fn is_expiry(error: &Error) -> bool {
+    matches!(error, Error::Denied(why) if why.contains("has expired"))
 }

@@ -9,7 +9,7 @@ use minfs_client::proto::v1::write_range::Source;
 use minfs_client::proto::v1::{ExpectedBlock, SharedBytes, Write, WriteRange};
 use minfs_client::{Error, Operation};
 
-use super::{File, OpenFile};
+use super::{File, OpenFile, Placement};
 use crate::attributes::now;
 use crate::errno::Result;
 use crate::fs::Fs;
@@ -77,10 +77,12 @@ impl OpenFile {
         if !mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
             write.extend_to = range.end;
         }
-        match write == Write::default() {
-            true => Ok(()),
-            false => self.file.change(fs, pid, write).await,
+        let end = write.extend_to;
+        if write != Write::default() {
+            self.file.change(fs, pid, write).await?;
         }
+        self.file.state().kernel.grow(end);
+        Ok(())
     }
 
     /// Copies the bytes `range` of `source` to `offset`. Shares whole blocks. Returns how many bytes it has copied.
@@ -99,7 +101,8 @@ impl OpenFile {
         let end = range.end.min(size).min(range.start + MAX_COPY);
         let block_size = fs.sessions.of(pid).await?.settings().block_size;
         let (mut at, mut may_share) = (range.start, range.start % block_size == offset % block_size);
-        let mut shares_last_block = end == size && offset + end.saturating_sub(at) >= self.file.attr().size;
+        let mut shares_last_block =
+            end == size && offset + end.saturating_sub(at) >= self.file.state().attr(self.file.number).size;
         while at < end {
             let to = offset + (at - range.start);
             let whole = if shares_last_block {
@@ -126,6 +129,9 @@ impl OpenFile {
                 Ok(copied) => at += copied,
             }
         }
+        if at > range.start {
+            self.file.state().kernel.grow(offset + (at - range.start));
+        }
         Ok(at - range.start)
     }
 
@@ -150,9 +156,9 @@ impl OpenFile {
         source: &OpenFile,
         range: Range<u64>,
     ) -> Result<u64> {
-        let data = source.read(fs, range, super::MAX_AGE).await?.concat();
+        let data = source.file.read(fs, range, Some(source)).await?.concat();
         let admitted = self.admit(fs, pid, data.len()).await?;
-        self.file.buffer(fs, admitted, Some(to), &data)?;
+        self.file.buffer(fs, admitted, Placement::At(to), &data)?;
         Ok(data.len() as u64)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - All writes of a file are committed before one of its locks is given up, also those of mappings.
-//! - After a lock is granted, the kernel has no pages of an earlier version.
+//! - After a lock is granted, the kernel shows the present version.
 //! - A lock is noted here before it is asked for. So a `close` gives it up also if its answer was not awaited.
 
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::ranges::Ranges;
-use super::{File, OpenFile};
+use super::{File, Occasion, OpenFile};
 use crate::attributes::now;
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
@@ -291,14 +291,15 @@ impl OpenFile {
         loop {
             let unlocked = file.locks.unlocked.notified();
             let Some(conflict) = self.try_lock(call, &lock, waits).await? else {
-                return file.catch_up(fs, Duration::ZERO).await;
+                return file.catch_up(fs, Occasion::Lock).await.map(drop);
             };
             let is_here = fs
                 .sessions
                 .current()
                 .is_some_and(|session| session.id() == conflict.session);
             // The kernel reports the last `close` of a file only after it has returned, so that unlock may be on its way.
-            let may_end_soon = lock.flock && !is_here && pause < POLL;
+            // That is so for `flock` and for `F_OFD_SETLK`, which looks like any lock of `fcntl` here.
+            let may_end_soon = !is_here && pause < POLL;
             if !waits && !may_end_soon {
                 return Err(Errno::EAGAIN);
             }

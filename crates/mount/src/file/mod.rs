@@ -3,6 +3,7 @@
 //! - `write`: buffers writes, and commits them in order
 //! - `edit`: truncates, punches holes, shares blocks
 //! - `read`: reads with read-ahead, and finds holes. `small`: fetches small files together. `known`: bytes in memory
+//! - `pages`: what the kernel may have. `show`: tells it of other clients' writes
 //! - `locks`: `flock` and `fcntl`
 //! - `ranges`: sets of ranges, and written bytes
 //!
@@ -12,12 +13,13 @@
 mod edit;
 mod known;
 mod locks;
+mod pages;
 mod ranges;
 mod read;
+mod show;
 mod small;
 mod write;
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -31,18 +33,18 @@ use tokio::sync::RwLock;
 use self::known::Known;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
+use self::pages::{KernelView, Pages};
 use self::read::{ReadAhead, View};
+pub(crate) use self::show::Occasion;
 pub(crate) use self::small::SmallFiles;
-pub(crate) use self::write::MAX_BUFFERED;
 use self::write::Pending;
+pub(crate) use self::write::{MAX_BUFFERED, Placement};
 use crate::attributes::{attr_of, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, What};
+use crate::losses::ANY;
 use crate::processes::process_of;
-
-/// Without a lease, reads of an open file ask for its version when the last answer is older.
-pub(crate) const MAX_AGE: Duration = Duration::from_millis(300);
 
 /// Whether the flags of `open` have one of `wanted`.
 pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {
@@ -56,8 +58,10 @@ pub(crate) struct File {
     state: Mutex<State>,
     /// Questions share it. A commit has it alone.
     gate: RwLock<()>,
-    /// Held while the kernel drops its pages.
-    dropping: Arc<tokio::sync::Mutex<()>>,
+    /// Held while the kernel gets a notice about it.
+    showing: Arc<tokio::sync::Mutex<()>>,
+    /// Held by the task that looks at it in the background.
+    following: Arc<tokio::sync::Mutex<()>>,
     locks: Locks,
 }
 
@@ -69,7 +73,10 @@ struct State {
     as_of: Option<Instant>,
     view: Option<View>,
     known: Known,
-    pages: Pages,
+    kernel: KernelView,
+    shown_at: Instant,
+    /// `O_TMPFILE` has made it, and it has no name yet. So no other client has it.
+    is_unnamed: bool,
     pending: Pending,
     /// It was opened to read and write, so a mapping may have changed pages.
     may_be_mapped: bool,
@@ -77,14 +84,6 @@ struct State {
     pinned: Option<Session>,
     /// The session that has asked for a lock last. That pins it, too, if it is granted.
     has_locked: Option<Session>,
-}
-
-/// What the kernel's cache may have of a file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pages {
-    None,
-    Current,
-    Stale,
 }
 
 /// Who has written by one `open`.
@@ -102,27 +101,27 @@ pub(crate) struct OpenFile {
     writer: Mutex<Writer>,
     /// It has lost writes or locks with a session. All its calls fail.
     is_lost: AtomicBool,
-    /// The failures of the file that `write` has reported, and those that `fsync` has.
+    /// The times of [`Losses`](crate::losses::Losses) at its last `write`, and at its last `fsync`.
     told_write: AtomicU64,
     told_fsync: AtomicU64,
 }
 
 impl OpenFile {
-    fn new(file: Arc<File>, flags: i32, is_created: bool) -> Self {
+    fn new(fs: &Fs, file: Arc<File>, flags: i32, is_created: bool) -> Self {
         let mut state = file.state();
         state.may_be_mapped |= has(flags, OFlags::RDWR);
         if has(flags, OFlags::RWMODE) {
             state.pending.amends = is_created;
         }
-        let failures = state.pending.failures;
         drop(state);
+        let opened = fs.losses().now();
         Self {
             file,
             read_ahead: Mutex::default(),
             writer: Mutex::new(Writer::None),
             is_lost: AtomicBool::new(false),
-            told_write: failures.into(),
-            told_fsync: failures.into(),
+            told_write: opened.into(),
+            told_fsync: opened.into(),
         }
     }
 
@@ -176,15 +175,12 @@ impl State {
     fn forget_content(&mut self) {
         self.view = None;
         self.known.clear();
-        if self.pages == Pages::Current {
-            self.pages = Pages::Stale;
-        }
+        self.kernel.outdate();
     }
 
-    fn note_pages(&mut self) {
-        if self.pages == Pages::None {
-            self.pages = Pages::Current;
-        }
+    /// As it was seen last, with buffered writes.
+    fn attr(&self, number: u64) -> FileAttr {
+        self.pending.shown_in(attr_of(number, &self.node))
     }
 }
 
@@ -198,46 +194,21 @@ impl File {
         self.state().node.clone()
     }
 
-    /// As it was seen last, with buffered writes.
-    pub(crate) fn attr(&self) -> FileAttr {
-        let state = self.state();
-        state.pending.shown_in(attr_of(self.number, &state.node))
-    }
-
-    /// Its version and [`Self::attr`]. `None`: the kernel must ask before it reads, because its pages are stale.
-    pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
-        let state = self.state();
-        let is_current = state.pages != Pages::Stale && self.dropping.try_lock().is_ok();
-        is_current.then(|| {
-            (
-                state.node.version,
-                state.pending.shown_in(attr_of(self.number, &state.node)),
-            )
-        })
-    }
-
-    /// How old an answer may be before the kernel reads from its pages. A deleted file gets no lease, and is often a temporary one.
-    pub(crate) fn max_age(&self, fs: &Fs) -> Duration {
-        match fs.leases.most.is_some() && self.state().node.links != Some(0) {
-            true => Duration::ZERO,
-            false => MAX_AGE,
-        }
-    }
-
-    /// [`Self::attr`] when a lookup has found `node`.
-    pub(crate) async fn attr_beside(&self, fs: &Fs, node: &Node) -> Result<FileAttr> {
+    /// The attributes for a lookup that has found `node`.
+    pub(crate) async fn attr_beside(self: &Arc<Self>, fs: &Arc<Fs>, node: &Node) -> Result<FileAttr> {
         let is_known = {
             let state = self.state();
             state.as_of.is_some() && state.node.version == node.version && state.node.ctime == node.ctime
         };
-        if !is_known {
-            self.refresh(fs, Duration::ZERO).await?;
+        match is_known {
+            true => Ok(self.show(fs, Occasion::Stat).await),
+            false => self.catch_up(fs, Occasion::Stat).await,
         }
-        Ok(self.attr())
     }
 
     pub(crate) fn move_to(&self, address: Address) {
-        self.state().address = address;
+        let mut state = self.state();
+        (state.address, state.is_unnamed) = (address, false);
     }
 
     /// Asks the cache or the servers, unless the last answer is younger than `max_age`.
@@ -268,31 +239,6 @@ impl File {
             Err(errno) => return Err(errno),
         }
         Ok(())
-    }
-
-    /// The same, and the kernel has no pages of an earlier version afterwards. Not for a request that holds a page.
-    pub(crate) async fn catch_up(&self, fs: &Fs, max_age: Duration) -> Result<()> {
-        self.refresh(fs, max_age).await?;
-        self.drop_pages_if(fs, |state| state.pages == Pages::Stale).await;
-        Ok(())
-    }
-
-    /// Makes the kernel write the pages that mappings have changed.
-    pub(crate) async fn write_mapped_pages(&self, fs: &Fs) {
-        self.drop_pages_if(fs, |state| state.may_be_mapped && state.pages != Pages::None)
-            .await;
-    }
-
-    async fn drop_pages_if(&self, fs: &Fs, is_needed: fn(&State) -> bool) {
-        let dropping = self.dropping.clone().lock_owned().await;
-        {
-            let mut state = self.state();
-            if !is_needed(&state) {
-                return;
-            }
-            state.pages = Pages::Current;
-        }
-        fs.notices.drop_pages(self.number, dropping).await;
     }
 
     /// The change that pins it, if it needs one.
@@ -329,8 +275,8 @@ impl Fs {
         let known = self
             .inodes()
             .get(number)
-            .map(|inode| (inode.what.clone(), inode.pages));
-        let Some((What::Real(address), pages)) = known else {
+            .map(|inode| (inode.what.clone(), inode.pages, inode.attr.size));
+        let Some((What::Real(address), pages, size)) = known else {
             return Err(Errno::ESTALE);
         };
         let state = State {
@@ -342,7 +288,9 @@ impl Fs {
             as_of: None,
             view: None,
             known: Known::default(),
-            pages: pages.map_or(Pages::None, |_| Pages::Current),
+            kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size),
+            shown_at: Instant::now(),
+            is_unnamed: false,
             pending: Pending::default(),
             may_be_mapped: false,
             pinned: None,
@@ -353,7 +301,8 @@ impl Fs {
             opened: Instant::now(),
             state: Mutex::new(state),
             gate: RwLock::default(),
-            dropping: Arc::default(),
+            showing: Arc::default(),
+            following: Arc::default(),
             locks: Locks::default(),
         });
         files.insert(number, file.clone());
@@ -378,7 +327,8 @@ impl Fs {
             tokio::spawn(session.change(Operation::Unpin(Unpin { inode }), now()));
         }
         if let Some(inode) = self.inodes().get(number) {
-            inode.pages = match state.pages {
+            inode.attr.size = state.kernel.size;
+            inode.pages = match state.kernel.pages {
                 Pages::None => None,
                 Pages::Current => Some(state.node.version),
                 Pages::Stale => Some(0),
@@ -387,26 +337,27 @@ impl Fs {
     }
 
     /// Returns the handle. The kernel keeps its pages: they are those of the present version.
-    pub(crate) async fn open(&self, pid: u32, number: u64, flags: i32) -> Result<u64> {
+    pub(crate) async fn open(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
         if has(flags, OFlags::RWMODE) {
             self.present(number)?;
             file.check_right_to_write(self, pid).await?;
         }
-        let has_pages = file.state().pages != Pages::None;
+        let has_pages = file.state().kernel.pages != Pages::None;
         let is_cached = self.leases.node(&file.state().address).is_some();
         match has_pages || is_cached || has(flags, OFlags::WRONLY) {
             true => file.refresh(self, Duration::ZERO).await?,
             false => file.locate(self).await?,
         }
-        file.catch_up(self, Duration::MAX).await?;
-        Ok(self.open_files.add(OpenFile::new(file, flags, false)))
+        file.show(self, Occasion::Other).await;
+        Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }
 
     /// The same for `node`, which was just created.
     pub(crate) fn open_created(&self, number: u64, node: Node, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
         let mut state = file.state();
+        state.is_unnamed = node.links == Some(0);
         if state.as_of.is_none() {
             match self.leases.node(&state.address) {
                 Some(cached) => state.accept(&cached, Instant::now()),
@@ -414,7 +365,7 @@ impl Fs {
             }
         }
         drop(state);
-        Ok(self.open_files.add(OpenFile::new(file, flags, true)))
+        Ok(self.open_files.add(OpenFile::new(self, file, flags, true)))
     }
 
     /// One `close` of a descriptor by the thread `pid`, which is the lock owner `owner`.
@@ -425,7 +376,10 @@ impl Fs {
         }
         open.file.hand_over(self).await;
         // There may be more descriptors, so the failure stays for the next `close`.
-        open.failure(open.told_fsync.load(Ordering::Relaxed)).1
+        let lost = self
+            .losses()
+            .since(open.file.number, open.told_fsync.load(Ordering::Relaxed));
+        open.fail_with(lost)
     }
 
     /// The last descriptor and the last mapping of an `open` are gone.
@@ -439,26 +393,31 @@ impl Fs {
         self.retire(number);
     }
 
-    /// The queued changes of these inodes are lost with their session.
-    pub(crate) fn lose_queued(&self, inodes: &HashSet<u64>) {
-        if !inodes.is_empty() {
-            log::error!(
-                "queued changes of {} files and directories are lost",
-                inodes.len()
-            );
+    /// The session has ended. Records the loss of what it has queued.
+    pub(crate) fn end_queue(&self) {
+        let lost = {
+            // An `fsync` must find either the queue or its loss.
+            let (mut losses, lost) = (self.losses(), self.leases.end());
+            for number in lost.iter().map(|inode| self.number_of(*inode)) {
+                losses.record(number, [self.above(number), vec![ANY]].concat(), Errno::EIO);
+            }
+            lost
+        };
+        if !lost.is_empty() {
+            log::error!("queued changes of {} files and directories are lost", lost.len());
             self.metrics.lost_writes.inc();
         }
         for open in self
             .open_files
             .all()
             .iter()
-            .filter(|open| inodes.contains(&open.file.number))
+            .filter(|open| lost.contains(&open.file.number))
         {
             open.is_lost.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Commits what has waited for long, and frees what is not used.
+    /// Commits what has waited for long, follows open files, and frees what is not used.
     pub(crate) fn tend_files(self: &Arc<Self>) {
         for file in self.all_files() {
             file.seal_if_old(self);
@@ -469,6 +428,7 @@ impl Fs {
         }
         for open in self.open_files.all() {
             locked(&open.read_ahead).clear_if_idle();
+            open.file.follow(self);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -130,6 +130,8 @@ impl ReadAhead {
 
 /// The next step of a read.
 enum Plan {
+    /// For the rest of an append.
+    Wait,
     Flush,
     Locate,
     /// The bytes that the file has of the range: those of the view if they are needed, and the buffered ones.
@@ -181,11 +183,14 @@ impl File {
     }
 
     fn plan(&self, wanted: &Range<u64>) -> Plan {
-        let mut state = self.state();
-        state.note_pages();
+        let state = self.state();
         let range = wanted.start..wanted.end.min(state.pending.size_after(state.node.size));
         let Some(buffered) = state.pending.bytes_in(&range, state.node.size) else {
-            return Plan::Flush;
+            return if state.pending.is_within_append() {
+                Plan::Wait
+            } else {
+                Plan::Flush
+            };
         };
         let buffered = [state.known.bytes_in(&range), buffered].concat();
         let mut covered = Ranges::default();
@@ -221,7 +226,7 @@ impl File {
     /// The first offset from `offset` on that is in a hole, or in none. The end of the file is a hole.
     pub(crate) async fn seek(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, wants_hole: bool) -> Result<u64> {
         self.flush(fs).await;
-        self.refresh(fs, super::MAX_AGE).await?;
+        self.refresh(fs, Duration::ZERO).await?;
         loop {
             let view = self
                 .state()
@@ -239,42 +244,41 @@ impl File {
             }
         }
     }
-}
 
-impl OpenFile {
-    /// The bytes `wanted`, as far as the file has them. Changes of other clients are seen if they are older than `max_age`.
-    pub(crate) async fn read(
-        &self,
+    /// The bytes `wanted` of the version that is known, or of a later one, as far as it has them.
+    pub(super) async fn read(
+        self: &Arc<Self>,
         fs: &Arc<Fs>,
         wanted: Range<u64>,
-        max_age: Duration,
+        by: Option<&OpenFile>,
     ) -> Result<Vec<Bytes>> {
-        self.check()?;
-        let file = &self.file;
-        fs.note_use(file.state().address.tree);
-        file.refresh(fs, max_age).await?;
-        let mut may_be_small = !self.has_written();
+        let mut may_be_small = by.is_some_and(|open| !open.has_written());
         loop {
-            match file.plan(&wanted) {
-                Plan::Flush => file.flush(fs).await,
-                Plan::Locate if std::mem::take(&mut may_be_small) => file.fetch_if_small(fs).await?,
-                Plan::Locate => file.locate(fs).await?,
+            match self.plan(&wanted) {
+                Plan::Wait => tokio::time::sleep(Duration::from_millis(1)).await,
+                Plan::Flush => self.flush(fs).await,
+                Plan::Locate if std::mem::take(&mut may_be_small) => self.fetch_if_small(fs).await?,
+                Plan::Locate => self.locate(fs).await?,
                 Plan::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
-                Plan::Read(range, Some(opened), buffered) => match self.fetch(fs, &opened, &range).await {
-                    Ok(chunks) => return Ok(joined(&range, chunks, buffered)),
-                    Err(error) => file.recover(&opened, error).await?,
-                },
+                Plan::Read(range, Some(opened), buffered) => {
+                    match Self::fetch(fs, by.map(|open| &open.read_ahead), &opened, &range).await {
+                        Ok(chunks) => return Ok(joined(&range, chunks, buffered)),
+                        Err(error) => self.recover(&opened, error).await?,
+                    }
+                }
             }
         }
     }
 
     async fn fetch(
-        &self,
         fs: &Fs,
+        ahead: Option<&Mutex<ReadAhead>>,
         opened: &Arc<Opened>,
         range: &Range<u64>,
     ) -> Result<Vec<Bytes>, TransferError> {
-        let fetches = locked(&self.read_ahead).advance(fs, opened, range);
+        let fetches = ahead
+            .map(|it| locked(it).advance(fs, opened, range))
+            .unwrap_or_default();
         let (mut chunks, mut rest) = (Vec::new(), range.start..range.end.min(opened.node().size));
         for (mut start, fetch) in fetches {
             let Some(fetched) = fetch.await.filter(|_| start <= rest.start) else {
@@ -290,6 +294,27 @@ impl OpenFile {
         }
         if !rest.is_empty() {
             chunks.extend(opened.stream(rest).try_collect::<Vec<_>>().await?);
+        }
+        Ok(chunks)
+    }
+}
+
+impl OpenFile {
+    /// The bytes `wanted`, as far as the file has them. A read that `is_direct` asks for the present version. Before any other one,
+    /// the kernel has asked.
+    pub(crate) async fn read(&self, fs: &Arc<Fs>, wanted: Range<u64>, is_direct: bool) -> Result<Vec<Bytes>> {
+        self.check()?;
+        let file = &self.file;
+        fs.note_use(file.state().address.tree);
+        file.refresh(fs, if is_direct { Duration::ZERO } else { Duration::MAX })
+            .await?;
+        if !is_direct {
+            file.state().kernel.fill();
+        }
+        let chunks = file.read(fs, wanted.clone(), Some(self)).await?;
+        let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+        if !is_direct && end < wanted.end {
+            file.state().kernel.cut(end);
         }
         Ok(chunks)
     }

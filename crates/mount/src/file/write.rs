@@ -5,7 +5,7 @@
 //!
 //! Invariant: when a batch fails, all that were written behind it fail, too. So the file has a prefix of its writes.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fuser::{Errno, FileAttr};
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
-use minfs_client::Session;
 use minfs_client::files::{Patch, Staged};
 use minfs_client::proto::blocks::MAX_INLINE_BYTES;
 use minfs_client::proto::v1::{Time, Write, Written};
+use minfs_client::{AttributeChange, Session};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ranges::{Dirty, within};
@@ -27,7 +27,8 @@ use crate::attributes::{SETGID, SETUID, local_time, now, set_written};
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
 use crate::leases::Changing;
-use crate::metadata::{CAPABILITY, Changes};
+use crate::metadata::Changes;
+use crate::xattrs::CAPABILITY;
 
 /// The most bytes of all files that are written and not committed.
 pub(crate) const MAX_BUFFERED: usize = 96 << 20;
@@ -46,6 +47,19 @@ const MAX_RANGES_OF_BLOCK: usize = 60;
 const DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_millis(600);
 
+/// The rest of an append that the kernel has cut comes within this time.
+const REST_WITHIN: Duration = Duration::from_millis(500);
+
+/// Where written bytes go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Placement {
+    At(u64),
+    /// To the end of the file, in one piece.
+    End,
+    /// The same, but the next bytes may belong to the same call.
+    EndWithMore,
+}
+
 /// The end of a sealed batch.
 pub(super) type Done = Shared<BoxFuture<'static, Result<()>>>;
 
@@ -56,15 +70,16 @@ pub(super) struct Pending {
     collecting: Option<Batch>,
     /// Whether the next `Write` may replace the last one in the past.
     pub(super) amends: bool,
-    /// How often writes were lost, and why they were the last time.
-    pub(super) failures: u64,
-    failure: Option<Errno>,
+    /// How often writes were lost.
+    failures: u64,
 }
 
 struct Batch {
     dirty: Dirty,
     /// If it goes to the end of the file: where that probably is.
     appends_at: Option<u64>,
+    /// Since when it may have only the beginning of an append.
+    is_cut: Option<Instant>,
     admitted: Admitted,
     /// All bytes that were written, also those that were covered.
     weight: usize,
@@ -81,6 +96,12 @@ pub(crate) struct Admitted {
 impl Pending {
     pub(super) fn is_empty(&self) -> bool {
         self.sealed.is_empty() && self.collecting.is_none()
+    }
+
+    /// Whether a commit now could tear an append.
+    pub(super) fn is_within_append(&self) -> bool {
+        let cut = self.collecting.as_ref().and_then(|batch| batch.is_cut);
+        cut.is_some_and(|at| at.elapsed() < REST_WITHIN)
     }
 
     /// The size of a file of `size` bytes when all is committed.
@@ -108,7 +129,10 @@ impl Pending {
         if let Some(time) = self.collecting.as_ref().map(|batch| batch.time).or(last) {
             (attr.mtime, attr.ctime) = (local_time(time), local_time(time));
             attr.size = self.size_after(attr.size);
-            attr.blocks = attr.size.div_ceil(512);
+            let sealed = self.sealed.iter().flat_map(|(patch, _)| &patch.content);
+            let weight = sealed.map(|(_, data)| data.len()).sum::<usize>()
+                + self.collecting.as_ref().map_or(0, |batch| batch.weight);
+            attr.blocks = (attr.blocks + weight.div_ceil(512) as u64).min(attr.size.div_ceil(512));
         }
         attr
     }
@@ -175,18 +199,21 @@ impl State {
 }
 
 impl File {
-    /// Buffers `data`. Without an `offset` it goes to the end of the file, in one piece.
+    /// Buffers `data`.
     pub(crate) fn buffer(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
         mut admitted: Admitted,
-        offset: Option<u64>,
+        placement: Placement,
         mut data: &[u8],
     ) -> Result<()> {
         let settings = admitted.session.settings();
+        let offset = match placement {
+            Placement::At(offset) => Some(offset),
+            Placement::End | Placement::EndWithMore => None,
+        };
         let (block_size, appends) = (settings.block_size, offset.is_none());
         let mut state = self.state();
-        state.note_pages();
         let fits = |batch: &Batch| {
             batch.appends_at.is_some() == appends && batch.admitted.session.id() == admitted.session.id()
         };
@@ -223,11 +250,39 @@ impl File {
             batch.dirty.write(at, piece, block_size);
             (batch.weight, batch.time) = (batch.weight + piece.len(), now());
             (at, data) = (at + piece.len() as u64, rest);
-            if (!appends || data.is_empty()) && batch.is_full(at, block..block + block_size) {
+            batch.is_cut = (placement == Placement::EndWithMore).then(Instant::now);
+            if (!appends || data.is_empty() && batch.is_cut.is_none())
+                && batch.is_full(at, block..block + block_size)
+            {
                 self.seal_in(fs, &mut state);
             }
         }
         Ok(())
+    }
+
+    /// The kernel has written `range` by its own idea of the size. Returns whether it must drop these pages before the call returns.
+    pub(crate) fn note_write(&self, range: &Range<u64>, placement: Placement, is_direct: bool) -> bool {
+        let kernel = &mut self.state().kernel;
+        if is_direct && kernel.meets_direct_write() {
+            return true;
+        }
+        if !is_direct {
+            kernel.fill();
+            // Only the commit decides where the bytes are.
+            if !matches!(placement, Placement::At(_)) {
+                kernel.outdate();
+            }
+        }
+        kernel.grow(range.end);
+        false
+    }
+
+    /// Drops them.
+    pub(crate) async fn drop_written(&self, fs: &Fs, range: Range<u64>) {
+        fs.notices
+            .drop_range(self.number, range.start, (range.end - range.start) as usize)
+            .await;
+        self.state().kernel.grow(range.end);
     }
 
     /// Begins to commit all that is buffered. Returns the end of that.
@@ -244,12 +299,13 @@ impl File {
             .collecting
             .as_ref()
             .is_some_and(|batch| batch.began.elapsed() >= MAX_DELAY)
+            && !state.pending.is_within_append()
         {
             self.seal_in(fs, &mut state);
         }
     }
 
-    /// Waits until all that is buffered is committed or lost. [`OpenFile::failure`] tells which.
+    /// Waits until all that is buffered is committed or lost. [`Losses`](crate::losses::Losses) tell which.
     pub(crate) async fn flush(self: &Arc<Self>, fs: &Arc<Fs>) {
         if let Some(done) = self.seal(fs) {
             let _ = done.await;
@@ -263,11 +319,14 @@ impl File {
         }
     }
 
-    /// Queues all content of a file that was empty, if it is within one block. Any other `Write` may be refused.
+    /// Queues all content of a file that was empty, if it travels in the log. Any other `Write` may be refused, or needs DataServers.
     fn write_behind(&self, fs: &Fs) -> Option<()> {
         let (_gate, mut state) = (self.gate.try_write().ok()?, self.state());
         let is_whole = |batch: &&Batch| {
-            batch.dirty.0.keys().eq([&0]) && state.pending.sealed.is_empty() && state.node.size == 0
+            batch.dirty.0.keys().eq([&0])
+                && batch.dirty.end() <= MAX_INLINE_BYTES as u64
+                && state.pending.sealed.is_empty()
+                && state.node.size == 0
         };
         let session = state
             .pending
@@ -375,7 +434,7 @@ impl File {
     ) -> Result<()> {
         let mut state = self.state();
         state.pending.sealed.pop_front();
-        let cached = changing.written(&written, patch.time);
+        let cached = changing.written(&written, patch);
         match written {
             Ok(written) => {
                 let replaced = cached.unwrap_or(written.replaced);
@@ -390,34 +449,46 @@ impl File {
                     fs.metrics.lost_writes.inc();
                     state.pending.collecting = None;
                     state.pending.failures += 1;
-                    state.pending.failure = Some(errno);
+                    fs.losses().record(self.number, fs.above(self.number), errno);
                 }
             }
         }
         written.map(drop)
     }
 
-    /// Removes what gives a program privileges. The kernel leaves that to the file system for direct writes.
-    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32) -> Result<()> {
-        let mut changes = Changes::default();
-        {
-            let node = &self.state().node;
-            let bits = if node.mode & 0o010 == 0 {
-                SETUID
-            } else {
-                SETUID | SETGID
+    /// The change that removes what gives a program privileges. The kernel leaves that to the file system for direct writes.
+    /// `clears_mode`: the writer may not keep the setuid and setgid bits.
+    pub(crate) fn privileges(&self, clears_mode: bool) -> Option<AttributeChange> {
+        let node = &self.state().node;
+        let bits = match node.mode & 0o010 {
+            0 => SETUID,
+            _ => SETUID | SETGID,
+        };
+        let change = AttributeChange {
+            mode: (clears_mode && node.mode & bits != 0).then_some(node.mode & !bits),
+            remove_extended: Vec::from_iter(
+                node.extended
+                    .contains_key(CAPABILITY)
+                    .then(|| CAPABILITY.to_owned()),
+            ),
+            ..AttributeChange::default()
+        };
+        (change != AttributeChange::default()).then_some(change)
+    }
+
+    /// Carries that out.
+    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_mode: bool) -> Result<()> {
+        // An old mode would undo another client's `chmod`.
+        self.refresh(fs, Duration::ZERO).await?;
+        if let Some(attributes) = self.privileges(clears_mode) {
+            let changes = Changes {
+                attributes,
+                ..Changes::default()
             };
-            changes.attributes.mode = (node.mode & bits != 0).then_some(node.mode & !bits);
-            let capability = node
-                .extended
-                .get_key_value(CAPABILITY)
-                .map(|(name, _)| name.clone());
-            changes.attributes.remove_extended.extend(capability);
+            fs.set_inode(pid, self.number, changes).await?;
+            fs.notices.drop_attributes(self.number);
         }
-        match changes.attributes == Changes::default().attributes {
-            true => Ok(()),
-            false => fs.set_inode(pid, self.number, changes).await,
-        }
+        Ok(())
     }
 }
 
@@ -426,6 +497,7 @@ impl Batch {
         Self {
             dirty: Dirty::default(),
             appends_at,
+            is_cut: None,
             admitted: Admitted { session, room },
             weight: 0,
             began: Instant::now(),
@@ -462,14 +534,12 @@ impl Batch {
 }
 
 impl OpenFile {
-    /// The number of the file's failures, and the last one if that number is not `told`.
-    pub(super) fn failure(&self, told: u64) -> (u64, Result<()>) {
-        let pending = &self.file.state().pending;
-        let failure = pending.failure.filter(|_| pending.failures != told);
-        if failure == Some(Errno::EIO) && self.has_written() {
+    /// The result of a call that reports `lost`. After the end of a session, all later calls of a writer fail, too.
+    pub(super) fn fail_with(&self, lost: Option<Errno>) -> Result<()> {
+        if lost == Some(Errno::EIO) && self.has_written() {
             self.is_lost.store(true, Ordering::Relaxed);
         }
-        (pending.failures, self.check().and(failure.map_or(Ok(()), Err)))
+        self.check().and(lost.map_or(Ok(()), Err))
     }
 
     /// Waits until `length` bytes may be buffered. Reports a failure early, so that a program does not write on in vain.
@@ -479,20 +549,31 @@ impl OpenFile {
             Ok(room) => room,
             Err(_) => fs.wait_for_room(length as u32).await?,
         };
-        let (failures, result) = self.failure(self.told_write.load(Ordering::Relaxed));
-        self.told_write.store(failures, Ordering::Relaxed);
-        result?;
+        let lost = {
+            let losses = fs.losses();
+            losses.since(
+                self.file.number,
+                self.told_write.swap(losses.now(), Ordering::Relaxed),
+            )
+        };
+        self.fail_with(lost)?;
         self.note_writer(pid);
         Ok(Admitted { session, room })
     }
 
     pub(crate) async fn sync(&self, fs: &Arc<Fs>) -> Result<()> {
         self.file.flush(fs).await;
-        let queued = fs.leases.sync(self.file.number).await;
-        let (failures, result) = self.failure(self.told_fsync.load(Ordering::Relaxed));
-        self.told_fsync.store(failures, Ordering::Relaxed);
-        self.told_write.store(failures, Ordering::Relaxed);
-        result.and(queued)
+        let is_drained = fs.leases.drained().await;
+        let (own, any) = {
+            let mut losses = fs.losses();
+            let own = losses.sync(self.file.number, self.told_fsync.load(Ordering::Relaxed));
+            let any = losses.sync_any();
+            self.told_fsync.store(losses.now(), Ordering::Relaxed);
+            self.told_write.store(losses.now(), Ordering::Relaxed);
+            (own, any)
+        };
+        self.fail_with(own)?;
+        (is_drained && !any).then_some(()).ok_or(Errno::EIO)
     }
 }
 
@@ -515,14 +596,29 @@ impl Fs {
         }
     }
 
-    /// Commits the buffered writes of all files. Returns a failure for each file that has lost some.
-    pub(crate) async fn flush_all(self: &Arc<Self>) -> Vec<Errno> {
-        let flushes = self.all_files().into_iter().map(|file| async move {
-            let before = file.state().pending.failures;
-            file.flush(self).await;
-            let pending = &file.state().pending;
-            pending.failure.filter(|_| pending.failures != before)
-        });
-        join_all(flushes).await.into_iter().flatten().collect()
+    /// Waits until the buffered writes of all files are committed or lost.
+    pub(crate) async fn flush_all(self: &Arc<Self>) {
+        join_all(self.all_files().iter().map(|file| file.flush(self))).await;
+    }
+
+    /// The same for all that is closed or has returned. `umount` and `sync -f` send a mount nothing, but they look at its root first.
+    pub(crate) async fn store_closed(self: &Arc<Self>) {
+        let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
+        let mut closed = self.all_files();
+        closed.retain(|file| !open.contains(&file.number));
+        join_all(closed.iter().map(|file| file.flush(self))).await;
+        self.leases.drained().await;
+    }
+
+    /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
+    pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64) -> Result<()> {
+        let open = self.listings.get(handle)?;
+        self.flush_all().await;
+        let is_drained = self.leases.drained().await;
+        let mut losses = self.losses();
+        let own = losses.sync(number, open.synced.load(Ordering::Relaxed));
+        let is_whole = !losses.sync_any() && is_drained;
+        open.synced.store(losses.now(), Ordering::Relaxed);
+        own.or((!is_whole).then_some(Errno::EIO)).map_or(Ok(()), Err)
     }
 }

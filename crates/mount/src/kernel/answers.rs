@@ -1,7 +1,10 @@
 //! Turns results into the kernel's answers, with the times for which it may keep them.
 
+use std::time::UNIX_EPOCH;
+
 use fuser::{
-    Errno, FileAttr, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
+    Errno, FileAttr, FileHandle, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyEmpty,
+    ReplyEntry, ReplyStatx, ReplyXattr, Request, StatxAttr,
 };
 use minfs_client::Node;
 use rustix::fs::OFlags;
@@ -27,9 +30,10 @@ pub(super) fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
     }
 }
 
-/// The kernel would put appended bytes into its pages at the size that it has seen last.
+/// The kernel would put appended bytes into its pages at the size that it has seen last, and cut them at the end of a page. `fcntl`
+/// can make any descriptor append later. One that also reads keeps the pages, which are worth more there.
 pub(super) fn caching(flags: i32) -> FopenFlags {
-    match has(flags, OFlags::APPEND) {
+    match has(flags, OFlags::APPEND | OFlags::WRONLY) {
         true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
         false => FopenFlags::FOPEN_KEEP_CACHE,
     }
@@ -55,6 +59,44 @@ impl Requests {
                     Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &attr, GENERATION),
                 },
             );
+        }
+    }
+
+    /// Answers with a new file and its handle. Without a `place` it has no name.
+    pub(super) fn created(
+        &self,
+        req: &Request,
+        place: Option<Place>,
+        flags: i32,
+    ) -> impl FnOnce(ReplyCreate, (FileAttr, u64)) + use<> {
+        let (fs, pid) = (self.fs.clone(), req.pid());
+        move |reply, (attr, handle)| {
+            fs.answer(pid, place, Some((attr.ino.0, &attr)), |of_name, of_attr| {
+                reply.created_with_ttls(
+                    &of_attr,
+                    &of_name,
+                    &attr,
+                    GENERATION,
+                    FileHandle(handle),
+                    caching(flags),
+                );
+            });
+        }
+    }
+
+    /// The same as [`Self::attributes`], with the creation time if that is known.
+    pub(super) fn extended_attributes(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+    ) -> impl FnOnce(ReplyStatx, FileAttr) + use<> {
+        let (fs, pid) = (self.fs.clone(), req.pid());
+        move |reply, attr| {
+            let mut extended = StatxAttr::from(attr);
+            extended.btime = Some(attr.crtime).filter(|time| *time != UNIX_EPOCH);
+            fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
+                reply.statx(&ttl, &extended)
+            });
         }
     }
 

@@ -1,36 +1,38 @@
 //! Translates the kernel's requests into calls of [`Fs`](crate::fs::Fs), and their results into answers.
 
 mod answers;
+mod write;
 
 use std::ffi::OsStr;
 use std::io::{self, IoSlice};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
-    StatxMask, TimeOrNow, WriteFlags, XattrFlags,
+    BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
 use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
 use minfs_client::{AttributeChange, Node};
-use rustix::fs::{FileType, OFlags};
+use rustix::fs::FileType;
 use tokio::sync::oneshot;
 
-use self::answers::{GENERATION, caching, done, sized};
-use crate::file::{END, MAX_AGE, has};
+use self::answers::{caching, done, sized};
+use self::write::Write;
+use crate::file::END;
 use crate::inodes::Place;
-use crate::listing::Listing;
 use crate::metadata::Changes;
 use crate::names::new_node;
 use crate::requests::{Call, FLUSH, Requests};
+use crate::xattrs::Setter;
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK` are the indices.
 const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
@@ -49,15 +51,31 @@ fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> L
     }
 }
 
+fn setter(req: &Request) -> Setter {
+    let (pid, uid, gid) = (req.pid(), req.uid(), req.gid());
+    Setter { pid, uid, gid }
+}
+
+async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Result<FileAttr, Errno> {
+    call.fs.leases.gate(call.fs.inode_of(ino.0)).await;
+    call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await
+}
+
 impl Requests {
-    fn make(&self, named: (&'static str, &Request), place: Place, node: Node, reply: ReplyEntry) {
+    fn make(
+        &self,
+        named: (&'static str, &Request),
+        place: Place,
+        (node, umask): (Node, u32),
+        reply: ReplyEntry,
+    ) {
         let entry = self.entry(named.1, &place);
-        let work = |call: Call| async move { call.fs.make(call.pid, place, node).await };
+        let work = |call: Call| async move { Ok(call.fs.make(call.pid, place, node, umask).await?.0) };
         self.serve(named, reply, work, entry);
     }
 
-    fn remove(&self, named: (&'static str, &Request), place: Place, reply: ReplyEmpty) {
-        let work = |call: Call| async move { call.fs.remove(call.pid, place).await };
+    fn remove(&self, named: (&'static str, &Request), place: Place, is_directory: bool, reply: ReplyEmpty) {
+        let work = |call: Call| async move { call.fs.remove(call.pid, place, is_directory).await };
         self.serve(named, reply, work, done);
     }
 
@@ -77,9 +95,14 @@ impl Requests {
 
 impl Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let needed =
-            InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS | InitFlags::FUSE_AUTO_INVAL_DATA;
-        let useful = InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        let needed = InitFlags::FUSE_POSIX_LOCKS
+            | InitFlags::FUSE_FLOCK_LOCKS
+            | InitFlags::FUSE_AUTO_INVAL_DATA
+            | InitFlags::FUSE_POSIX_ACL
+            | InitFlags::FUSE_DONT_MASK;
+        let useful = InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP
+            | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
         let expires = config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
@@ -98,7 +121,11 @@ impl Filesystem for Requests {
         let place = Place::new(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
-            match call.fs.lookup(place).await {
+            let found = match &*place.name {
+                dots @ ("." | "..") => call.fs.lookup_by_number(place.parent, dots == "..").await,
+                _ => call.fs.lookup(place).await,
+            };
+            match found {
                 Err(Errno::ENOENT) => Ok(None),
                 found => found.map(Some),
             }
@@ -111,11 +138,29 @@ impl Filesystem for Requests {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = |call: Call| async move {
-            call.fs.leases.gate(call.fs.inode_of(ino.0)).await;
-            call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await
-        };
-        self.serve(("getattr", req), reply, work, self.attributes(req, ino));
+        self.serve(
+            ("getattr", req),
+            reply,
+            |call| attributes_of(call, ino, fh),
+            self.attributes(req, ino),
+        );
+    }
+
+    fn statx(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: Option<FileHandle>,
+        _: u32,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.serve(
+            ("getattr", req),
+            reply,
+            |call| attributes_of(call, ino, fh),
+            self.extended_attributes(req, ino),
+        );
     }
 
     fn setattr(
@@ -148,6 +193,7 @@ impl Filesystem for Requests {
             size,
             atime,
             mtime,
+            has_attributes: None,
         };
         let work = |call: Call| async move {
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
@@ -171,7 +217,7 @@ impl Filesystem for Requests {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         rdev: u32,
         owner: Owner,
         reply: ReplyEntry,
@@ -180,7 +226,7 @@ impl Filesystem for Requests {
             device: rdev.into(),
             ..new_node(mode, owner)
         };
-        self.make(("mknod", req), Place::new(parent.0, name), node, reply);
+        self.make(("mknod", req), Place::new(parent.0, name), (node, umask), reply);
     }
 
     fn mkdir(
@@ -189,12 +235,12 @@ impl Filesystem for Requests {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
         let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
-        self.make(("mkdir", req), Place::new(parent.0, name), node, reply);
+        self.make(("mkdir", req), Place::new(parent.0, name), (node, umask), reply);
     }
 
     fn symlink(
@@ -210,7 +256,7 @@ impl Filesystem for Requests {
             link_to: escape(to.as_os_str()),
             ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
         };
-        self.make(("symlink", req), Place::new(parent.0, name), node, reply);
+        self.make(("symlink", req), Place::new(parent.0, name), (node, 0), reply);
     }
 
     fn create(
@@ -219,35 +265,40 @@ impl Filesystem for Requests {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         flags: i32,
         _: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
         let (place, node) = (Place::new(parent.0, name), new_node(mode, owner));
-        let (fs, pid, name) = (self.fs.clone(), req.pid(), Some(place.clone()));
-        let work = |call: Call| async move { call.fs.create(call.pid, place, node, flags).await };
-        self.serve(("create", req), reply, work, move |reply, (attr, handle)| {
-            fs.answer(pid, name, Some((attr.ino.0, &attr)), |of_name, of_attr| {
-                reply.created_with_ttls(
-                    &of_attr,
-                    &of_name,
-                    &attr,
-                    GENERATION,
-                    FileHandle(handle),
-                    caching(flags),
-                );
-            });
-        });
+        let created = self.created(req, Some(place.clone()), flags);
+        let work = |call: Call| async move { call.fs.create(call.pid, place, (node, umask), flags).await };
+        self.serve(("create", req), reply, work, created);
+    }
+
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let new = (new_node(mode, owner), umask);
+        let work = |call: Call| async move { call.fs.create_unnamed(call.pid, parent.0, new, flags).await };
+        self.serve(("create", req), reply, work, self.created(req, None, flags));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("unlink", req), Place::new(parent.0, name), reply);
+        self.remove(("unlink", req), Place::new(parent.0, name), false, reply);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("rmdir", req), Place::new(parent.0, name), reply);
+        self.remove(("rmdir", req), Place::new(parent.0, name), true, reply);
     }
 
     fn rename(
@@ -258,11 +309,11 @@ impl Filesystem for Requests {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _: Option<Owner>,
+        whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (from, to) = (Place::new(parent.0, name), Place::new(new_parent.0, new_name));
-        let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags).await };
+        let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags, whiteout).await };
         self.serve(("rename", req), reply, work, done);
     }
 
@@ -287,20 +338,17 @@ impl Filesystem for Requests {
         fh: FileHandle,
         offset: u64,
         size: u32,
-        flags: OpenFlags,
-        _: Option<LockOwner>,
+        _: OpenFlags,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let max_age = if has(flags.0, OFlags::DIRECT | OFlags::APPEND) {
-            Duration::ZERO
-        } else {
-            MAX_AGE
-        };
+        // Pages belong to no process.
+        let is_direct = owner.is_some();
         let work = |Call { fs, .. }| async move {
             let chunks = fs
                 .open_files
                 .get(fh.0)?
-                .read(&fs, offset..offset + u64::from(size), max_age)
+                .read(&fs, offset..offset + u64::from(size), is_direct)
                 .await?;
             fs.metrics
                 .read
@@ -321,44 +369,18 @@ impl Filesystem for Requests {
         data: &[u8],
         how: WriteFlags,
         flags: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (began, length) = (Instant::now(), data.len());
-        // Pages of a mapping come with the flags of any `open`.
-        let has = |wanted| has(flags.0, wanted) && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let offset = (!has(OFlags::APPEND)).then_some(offset);
-        let syncs = has(OFlags::SYNC | OFlags::DIRECT);
-        let drops_privileges = how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
-        let open = match self.fs.open_files.get(fh.0) {
-            Ok(open) => open,
-            Err(errno) => return reply.error(errno),
+        let write = Write {
+            handle: fh,
+            offset,
+            data,
+            how,
+            flags: flags.0,
+            is_direct: owner.is_some(),
         };
-        // Most writes need not wait. They are copied only once, from the kernel's request.
-        if !syncs && !drops_privileges {
-            let _runtime = self.runtime.enter();
-            if let Some(admitted) = open.admit(&self.fs, req.pid(), length).now_or_never() {
-                let written =
-                    admitted.and_then(|admitted| open.file.buffer(&self.fs, admitted, offset, data));
-                self.fs.metrics.count("write", began, written.err());
-                return match written {
-                    Ok(()) => reply.written(length as u32),
-                    Err(errno) => reply.error(errno),
-                };
-            }
-        }
-        let data = data.to_vec();
-        let work = |Call { fs, pid, .. }| async move {
-            if drops_privileges {
-                open.file.drop_privileges(&fs, pid).await?;
-            }
-            open.file
-                .buffer(&fs, open.admit(&fs, pid, length).await?, offset, &data)?;
-            if syncs { open.sync(&fs).await } else { Ok(()) }
-        };
-        self.serve(("write", req), reply, work, move |reply, ()| {
-            reply.written(length as u32)
-        });
+        self.write_bytes(req, write, reply);
     }
 
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
@@ -393,11 +415,11 @@ impl Filesystem for Requests {
         self.serve(("fsync", req), reply, work, done);
     }
 
-    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        reply.opened(
-            FileHandle(self.fs.listings.add(Listing::default())),
-            FopenFlags::empty(),
-        );
+    fn opendir(&self, req: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let work = |call: Call| async move { Ok(call.fs.open_directory(ino.0).await) };
+        self.serve(("opendir", req), reply, work, |reply, handle| {
+            reply.opened(FileHandle(handle), FopenFlags::empty())
+        });
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
@@ -412,12 +434,8 @@ impl Filesystem for Requests {
         reply.ok();
     }
 
-    /// `syncfs` does not reach a mount, so `sync DIRECTORY` takes its place.
-    fn fsyncdir(&self, req: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let work = |call: Call| async move {
-            let flushed = call.fs.flush_all().await.pop().map_or(Ok(()), Err);
-            flushed.and(call.fs.leases.sync(call.fs.inode_of(ino.0)).await)
-        };
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
+        let work = |call: Call| async move { call.fs.sync_directory(ino.0, fh.0).await };
         self.serve(("fsyncdir", req), reply, work, done);
     }
 
@@ -440,13 +458,15 @@ impl Filesystem for Requests {
             (escape(name), Some(value.to_vec())),
             XattrFlags::from_bits_truncate(flags),
         );
-        let work = |call: Call| async move { call.fs.setxattr(call.pid, ino.0, attribute, flags).await };
+        let by = setter(req);
+        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
         self.serve(("setxattr", req), reply, work, done);
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (attribute, flags) = ((escape(name), None), XattrFlags::XATTR_REPLACE);
-        let work = |call: Call| async move { call.fs.setxattr(call.pid, ino.0, attribute, flags).await };
+        let by = setter(req);
+        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
         self.serve(("removexattr", req), reply, work, done);
     }
 
@@ -604,10 +624,6 @@ impl Filesystem for Requests {
         reply.error(Errno::ENOTTY);
     }
 
-    fn statx(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
-        reply.error(Errno::ENOSYS);
-    }
-
     fn poll(
         &self,
         _: &Request,
@@ -617,20 +633,6 @@ impl Filesystem for Requests {
         _: PollEvents,
         _: PollFlags,
         reply: ReplyPoll,
-    ) {
-        reply.error(Errno::ENOSYS);
-    }
-
-    fn tmpfile(
-        &self,
-        _: &Request,
-        _: INodeNo,
-        _: u32,
-        _: u32,
-        _: i32,
-        _: bool,
-        _: Owner,
-        reply: ReplyCreate,
     ) {
         reply.error(Errno::ENOSYS);
     }

@@ -10,7 +10,7 @@ use fuser::Errno;
 use futures::future::join_all;
 use minfs_client::files::{Files, Patch};
 use minfs_client::proto::v1::lease::Action;
-use minfs_client::proto::v1::{Handle, Lock, Reserve, Time, Written};
+use minfs_client::proto::v1::{Expected, Handle, Lock, Reserve, Time, Written};
 use minfs_client::{Kind, Node, Operation, Outcome, Session};
 use minfs_leases::{Mode, RESERVED_INODES};
 
@@ -30,7 +30,7 @@ const RECENT: Duration = Duration::from_secs(1);
 const AHEAD: usize = 256;
 
 /// The leader is asked again whether space is ample after so many bytes, or so long.
-const RESERVED_BYTES: u64 = 128 << 20;
+const RESERVED_BYTES: u64 = 32 << 20;
 const RESERVED_TIME: Duration = Duration::from_secs(5);
 
 /// What a session writes behind.
@@ -99,12 +99,13 @@ impl State {
     fn queue(
         &mut self,
         session: &Session,
-        (change, time): (&Operation, Time),
+        (change, expected, time): (&Operation, Expected, Time),
         effect: &mut Effect,
     ) -> Option<u64> {
         let (directories, mut inodes) = (effect.needs(&self.cache)?, effect.inodes());
         let has_inode = self.behind.is_reserved() || !matches!(effect, Effect::Create(..));
-        (has_inode && self.may_queue(session, &directories, &inodes)).then_some(())?;
+        (has_inode && effect.meets(&self.cache, expected) && self.may_queue(session, &directories, &inodes))
+            .then_some(())?;
         let mut created = 0;
         match (&mut *effect, &directories[..]) {
             (Effect::Create(name, node), _) => {
@@ -154,7 +155,7 @@ pub(crate) struct Changing {
 
 impl Changing {
     /// It was a `Write`. Returns the version that the cache had: no other client has changed the file since.
-    pub(crate) fn written(mut self, written: &Result<Written>, time: Time) -> Option<u64> {
+    pub(crate) fn written(mut self, written: &Result<Written>, patch: &Patch) -> Option<u64> {
         self.is_known = true;
         let (mut state, inode) = (self.leases.state(), self.inodes[0]);
         let (Ok(written), Some(_)) = (written, state.node(inode)) else {
@@ -162,11 +163,30 @@ impl Changing {
             return None;
         };
         let node = state.cache.node_mut(inode)?;
+        let has_no_holes = node.holes == 0 && end_without_gap(node.size, patch) == Some(written.size);
         keep_atime(node);
-        set_written(node, time);
+        set_written(node, patch.time);
         node.size = written.size;
-        Some(std::mem::replace(&mut node.version, written.version))
+        let replaced = std::mem::replace(&mut node.version, written.version);
+        // Only the servers can count them.
+        if !has_no_holes {
+            state.cache.take_node(inode);
+        }
+        Some(replaced)
     }
+}
+
+/// The size of a file of `size` bytes after `patch`, if that cannot make a hole.
+fn end_without_gap(size: u64, patch: &Patch) -> Option<u64> {
+    let size = patch.write.truncate.map_or(size, |cut| size.min(cut));
+    patch.write.ranges.is_empty().then_some(())?;
+    patch
+        .content
+        .iter()
+        .try_fold(size, |end, (at, data)| match patch.appends {
+            true => Some(end + data.len() as u64),
+            false => (*at <= end).then(|| end.max(at + data.len() as u64)),
+        })
 }
 
 impl Drop for Changing {
@@ -204,7 +224,7 @@ impl Leases {
     async fn queue(
         self: &Arc<Self>,
         session: &Session,
-        change: (&Operation, Time),
+        change: (&Operation, Expected, Time),
         effect: &mut Effect,
     ) -> Option<u64> {
         let is_mkdir = matches!(effect, Effect::Create(_, node) if node.kind() == Kind::Directory);
@@ -317,7 +337,7 @@ impl Leases {
     }
 
     /// Waits until all that has returned is committed. `false`: the session has ended first.
-    pub(super) async fn drained(&self) -> bool {
+    pub(crate) async fn drained(&self) -> bool {
         let (session, last) = {
             let state = self.state();
             (state.session.clone(), state.behind.last)
@@ -326,14 +346,6 @@ impl Leases {
             Some(session) => session.barrier(last).await,
             None => true,
         }
-    }
-
-    /// The same for an `fsync` of an inode. A loss fails the next one of any inode, and the next one of each that it has hit.
-    pub(crate) async fn sync(&self, inode: u64) -> Result<()> {
-        let is_drained = self.drained().await;
-        let lost = &mut self.state().lost;
-        let has_lost = lost.remove(&0) | lost.remove(&inode);
-        (is_drained && !has_lost).then_some(()).ok_or(Errno::EIO)
     }
 
     /// The servers move no write lease along with its directory.
@@ -349,12 +361,15 @@ impl Fs {
     pub(crate) async fn change(
         &self,
         pid: u32,
-        change: Operation,
+        (change, expected): (Operation, Expected),
         time: Time,
         mut effect: Effect,
     ) -> Result<u64> {
         let (session, leases) = (self.sessions.of(pid).await?, &self.leases);
-        if let Some(created) = leases.queue(&session, (&change, time), &mut effect).await {
+        if let Some(created) = leases
+            .queue(&session, (&change, expected, time), &mut effect)
+            .await
+        {
             self.metrics.queued.inc();
             return Ok(created);
         }
@@ -362,7 +377,7 @@ impl Fs {
         if let Effect::Set(_, parent, _) = effect {
             changing.directory = parent;
         }
-        let outcome = self.sessions.change(pid, change, time).await;
+        let outcome = self.sessions.change(pid, (change, expected), time).await;
         changing.is_known = !matches!(outcome, Err(Errno::EIO));
         let (outcome, mut created) = (outcome?, 0);
         let state = &mut *leases.state();
@@ -374,7 +389,7 @@ impl Fs {
                     state.behind.count(created, true);
                 }
             }
-            (Effect::Remove(gone) | Effect::Rename(_, gone, _), _) => {
+            (Effect::Remove(gone) | Effect::Rename(_, gone, _) | Effect::Whiteout(_, gone), _) => {
                 let duties = state
                     .holder
                     .give_up(gone.inode.filter(|it| state.cache.peek(*it).is_some()));

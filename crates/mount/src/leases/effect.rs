@@ -5,7 +5,7 @@
 
 use fuser::FileType;
 use minfs_client::proto::path::MAX_NAME_BYTES;
-use minfs_client::proto::v1::{Handle, SetInode, Time};
+use minfs_client::proto::v1::{Expected, Handle, SetInode, Time};
 use minfs_client::{Kind, Node, Replace};
 
 use super::cache::{Cache, Tick};
@@ -15,6 +15,9 @@ use crate::listing::Entry;
 
 /// A write lease is inherited through so many levels. So no queued directory is too deep.
 const MAX_LEVELS: u32 = 32;
+
+/// Inherited ACLs of so many bytes are below the limit of the servers.
+const MAX_INHERITED: usize = 16 << 10;
 
 /// A name that changes.
 #[derive(Clone)]
@@ -32,6 +35,8 @@ pub(crate) enum Effect {
     Link(Name, u64),
     Remove(Name),
     Rename(Name, Name, Replace),
+    /// A rename that leaves a device at the old name.
+    Whiteout(Name, Name),
     /// The inode, and its directory if that is known.
     Set(u64, Option<u64>, Box<SetInode>),
 }
@@ -92,7 +97,7 @@ impl Effect {
     pub(super) fn names(&self) -> Vec<&Name> {
         match self {
             Effect::Create(name, _) | Effect::Link(name, _) | Effect::Remove(name) => vec![name],
-            Effect::Rename(from, to, _) => vec![from, to],
+            Effect::Rename(from, to, _) | Effect::Whiteout(from, to) => vec![from, to],
             Effect::Set(..) => Vec::new(),
         }
     }
@@ -101,7 +106,7 @@ impl Effect {
     pub(super) fn inodes(&self) -> Vec<u64> {
         let own = match self {
             Effect::Link(_, inode) | Effect::Set(inode, ..) => Some(*inode),
-            Effect::Create(..) | Effect::Remove(_) | Effect::Rename(..) => None,
+            Effect::Create(..) | Effect::Remove(_) | Effect::Rename(..) | Effect::Whiteout(..) => None,
         };
         self.names()
             .iter()
@@ -119,9 +124,10 @@ impl Effect {
             .then_some(())?;
         let is_file = |inode| plain_file(cache, inode).is_some();
         match self {
-            Effect::Create(name, _) => {
+            Effect::Create(name, node) => {
                 let is_shallow = cache.peek(name.directory)?.writing.level < MAX_LEVELS;
-                (name.inode.is_none() && is_shallow).then(|| vec![name.directory])
+                let is_small = node.extended.values().map(Vec::len).sum::<usize>() <= MAX_INHERITED;
+                (name.inode.is_none() && is_shallow && is_small).then(|| vec![name.directory])
             }
             Effect::Remove(name) if is_file(name.inode?) => Some(vec![name.directory]),
             Effect::Remove(name) => {
@@ -147,8 +153,20 @@ impl Effect {
                 (own == *inode && cache.name((*parent)?, &node.name)??.number == own)
                     .then_some(vec![(*parent)?, own])
             }
-            Effect::Link(..) => None,
+            Effect::Link(..) | Effect::Whiteout(..) => None,
         }
+    }
+
+    /// Whether the cache shows what is `expected`. Otherwise the servers decide.
+    pub(super) fn meets(&self, cache: &Cache, expected: Expected) -> bool {
+        let names = self.names();
+        let [first, second] = [0, 1].map(|n| names.get(n).and_then(|name| name.entry(cache)?));
+        first.is_none_or(|it| {
+            expected
+                .is_directory
+                .is_none_or(|is| is == (it.kind == FileType::Directory))
+                && expected.inode.is_none_or(|inode| inode == it.number)
+        }) && second.is_none_or(|it| expected.replaced.is_none_or(|inode| inode == it.number))
     }
 
     /// It has happened, or `is_queued`. `when`: its time, and when it began.
@@ -189,6 +207,12 @@ impl Effect {
                             ..node
                         },
                     );
+                }
+            }
+            Effect::Whiteout(from, to) => {
+                for name in [from, to] {
+                    name.inode.map(|inode| cache.take_node(inode));
+                    name.set(cache, None, when);
                 }
             }
             Effect::Set(inode, _, set) => match cache

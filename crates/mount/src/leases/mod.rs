@@ -54,8 +54,6 @@ struct State {
     kernel: KernelCache,
     /// By directory, and whether it was a write lease: until when it is not asked for.
     declined: HashMap<(u64, bool), Instant>,
-    /// The inodes whose queued changes were lost, until an `fsync` has said so. 0 stands for any.
-    lost: HashSet<u64>,
 }
 
 fn operation(action: Action) -> Operation {
@@ -134,15 +132,11 @@ impl Leases {
         let committed = state.session.take().map_or(0, |session| session.committed());
         state.behind.forget_through(committed);
         state.holder = Holder::default();
-        let lost = HashSet::from_iter(std::mem::take(&mut state.behind).queued.into_keys());
-        if !lost.is_empty() {
-            state.lost = lost.iter().copied().chain([0]).collect();
-        }
-        lost
+        HashSet::from_iter(std::mem::take(&mut state.behind).queued.into_keys())
     }
 
-    /// The mount ends. Returns of how many inodes queued changes are lost, and not reported yet.
-    pub(crate) async fn close(self: &Arc<Self>) -> usize {
+    /// The mount ends. Gives all leases back, and waits for the queue.
+    pub(crate) async fn close(self: &Arc<Self>) {
         {
             let state = &mut *self.state();
             let all = state.holder.give_up_all().leave;
@@ -153,9 +147,6 @@ impl Leases {
                 .for_each(|session| give_back(session, &all, false));
         }
         self.drained().await;
-        self.end();
-        let lost = &self.state().lost;
-        if lost.contains(&0) { lost.len() - 1 } else { 0 }
     }
 
     /// Gives up what is idle or too much.

@@ -40,6 +40,11 @@ impl Leases {
             .cloned()
     }
 
+    /// The present version of a file, if that is cached.
+    pub(crate) fn version(&self, inode: u64) -> Option<u64> {
+        Some(self.state().node(inode)?.version)
+    }
+
     /// The inode that a name stands for, if that is cached.
     pub(crate) fn inode_at(&self, directory: u64, name: &str) -> Option<u64> {
         Some(self.state().name(directory, name)??.number)

@@ -44,7 +44,7 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
         [single] => match single.operation.as_ref()? {
             O::Create(_) | O::CreateSpecial(_) => "create",
             O::Delete(_) => "delete",
-            O::Rename(_) => "rename",
+            O::Rename(_) | O::RenameWhiteout(_) => "rename",
             O::SetAttributes(_) | O::SetInode(_) => "set_attributes",
             O::SetRules(_) => "set_rules",
             O::SetReplicas(_) => "set_replicas",
@@ -70,7 +70,9 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::Write(_) => "write",
             O::Link(_) => "link",
             // These need a session.
-            O::CloseSession(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) | O::Lease(_) => return None,
+            O::CloseSession(_) | O::CreateUnnamed(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) | O::Lease(_) => {
+                return None;
+            }
         },
         _ => SEVERAL,
     })
@@ -90,6 +92,8 @@ pub(super) fn memory_for<'r>(operations: impl Iterator<Item = &'r Operation>, bl
             O::Create(create) => &create.attributes,
             O::SetAttributes(set) => &set.attributes,
             O::CreateSpecial(create) => &create.attributes,
+            O::CreateUnnamed(create) => &create.attributes,
+            O::RenameWhiteout(rename) => &rename.attributes,
             O::SetInode(set) => &set.attributes,
             O::Finalize(finalize) => &finalize.attributes,
             O::Put(put) => &put.attributes,

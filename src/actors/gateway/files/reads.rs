@@ -25,6 +25,7 @@ use crate::domain::access::rights::{Demand, Sight};
 use crate::domain::blocks::extents::names_block;
 use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::{Handle, Refusal, Target};
+use crate::domain::content::holes::holes;
 use crate::domain::history::held_space::snapshots_holding_space;
 use crate::domain::history::inode_names::link_count;
 use crate::domain::history::past::{Page, children_at, last_that_stood};
@@ -461,6 +462,8 @@ pub(super) fn node(
 ) -> Result<v1::Node, StorageError> {
     let ((special, device), ctime) = (special_to_proto(entry.attributes.special), entry.ctime());
     let mut node = v1::Node {
+        holes: holes(view, &entry)?,
+        created: entry.attributes.created.map(time_to_proto),
         mtime_ns: entry.attributes.mtime_ns,
         atime: entry.attributes.atime.map(time_to_proto),
         ctime: entry.origin.ctime.map(time_to_proto),

@@ -98,10 +98,10 @@ pub(super) async fn renew(
     backend.neighbours.raft_node.await_confirmed(call, true).await?;
     let (is_alive, last_stamp) = read()?;
     is_alive?;
-    let holder_has_ended = match request.wants_lock_of {
-        0 => false,
-        holder => scheduler.want_lock(call, SessionId(holder)).await?,
-    };
+    let (holder, state) = (SessionId(request.wants_lock_of), &backend.scanner.state);
+    let holder_has_ended = request.wants_lock_of != 0
+        && state.read(|view| sessions::has_met_lock_of(view, session, holder))?
+        && scheduler.want_lock(call, holder).await?;
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,

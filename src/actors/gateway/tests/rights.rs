@@ -170,6 +170,7 @@ impl Secured {
                 number: 1,
                 steps: vec![v1::Step {
                     has_returned: false,
+                    expected: None,
                     operation: Some(v1::Operation {
                         operation: Some(v1::operation::Operation::Delete(v1::Delete {
                             target,

@@ -18,7 +18,8 @@ use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::Refusal;
 use crate::domain::state::{
-    Change, Directory, Entry, PastEntry, Right, Role, SessionId, Stamp, Time, WITH_VERSIONS,
+    Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
+    WITH_VERSIONS,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{Versioning, has_objects, versioning_at};
@@ -37,6 +38,8 @@ pub(crate) struct Cause<'c> {
     pub(crate) now_ms: i64,
     /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.
     pub(crate) time: Time,
+    /// The same, if the format has creation times.
+    pub(crate) created: Option<Time>,
     pub(crate) session: Option<SessionId>,
     /// The reserved number of what it creates.
     pub(crate) inode: Option<InodeId>,
@@ -54,6 +57,14 @@ impl<'c> Cause<'c> {
     /// [`Origin::ctime`](crate::domain::state::Origin::ctime) of what it changes.
     pub(crate) fn ctime(self) -> Option<Time> {
         self.session.map(|_| self.time)
+    }
+
+    /// The attributes of what it creates, before those that were asked for.
+    pub(crate) fn new_attributes(self, kind: &EntryKind) -> Attributes {
+        Attributes {
+            created: self.created,
+            ..Attributes::new_for(kind).owned_by(self.access.owner())
+        }
     }
 
     /// The past entry of what this change ends.

@@ -246,6 +246,7 @@ impl World {
         let (session, number) = self.session;
         Some(Op::Session(SessionGroup {
             returned: Default::default(),
+            expected: Default::default(),
             session,
             number,
             ops: vec![op],

@@ -1,0 +1,192 @@
+//! POSIX ACLs, as Linux has them in extended attributes: see acl(5). The kernel enforces them, and the mount inherits them.
+//!
+//! Invariant: the mode decides the entries of the owner, the mask and the others, whatever is stored. So a `chmod` through any door
+//! changes the ACL, too.
+
+use minfs_client::{Kind, Node};
+
+pub(crate) const ACCESS: &str = "system.posix_acl_access";
+pub(crate) const DEFAULT: &str = "system.posix_acl_default";
+
+const VERSION: [u8; 4] = 2_u32.to_le_bytes();
+
+const OWNER: u8 = 0x01;
+const USER: u8 = 0x02;
+const OWNING_GROUP: u8 = 0x04;
+const GROUP: u8 = 0x08;
+const MASK: u8 = 0x10;
+const OTHERS: u8 = 0x20;
+
+/// Entries of eight bytes, little-endian: two for the tag, two for the permissions, and four for the id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Acl {
+    entries: Vec<[u8; 8]>,
+    /// The entries that the mode shows: those of the owner, of the group class, and of the others.
+    classes: [usize; 3],
+}
+
+impl Acl {
+    /// `None`: it is no ACL. Other doors can store any bytes under these names.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Acl> {
+        let (entries, rest) = bytes.strip_prefix(&VERSION)?.as_chunks::<8>();
+        let is_known = |entry: &[u8; 8]| {
+            matches!(
+                entry,
+                [
+                    OWNER | USER | OWNING_GROUP | GROUP | MASK | OTHERS,
+                    0,
+                    0..8,
+                    0,
+                    ..
+                ]
+            )
+        };
+        let find = |tag| entries.iter().position(|entry| entry[0] == tag);
+        let group = if entries.len() == 3 {
+            find(OWNING_GROUP)
+        } else {
+            find(OWNING_GROUP).and(find(MASK))
+        };
+        let classes = [find(OWNER)?, group?, find(OTHERS)?];
+        let is_valid =
+            rest.is_empty() && entries.iter().all(is_known) && entries.is_sorted_by_key(|entry| entry[0]);
+        is_valid.then(|| Acl {
+            entries: entries.to_vec(),
+            classes,
+        })
+    }
+
+    /// The attribute `name` of `node`, as programs see it.
+    pub(crate) fn of(node: &Node, name: &str) -> Option<Acl> {
+        let acl = Acl::parse(node.extended.get(name)?)?;
+        Some(if name == ACCESS {
+            acl.with_mode(node.mode)
+        } else {
+            acl
+        })
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        [&VERSION, self.entries.as_flattened()].concat()
+    }
+
+    /// The nine bits of the mode that goes with it.
+    pub(crate) fn mode(&self) -> u32 {
+        self.classes
+            .iter()
+            .fold(0, |mode, n| mode << 3 | u32::from(self.entries[*n][2]))
+    }
+
+    /// Whether it says more than that mode.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.entries.len() > 3
+    }
+
+    fn with_mode(mut self, mode: u32) -> Acl {
+        for (n, shift) in self.classes.into_iter().zip([6, 3, 0]) {
+            self.entries[n][2] = (mode >> shift & 7) as u8;
+        }
+        self
+    }
+}
+
+/// Gives a new `node` the default ACL of its `directory`. Without one, the `umask` counts.
+pub(crate) fn inherit(node: &mut Node, directory: &Node, umask: u32) {
+    match Acl::of(directory, DEFAULT) {
+        _ if node.kind() == Kind::Symlink => (),
+        None => node.mode &= !(umask & 0o777),
+        Some(default) => {
+            node.mode &= !0o777 | default.mode();
+            if node.kind() == Kind::Directory {
+                node.extended.insert(DEFAULT.to_owned(), default.to_bytes());
+            }
+            if default.is_extended() {
+                node.extended
+                    .insert(ACCESS.to_owned(), default.with_mode(node.mode).to_bytes());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(entries: &[(u8, u8)]) -> Vec<u8> {
+        let entries = entries
+            .iter()
+            .flat_map(|&(tag, rights)| [tag, 0, rights, 0, 9, 0, 0, 0]);
+        VERSION.into_iter().chain(entries).collect()
+    }
+
+    fn shared([owner, mask, others]: [u8; 3]) -> Vec<u8> {
+        bytes(&[
+            (OWNER, owner),
+            (USER, 7),
+            (OWNING_GROUP, 5),
+            (MASK, mask),
+            (OTHERS, others),
+        ])
+    }
+
+    #[test]
+    fn a_default_acl_takes_the_place_of_the_umask() {
+        let new = |directory: &Node, kind: Kind, mode| {
+            let mut node = Node {
+                kind: kind.into(),
+                mode,
+                ..Node::default()
+            };
+            inherit(&mut node, directory, 0o077);
+            (
+                node.mode,
+                [ACCESS, DEFAULT].map(|name| node.extended.get(name).cloned()),
+            )
+        };
+        let mut directory = Node::default();
+        assert_eq!(new(&directory, Kind::File, 0o4666), (0o4600, [None, None]));
+        directory.extended.insert(DEFAULT.to_owned(), shared([7, 7, 1]));
+        assert_eq!(
+            new(&directory, Kind::File, 0o666),
+            (0o660, [Some(shared([6, 6, 0])), None])
+        );
+        assert_eq!(
+            new(&directory, Kind::Directory, 0o2755),
+            (0o2751, [Some(shared([7, 5, 1])), Some(shared([7, 7, 1]))])
+        );
+        assert_eq!(new(&directory, Kind::Symlink, 0o777), (0o777, [None, None]));
+    }
+
+    #[test]
+    fn the_mode_decides_the_mask() {
+        let extended = [(ACCESS.to_owned(), shared([7, 7, 7]))].into();
+        let node = Node {
+            mode: 0o600,
+            extended,
+            ..Node::default()
+        };
+        assert_eq!(
+            Acl::of(&node, ACCESS).map(|acl| acl.to_bytes()),
+            Some(shared([6, 0, 0]))
+        );
+    }
+
+    #[test]
+    fn other_bytes_are_no_acl() {
+        let plain = [(OWNER, 6), (OWNING_GROUP, 4), (OTHERS, 0)];
+        assert_eq!(
+            Acl::parse(&bytes(&plain)).map(|acl| (acl.mode(), acl.is_extended())),
+            Some((0o640, false))
+        );
+        for wrong in [
+            b"text".to_vec(),
+            bytes(&plain[..2]),
+            [bytes(&plain), vec![0]].concat(),
+            bytes(&[(OWNER, 8), plain[1], plain[2]]),
+            bytes(&[plain[2], plain[1], plain[0]]),
+            bytes(&[plain[0], (USER, 7), plain[1], plain[2]]),
+        ] {
+            assert_eq!(Acl::parse(&wrong), None, "{wrong:?}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Shows the kernel what other clients have written. `pages` has the rules.
+//!
+//! Invariant: no answer about an open file has a size that has not passed [`File::show`], or that of a truncation.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::FileAttr;
+use tokio::time::timeout;
+
+use super::File;
+use super::pages::Pages;
+use crate::errno::Result;
+use crate::fs::Fs;
+
+/// An open file that nobody asks about is looked at so often. `sendfile`, mappings and appends ask for no attributes.
+const FOLLOW: Duration = Duration::from_millis(300);
+
+/// For so long the last byte is waited for, unless the program needs content anyway. DataServers may be away.
+const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why the kernel gets to see a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// It has asked for the attributes, or looked the name up.
+    Stat,
+    /// The same before it reads or seeks.
+    Read,
+    /// A lock is granted.
+    Lock,
+    /// An `open`, or the timer.
+    Other,
+}
+
+impl File {
+    /// Asks for the present version, and shows it. Not for a request that holds a page.
+    pub(crate) async fn catch_up(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> Result<FileAttr> {
+        let is_private = {
+            let mut state = self.state();
+            state.shown_at = Instant::now();
+            state.is_unnamed && occasion == Occasion::Read
+        };
+        self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
+            .await?;
+        Ok(self.show(fs, occasion).await)
+    }
+
+    /// Shows the version that is known. Returns its attributes.
+    pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> FileAttr {
+        let answers = matches!(occasion, Occasion::Stat | Occasion::Read);
+        loop {
+            let (seen, has_grown) = {
+                let state = self.state();
+                let attr = state.attr(self.number);
+                (attr, attr.size > state.kernel.size)
+            };
+            let last = match has_grown {
+                true => self.byte_at(fs, seen.size - 1, occasion).await,
+                false => None,
+            };
+            let showing = self.showing.clone().lock_owned().await;
+            let (attr, drops, last) = {
+                let mut state = self.state();
+                let now = state.attr(self.number);
+                let attr = match now.size > state.kernel.size {
+                    false => now,
+                    // A file that grows all the time must not keep this loop going.
+                    true if has_grown && (state.kernel.size..=now.size).contains(&seen.size) => seen,
+                    true => continue,
+                };
+                let last = last.filter(|_| attr.size > state.kernel.size);
+                state.shown_at = Instant::now();
+                (attr, state.kernel.show(attr.size, answers), last)
+            };
+            if drops || last.is_some() {
+                let last = last.map(|byte| (attr.size - 1, byte));
+                fs.notices.show(self.number, drops, last, showing).await;
+            }
+            return attr;
+        }
+    }
+
+    /// `None`: it cannot be read. Then the kernel gets the size with a later answer.
+    async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, occasion: Occasion) -> Option<u8> {
+        let read = self.read(fs, offset..offset + 1, None);
+        let chunks = match occasion {
+            Occasion::Read | Occasion::Lock => read.await,
+            Occasion::Stat | Occasion::Other => timeout(LAST_BYTE_WITHIN, read).await.ok()?,
+        };
+        chunks.ok()?.concat().pop()
+    }
+
+    /// The answer to a truncation. The kernel takes it in any case, and holds up the changed pages that a notice would wait for.
+    pub(crate) async fn show_truncated(&self, fs: &Fs) -> Result<FileAttr> {
+        self.refresh(fs, Duration::ZERO).await?;
+        let mut state = self.state();
+        let attr = state.attr(self.number);
+        state.kernel.size = attr.size;
+        Ok(attr)
+    }
+
+    /// Its version and attributes. `None`: the kernel must ask before it reads.
+    pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
+        let state = self.state();
+        let attr = state.attr(self.number);
+        (state.kernel.shows(attr.size) && self.showing.try_lock().is_ok())
+            .then_some((state.node.version, attr))
+    }
+
+    /// Shows the present version in the background, if that is due.
+    pub(super) fn follow(self: &Arc<Self>, fs: &Arc<Fs>) {
+        let began = Instant::now();
+        let following = {
+            let mut state = self.state();
+            if began - state.shown_at < FOLLOW || state.is_unnamed || !state.address.is_present() {
+                return;
+            }
+            let Ok(following) = self.following.clone().try_lock_owned() else {
+                return;
+            };
+            state.shown_at = began;
+            let size = state.pending.size_after(state.node.size);
+            if state.kernel.shows(size) && fs.leases.version(state.address.inode) == Some(state.node.version)
+            {
+                return;
+            }
+            following
+        };
+        let (file, fs) = (self.clone(), fs.clone());
+        tokio::spawn(async move {
+            let _held = (following, fs.followers.acquire().await);
+            // A request that has come meanwhile shows it, and a notice would void its answer.
+            if file.refresh(&fs, Duration::ZERO).await.is_ok() && file.state().shown_at == began {
+                file.show(&fs, Occasion::Other).await;
+            }
+        });
+    }
+
+    /// Makes the kernel write the pages that mappings have changed.
+    pub(crate) async fn write_mapped_pages(&self, fs: &Fs) {
+        let showing = self.showing.clone().lock_owned().await;
+        {
+            let mut state = self.state();
+            if !state.may_be_mapped || state.kernel.pages == Pages::None {
+                return;
+            }
+            state.kernel.pages = Pages::None;
+        }
+        fs.notices.show(self.number, true, None, showing).await;
+    }
+}

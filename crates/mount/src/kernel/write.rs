@@ -1,0 +1,94 @@
+//! Translates the kernel's writes. Most of them need not wait, and are copied only once, from the request.
+
+use std::time::Instant;
+
+use fuser::{FileHandle, ReplyWrite, Request, WriteFlags};
+use futures::FutureExt;
+use rustix::fs::OFlags;
+
+use crate::file::{Placement, has};
+use crate::requests::{Call, Requests};
+
+/// The smallest and the largest page of any kernel.
+const PAGE: u64 = 4 << 10;
+const LARGEST_PAGE: u64 = 64 << 10;
+
+/// A write of the kernel.
+pub(super) struct Write<'d> {
+    pub handle: FileHandle,
+    /// For an append: the size that the kernel has seen last.
+    pub offset: u64,
+    pub data: &'d [u8],
+    pub how: WriteFlags,
+    /// Those of the descriptor.
+    pub flags: i32,
+    /// It has not gone through the kernel's pages.
+    pub is_direct: bool,
+}
+
+impl Write<'_> {
+    fn has(&self, wanted: OFlags) -> bool {
+        // Pages of a mapping come with the flags of any `open`.
+        has(self.flags, wanted) && !self.how.contains(WriteFlags::FUSE_WRITE_CACHE)
+    }
+
+    fn placement(&self) -> Placement {
+        let length = self.data.len() as u64;
+        // The kernel sends the rest of a first page by itself, unless it has that page.
+        let may_be_cut = !self.is_direct
+            && length < LARGEST_PAGE
+            && !self.offset.is_multiple_of(PAGE)
+            && (self.offset + length).is_multiple_of(PAGE);
+        match self.has(OFlags::APPEND) {
+            false => Placement::At(self.offset),
+            true if may_be_cut => Placement::EndWithMore,
+            true => Placement::End,
+        }
+    }
+}
+
+impl Requests {
+    pub(super) fn write_bytes(&self, req: &Request, write: Write<'_>, reply: ReplyWrite) {
+        let (began, length, is_direct) = (Instant::now(), write.data.len(), write.is_direct);
+        let (placement, range) = (write.placement(), write.offset..write.offset + length as u64);
+        // After a write through its pages, the kernel sends an `fsync` itself.
+        let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
+        let clears_mode = write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let open = match self.fs.open_files.get(write.handle.0) {
+            Ok(open) => open,
+            Err(errno) => return reply.error(errno),
+        };
+        let is_privileged = is_direct && open.file.privileges(clears_mode).is_some();
+        let _runtime = self.runtime.enter();
+        let admitted = (!is_privileged).then(|| open.admit(&self.fs, req.pid(), length).now_or_never());
+        let buffered = admitted.flatten().map(|admitted| {
+            open.file.buffer(&self.fs, admitted?, placement, write.data)?;
+            Ok::<_, fuser::Errno>(open.file.note_write(&range, placement, is_direct))
+        });
+        if buffered == Some(Ok(false)) && !syncs {
+            self.fs.metrics.count("write", began, None);
+            return reply.written(length as u32);
+        }
+        let data = buffered.map_or_else(|| write.data.to_vec(), |_| Vec::new());
+        let work = |Call { fs, pid, .. }| async move {
+            let meets_pages = match buffered {
+                Some(buffered) => buffered?,
+                None => {
+                    if is_privileged {
+                        open.file.drop_privileges(&fs, pid, clears_mode).await?;
+                    }
+                    open.file
+                        .buffer(&fs, open.admit(&fs, pid, length).await?, placement, &data)?;
+                    open.file.note_write(&range, placement, is_direct)
+                }
+            };
+            if meets_pages {
+                open.file.drop_written(&fs, range).await;
+            }
+            if syncs { open.sync(&fs).await } else { Ok(()) }
+        };
+        self.serve(("write", req), reply, work, move |reply, ()| {
+            reply.written(length as u32)
+        });
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks again what a kernel or a mount has checked before a step. Another client may have changed it since.
+//!
+//! What is missing or forbidden passes here: the rule of the step refuses it in its own words.
+
+use minfs_proto::refusals;
+
+use super::inodes::resolve;
+use crate::domain::command::{ClientOp, Expected, MountOp, Refusal, Target};
+use crate::domain::history::past::Cause;
+use crate::domain::state::Stamp;
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::walk::{LastLink, place_of};
+
+pub(crate) fn check<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    op: &ClientOp,
+    expected: &Expected,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let (from, to) = match op {
+        ClientOp::Delete { target, .. } => (target, None),
+        ClientOp::Rename { from, to, .. } | ClientOp::Mount(MountOp::RenameWhiteout { from, to, .. }) => {
+            (from, Some(to))
+        }
+        ClientOp::Mount(MountOp::SetInode { file, attributes, .. }) => {
+            let Ok(found) = resolve(tables, cause.to_write(), file, Stamp::PRESENT)? else {
+                return Ok(Ok(()));
+            };
+            let (has, path) = (&found.entry.attributes.extended, &file.target);
+            return Ok(attributes.extended.keys().try_for_each(|name| {
+                match (expected.has_attributes, has.contains_key(name)) {
+                    (Some(true), false) => Err(refusals::no_attribute(name, path).into()),
+                    (Some(false), true) => Err(Refusal::already_exists(format!(
+                        "the attribute {name} already exists: {path}"
+                    ))),
+                    _ => Ok(()),
+                }
+            }));
+        }
+        // Decoding has refused it.
+        _ => return Ok(Ok(())),
+    };
+    let entry_at = |target: &Target| -> Result<_, T::Error> {
+        let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Keep)?;
+        Ok(place.ok().and_then(|place| place.entry))
+    };
+    let Some(entry) = entry_at(from)? else {
+        return Ok(Ok(()));
+    };
+    if expected.inode.is_some_and(|inode| inode != entry.inode) {
+        return Ok(Err(refusals::unexpected_inode(from).into()));
+    }
+    if let Some((to, replaced)) = to.zip(expected.replaced)
+        && entry_at(to)?.is_some_and(|old| old.inode != replaced)
+    {
+        return Ok(Err(refusals::unexpected_inode(to).into()));
+    }
+    Ok(match (expected.is_directory, entry.is_directory()) {
+        (Some(true), false) => Err(refusals::not_a_directory(from).into()),
+        (Some(false), true) => Err(refusals::is_a_directory(from).into()),
+        _ => Ok(()),
+    })
+}
