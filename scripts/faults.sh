@@ -11,6 +11,7 @@
 # The fault "repeated restore" has a cluster of its own. It runs for a tenth of the time, or all of it if --only names it.
 # So have the faults of the DataServers' disks. They run beside the others, or alone with --only "data disks".
 # --only mounts kills and freezes two mounts, and checks what they and S3 read (tests/mount/histories.py). It runs only by this name.
+# Then a mount copies a tree over a slow link, which needs root, and without DataServers (tests/mount/outages.py): 90 s more.
 # The script always removes its processes, network namespaces, mounts and directories, also when it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -41,9 +42,14 @@ done
 
 scripts/setup.sh fuse || true
 if [[ "$only" == mounts ]]; then
-    scripts/setup.sh s3
-    MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed \
-        exec cargo test --locked "${profile[@]}" --workspace --test cluster -- --ignored --exact --nocapture mount::histories
+    scripts/setup.sh s3 network
+    cargo_test=(cargo test --locked "${profile[@]}" --workspace --test cluster -- --ignored --exact --nocapture)
+    status=0
+    MINFS_FAULT_SECONDS=$seconds MINFS_FAULT_SEED=$seed "${cargo_test[@]}" mount::histories || status=$?
+    # The slow link must not become a part of this machine's network.
+    ((EUID != 0)) || cargo_test=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh "${cargo_test[@]}")
+    "${cargo_test[@]}" mount::outages || status=$?
+    exit "$status"
 fi
 cargo test --locked "${profile[@]}" --workspace --test faults --no-run
 

@@ -68,9 +68,14 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="network",
         ),
         "mount-histories": Part(
-            "two mounts and S3, while mounts and servers are killed",
-            Step(f"scripts/faults.sh --only mounts --seconds {size(60, 1800)}", "mount::histories"),
-            tools="fuse s3",
+            "two mounts and S3, while mounts and servers are killed; a slow link; absent DataServers",
+            Step(f"scripts/faults.sh --only mounts --seconds {size(60, 1800)}", "mount::histories mount::outages"),
+            tools="fuse s3 network",
+        ),
+        "mount-coherence": Part(
+            "files that are open in two mounts: random calls against a local disk, readers beside writers",
+            larger(f"MINFS_MOUNT_ROUNDS={size(100, 2000)} MINFS_MOUNT_SECONDS={size(20, 300)}", cluster, "mount::coherence"),
+            tools="fuse",
         ),
         "mount-power": mount("power losses under a mount", "power", 4, "workloads", "mount::power_loss"),
         "pjdfstest": mount("the rules of POSIX", "pjdfstest", 1, "exercisers"),

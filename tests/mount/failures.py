@@ -12,11 +12,7 @@ from pathlib import Path
 
 import programs
 from harness import EVENTUALLY, KIB, MIB, Mount, ask, check, ended, main, need_root, opened, python, refused, together, until
-from harness import write_durably
-
-
-def waits_for_a_mount(process):
-    return "request_wait_answer" in Path(f"/proc/{process.pid}/wchan").read_text()
+from harness import waits_for_a_mount, write_durably
 
 
 @check

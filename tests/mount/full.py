@@ -4,7 +4,7 @@ import os
 import random
 from errno import ENOSPC
 
-from harness import MIB, check, main, refused, write_durably
+from harness import MIB, check, main, refused, sync, write_durably
 
 
 @check
@@ -16,6 +16,8 @@ def a_full_cluster_gives_enospc_and_loses_nothing(a, b):
     refused(ENOSPC, write_durably, a / "large", kept * 12)
     # Without an fsync, close tells.
     refused(ENOSPC, (a / "closed").write_bytes, kept * 12)
+    for path in (a / "closed", a):
+        refused(ENOSPC, sync, path)
     assert (b / "kept").read_bytes() == kept
     (b / "large").unlink()
     assert sorted(os.listdir(a)) == ["closed", "kept"]

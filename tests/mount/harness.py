@@ -4,8 +4,10 @@ A check is a function with `@check`. Its arguments are one new directory, as two
 """
 
 import contextlib
+import ctypes
 import errno
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -20,6 +22,12 @@ WORK = Path(os.environ["WORK"])
 KIB, MIB = 1 << 10, 1 << 20
 # The time limit for a fact. It is long because the machine may be busy.
 EVENTUALLY = 40
+# Seconds that a busy machine may add to a promised delay.
+BUSY = 3
+AT_FDCWD, NOREPLACE, EXCHANGE = -100, 1, 2
+# The arguments of a mount that `as_user` can use. Only root has both.
+FOR_ALL_USERS = ["--allow-other"] if os.geteuid() == 0 else []
+LIBC = ctypes.CDLL(None, use_errno=True)
 
 checks = []
 numbers = itertools.count()
@@ -119,6 +127,35 @@ def write_durably(path, content):
         os.fsync(file)
 
 
+def sync(path):
+    with opened(path, os.O_RDONLY) as file:
+        os.fsync(file)
+
+
+def libc(name, *arguments):
+    """A system call that Python lacks."""
+    result = getattr(LIBC, name)(*arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), name)
+    return result
+
+
+def rename(source, target, flags):
+    libc("renameat2", AT_FDCWD, bytes(source), AT_FDCWD, bytes(target), flags)
+
+
+@contextlib.contextmanager
+def as_user(number):
+    """This thread uses files with this user and group id, and without the privileges of root."""
+    need_root()
+    group, user = LIBC.setfsgid(number), LIBC.setfsuid(number)
+    try:
+        yield
+    finally:
+        LIBC.setfsuid(user)
+        LIBC.setfsgid(group)
+
+
 def together(*calls):
     """Runs the calls at the same time. Raises the first error."""
     errors = []
@@ -154,6 +191,47 @@ def mounts_at(path):
     """The lines of /proc/self/mounts for this mount point, as lists of words."""
     lines = (line.split() for line in Path("/proc/self/mounts").read_text().splitlines())
     return [words for words in lines if words[1].replace("\\040", " ") == str(path)]
+
+
+def session_of(point):
+    found = [it for it in json.loads(minfs("--json", "mounts")) if it["description"].endswith(f":{point}")]
+    return found[0] if found else None
+
+
+def fill(directory, count=8):
+    """Enough changes for a write lease."""
+    directory.mkdir()
+    for n in range(count):
+        (directory / str(n)).write_text(str(n))
+
+
+@contextlib.contextmanager
+def frozen(*mounts):
+    for mount in mounts:
+        mount.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for mount in mounts:
+            mount.process.send_signal(signal.SIGCONT)
+
+
+def waits_for_a_mount(process):
+    return "request_wait_answer" in Path(f"/proc/{process.pid}/wchan").read_text()
+
+
+def differences(source, copy):
+    """The files of `source` that `copy` lacks, or has with other bytes."""
+    names = (path.relative_to(source) for path in sorted(source.rglob("*")) if path.is_file())
+    return [str(it) for it in names if not (copy / it).exists() or (copy / it).read_bytes() != (source / it).read_bytes()]
+
+
+def files_of(sizes):
+    """A new local directory with random files of these sizes."""
+    directory = local()
+    for n, size in enumerate(sizes):
+        (directory / f"{directory.name}-{n}").write_bytes(os.urandom(size))
+    return directory
 
 
 class Mount:

@@ -16,7 +16,7 @@ from time import monotonic
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
-from harness import Mount, ask, check, main, opened, remote, together, write_durably
+from harness import Mount, ask, check, main, opened, remote, sync, together, write_durably
 
 SECONDS, SEED = int(os.environ["MINFS_FAULT_SECONDS"]), int(os.environ["MINFS_FAULT_SEED"])
 S3, DIRECTORIES = 2, 6
@@ -29,11 +29,6 @@ Call = collections.namedtuple("Call", "door name began ended value synced error"
 
 def content(number):
     return b"%09d\n" % number * (3000 if number % 7 == 0 else 1)
-
-
-def sync(directory):
-    with opened(directory, os.O_RDONLY) as file:
-        os.fsync(file)
 
 
 class History:

@@ -2,20 +2,16 @@
 
 import contextlib
 import fcntl
-import json
 import os
 import random
 import shutil
-import signal
 import stat
 import time
 from errno import EAGAIN, EDQUOT, EIO, ENOENT
 
 import programs
-from harness import KIB, Mount, ask, check, local, main, minfs, opened, refused, remote, s3, together, until, write_durably
-
-# Seconds that a busy machine may add to a promised delay.
-BUSY = 3
+from harness import BUSY, KIB, Mount, ask, check, fill, frozen, local, main, minfs, opened, refused, remote, s3, session_of
+from harness import together, until, write_durably
 
 
 def facts(root, *more):
@@ -35,29 +31,6 @@ def cost(what, work):
 
 def warm(work):
     until("it asks the servers nothing", lambda: cost("requests", work) == 0)
-
-
-def session_of(mount):
-    found = [it for it in json.loads(minfs("--json", "mounts")) if it["description"].endswith(f":{mount.path}")]
-    return found[0] if found else None
-
-
-def fill(directory, count=8):
-    """Enough changes for a write lease."""
-    directory.mkdir()
-    for n in range(count):
-        (directory / str(n)).write_text(str(n))
-
-
-@contextlib.contextmanager
-def frozen(*mounts):
-    for mount in mounts:
-        mount.process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for mount in mounts:
-            mount.process.send_signal(signal.SIGCONT)
 
 
 @check
@@ -97,7 +70,7 @@ def warm_work_sends_nothing_and_sees_each_door_at_once(a, b):
                     before = look(b, cached)
                     change(a / str(n))
                     assert before != look(b, cached) == look(plain.path, uncached), n
-        assert session_of(plain)["read_leases"] == 0
+        assert session_of(plain.path)["read_leases"] == 0
 
 
 @check
@@ -221,7 +194,7 @@ def a_frozen_mount_delays_others_only_in_its_directories(a, b):
             others()
         assert (reader.path / "read/f").exists() and (b / "written/synced").read_bytes() == b"synced"
         assert os.listdir(writer.path / "written") == os.listdir(b / "written")
-        until("it has a new session", lambda: session_of(writer))
+        until("it has a new session", lambda: session_of(writer.path))
         # A sync reports what is lost, and perhaps a change whose answer is. Then the mount goes on.
         with opened(writer.path / "written", os.O_RDONLY) as directory:
             if not (b / "written/queued").exists():
@@ -241,13 +214,13 @@ def an_operator_ends_a_session(a, b):
     with Mount(remote(a)) as mount, opened(b / "f") as other:
         held = os.open(mount.path / "f", os.O_RDONLY)
         fcntl.flock(held, fcntl.LOCK_EX)
-        first = until("it is listed", lambda: session_of(mount))["id"]
+        first = until("it is listed", lambda: session_of(mount.path))["id"]
         assert f"{remote(a)} on " in minfs("mounts")
         minfs("mounts", "--end", first)
         fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        assert until("it has a new session", lambda: session_of(mount))["id"] != first
+        assert until("it has a new session", lambda: session_of(mount.path))["id"] != first
         refused(EIO, os.close, held)
-    assert session_of(mount) is None
+    assert session_of(mount.path) is None
     assert "there is no mount 1" in minfs("mounts", "--end", 1, code=3)
 
 

@@ -1,6 +1,5 @@
 """The promises of docs/guides/mount.md that need no fault. `a` and `b` are one directory in two mounts."""
 
-import ctypes
 import errno
 import fcntl
 import json
@@ -16,19 +15,11 @@ from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, 
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
-from harness import s3, write_durably
-
-NOREPLACE, EXCHANGE = 1, 2
+from harness import EXCHANGE, NOREPLACE, rename, s3, sync, write_durably
 
 
 def content(size, seed=1):
     return random.Random(seed).randbytes(size)
-
-
-def rename(source, target, flags):
-    libc, here = ctypes.CDLL(None, use_errno=True), -100
-    if libc.renameat2(here, bytes(source), here, bytes(target), flags) != 0:
-        raise OSError(ctypes.get_errno(), "renameat2")
 
 
 def blocks_of(path):
@@ -322,6 +313,7 @@ def a_quota_refuses_and_statfs_shows_it(a, b):
     space = os.statvfs(b)
     assert (space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize) == (2 * MIB, MIB), space
     refused(EDQUOT, write_durably, a / "large", content(2 * MIB))
+    refused(EDQUOT, sync, a)
     (a / "third").touch()
     refused(EDQUOT, os.mkdir, b / "fourth")
     assert (b / "kept").read_bytes() == content(MIB)

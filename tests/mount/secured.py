@@ -1,12 +1,15 @@
 """A secured cluster. The two mounts are the administrator's; anna may write /anna, and guest is no user."""
 
+import contextlib
+import fcntl
+import json
 import os
 import random
 import stat
-from errno import EACCES
+from errno import EACCES, EAGAIN
 from pathlib import Path
 
-from harness import KIB, Mount, check, local, main, minfs, opened, refused, write_durably
+from harness import KIB, Mount, check, local, main, minfs, opened, refused, remote, session_of, until, write_durably
 
 CERTIFICATES = Path(os.environ["MINFS_SECURITY_DIR"]).parent
 CONTENT = random.Random(1).randbytes(300 * KIB)
@@ -44,6 +47,76 @@ def a_right_that_is_taken_away_is_gone_from_the_cache(a, b):
         assert (anna.path / "f").read_bytes() == (anna.path / "f").read_bytes() == CONTENT
         minfs("user", "revoke", "anna", f"/{a.name}")
         refused(EACCES, (anna.path / "f").read_bytes)
+
+
+def gets(lock, file):
+    with contextlib.suppress(BlockingIOError):
+        lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+    return False
+
+
+def stores(file, content):
+    """Whether a write and its fsync succeed."""
+    with contextlib.suppress(OSError):
+        os.pwrite(file, content, 0)
+        os.fsync(file)
+        return True
+    return False
+
+
+@check
+def a_lock_ends_with_the_right_at_its_file(a, b):
+    def grant(path, right="write"):
+        minfs("user", "grant", "anna", right, remote(path.parent))
+
+    def revoke(path):
+        minfs("user", "revoke", "anna", remote(path.parent))
+
+    # The kind of lock, how its right is lost, and how it comes back.
+    ways = {
+        "revoked": (fcntl.lockf, revoke, grant),
+        "revoked-flock": (fcntl.flock, revoke, grant),
+        "downgraded": (fcntl.lockf, lambda path: grant(path, "read"), grant),
+        "moved": (fcntl.lockf, lambda path: path.rename(a / "away"), lambda path: (a / "away").rename(path)),
+    }
+    for name in ["kept", *ways]:
+        (a / name).mkdir()
+        write_durably(a / name / "f", b"old")
+        grant(a / name / "f")
+    with Mount("--security-dir", CERTIFICATES / "anna") as anna, opened(anna.path / a.name / "kept/f", os.O_RDWR) as kept:
+        fcntl.lockf(kept, fcntl.LOCK_EX)
+        for name, (lock, lose, regain) in ways.items():
+            held = os.open(anna.path / a.name / name / "f", os.O_RDWR)
+            lock(held, fcntl.LOCK_EX)
+            with opened(b / name / "f") as other:
+                assert not gets(lock, other), name
+                lose(a / name / "f")
+                until(f"the lock is free: {name}", lambda lock=lock, other=other: gets(lock, other))
+            regain(a / name / "f")
+            assert not stores(held, b"bad"), name
+            with contextlib.suppress(OSError):
+                os.close(held)
+            assert (b / name / "f").read_bytes() == b"old", name
+            with opened(b / "kept/f") as other:
+                assert not gets(fcntl.lockf, other) and stores(kept, b"new"), name
+
+
+@check
+def a_renewed_token_keeps_the_session_and_its_locks(a, b):
+    tokens = local()
+    write_durably(a / "f", b"old")
+    minfs("user", "grant", "anna", "write", remote(a))
+    old, _ = (json.loads(minfs("--json", "user", "token", "anna", "--to", tokens / name)) for name in ("used", "next"))
+    with Mount("--security-dir", CERTIFICATES / "guest", "--token-file", tokens / "used", remote(a)) as mount:
+        with opened(mount.path / "f") as held, opened(b / "f") as other:
+            fcntl.flock(held, fcntl.LOCK_EX)
+            session = session_of(mount.path)["id"]
+            (tokens / "next").rename(tokens / "used")
+            minfs("user", "key", "anna", "--delete", old["key"])
+            assert stores(held, b"new") and os.pread(other, 9, 0) == b"new"
+            refused(EAGAIN, fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            assert session_of(mount.path)["id"] == session
 
 
 def facts(root):

@@ -48,6 +48,36 @@ async fn leases_keep_caches_true() {
     beside_a_gateway("leases.py").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn coherence_of_open_files() {
+    // The long form takes as long as its rounds need.
+    let is_long = std::env::var_os("MINFS_MOUNT_ROUNDS").is_some();
+    on_one_node("coherence.py", if is_long { 48 * LIMIT } else { LIMIT }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_files_are_kept_and_losses_are_reported() {
+    on_one_node("losses.py", LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_conditions_of_a_call_hold_in_a_race() {
+    on_one_node("conditions.py", LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_has_the_features_of_a_linux_file_system() {
+    on_one_node("features.py", LIMIT).await;
+}
+
+async fn on_one_node(checks: &str, limit: Duration) {
+    let _turn = shared_turn();
+    let Some(mut site) = site(one_node(), 1).await else {
+        return;
+    };
+    site.run(&mut site.python(checks), limit).await;
+}
+
 async fn beside_a_gateway(checks: &str) {
     let _turn = shared_turn();
     let Some(mut site) = site(one_node(), 1).await else {
@@ -143,6 +173,12 @@ async fn power_loss() {
     let dirs = std::env::join_paths(of_nodes.chain(of_blocks)).unwrap();
     site.run(site.python("power.py").env("DATA_DIRS", dirs), 6 * LIMIT)
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "scripts/faults.sh --only mounts runs it"]
+async fn outages() {
+    on_one_node("outages.py", 2 * LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,104 @@
+"""The condition of a call holds when the call takes effect, whatever another mount has done since the kernel checked it."""
+
+import contextlib
+import os
+import threading
+import time
+from errno import EIO
+
+from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, as_user, check, main, need_root, rename, together
+
+ROUNDS = 8
+USER, OTHER = 1001, 1002
+
+
+def race(a, b, prepare, call):
+    """`prepare` makes `x`, which `call` must spare, and `y`, which it may take. `b` exchanges them, while `a` calls it on `x`."""
+
+    def one_round(here, there):
+        def exchange():
+            # An odd number, so that the call succeeds in the end.
+            with contextlib.suppress(FileNotFoundError):
+                for _ in range(15):
+                    if not has_succeeded.is_set():
+                        rename(there / "x", there / "y", EXCHANGE)
+
+        def repeat():
+            end = time.monotonic() + EVENTUALLY
+            while not has_succeeded.is_set():
+                try:
+                    call(here / "x")
+                    has_succeeded.set()
+                except OSError as error:
+                    assert error.errno != EIO and time.monotonic() < end, error
+
+        there.mkdir()
+        prepare(there)
+        spared, has_succeeded = (there / "x").stat().st_ino, threading.Event()
+        together(exchange, repeat)
+        left = {path.name: path.stat().st_ino for path in there.iterdir()}
+        assert spared in (left.get("x"), left.get("y")), f"{call.__name__} has taken the inode {spared}; {there} has {left}"
+
+    for n in range(ROUNDS):
+        one_round(a / f"{call.__name__}-{n}", b / f"{call.__name__}-{n}")
+
+
+@check
+def rmdir_deletes_no_file(a, b):
+    race(a, b, lambda d: ((d / "x").touch(), (d / "y").mkdir()), os.rmdir)
+
+
+@check
+def unlink_deletes_no_directory(a, b):
+    race(a, b, lambda d: ((d / "x").mkdir(), (d / "y").touch()), os.unlink)
+
+
+def race_in_a_sticky_directory(a, b, call):
+    def prepare(directory):
+        directory.chmod(0o1777)
+        for name, owner in [("x", OTHER), ("y", USER), ("own", USER)]:
+            with as_user(owner):
+                (directory / name).touch()
+
+    need_root()
+    race(a, b, prepare, as_user(USER)(call))
+
+
+@check
+def a_sticky_directory_lets_nobody_delete_the_file_of_another(a, b):
+    race_in_a_sticky_directory(a, b, os.unlink)
+
+
+@check
+def a_sticky_directory_lets_nobody_replace_the_file_of_another(a, b):
+    def replace(path):
+        path.with_name("own").rename(path)
+
+    race_in_a_sticky_directory(a, b, replace)
+
+
+@check
+def a_sticky_directory_lets_nobody_move_the_file_of_another(a, b):
+    def move(path):
+        path.rename(path.with_name("moved"))
+
+    race_in_a_sticky_directory(a, b, move)
+
+
+@check
+def only_one_mount_creates_an_extended_attribute(a, b):
+    names, won, both = [f"user.{n:02}" for n in range(20)], [], threading.Barrier(2, timeout=EVENTUALLY)
+
+    def create(path, value):
+        for name in names:
+            both.wait()
+            with contextlib.suppress(FileExistsError):
+                os.setxattr(path, name, value, os.XATTR_CREATE)
+                won.append((name, value))
+
+    (a / "f").touch()
+    together(lambda: create(a / "f", b"a"), lambda: create(b / "f", b"b"))
+    assert sorted(won) == [(name, os.getxattr(b / "f", name)) for name in names], won
+
+
+main(*FOR_ALL_USERS)

@@ -1,0 +1,106 @@
+"""A mount copies a tree over a slow link, or without DataServers, while another mount lists it. scripts/faults.sh runs it.
+
+Each fault lasts longer than the 30 s for which the leader waits for a lease. The cluster has one DataServer.
+"""
+
+import contextlib
+import os
+import threading
+import time
+from pathlib import Path
+
+from harness import BUSY, EVENTUALLY, KIB, MIB, Mount, Skipped, ask, check, differences, ended, files_of, fill, main, need_root
+from harness import remote, run, session_of, start, together, until
+
+FAULT_SECONDS = 40
+# The longest wait that a mount may cause.
+PROMISED_SECONDS = 10
+SMALL = [100, 4 * KIB, 16 * KIB]
+
+
+def copy_during(fault, mount, b, sizes, at_last=lambda: None):
+    """Copies files into `d`, while `fault` is entered. `at_last` runs before the fault ends."""
+    source, waits, is_over = files_of(sizes), [], threading.Event()
+    fill(mount.path / "d")
+    session = session_of(mount.path)["id"]
+
+    def look():
+        # The pauses let the mount take its write lease again, and fill its queue.
+        while not is_over.wait(4):
+            began = time.monotonic()
+            os.listdir(b / "d")
+            waits.append(time.monotonic() - began)
+
+    def copy():
+        try:
+            with fault:
+                cp = start("cp", "-r", f"{source}/.", mount.path / "d")
+                time.sleep(FAULT_SECONDS)
+                at_last()
+            ended(cp)
+        finally:
+            is_over.set()
+
+    together(look, copy)
+    assert not (lost := differences(source, b / "d")), f"{len(lost)} of {len(sizes)} closed files are lost"
+    assert session_of(mount.path)["id"] == session
+    assert max(waits) < PROMISED_SECONDS + BUSY, waits
+    return f"{len(waits)} listings, longest wait {max(waits):.1f} s"
+
+
+@contextlib.contextmanager
+def another_machine():
+    """A network namespace whose link `uplink` leads to the loopback addresses of this one. Yields how to run a command there."""
+    need_root()
+    if run("ip", "route"):
+        raise Skipped("it needs a network namespace of its own: scripts/faults.sh --only mounts")
+    holder = start("unshare", "--net", "sleep", 600)
+    try:
+        until("the namespace exists", lambda: Path(f"/proc/{holder.pid}/comm").read_text() == "sleep\n")
+        there = ["nsenter", "--net", "--target", holder.pid]
+        run("ip", "link", "add", "downlink", "type", "veth", "peer", "name", "uplink", "netns", holder.pid)
+        configure = 'ip addr add "$2/24" dev "$1"; ip link set "$1" up; echo 1 >"/proc/sys/net/ipv4/conf/$1/route_localnet"'
+        run("sh", "-ec", configure, "sh", "downlink", "192.0.2.1")
+        run(*there, "sh", "-ec", configure, "sh", "uplink", "192.0.2.2")
+        run(*there, "ip", "route", "add", "127.0.0.0/8", "via", "192.0.2.1")
+        yield there
+    finally:
+        holder.kill()
+        holder.wait()
+
+
+@check
+def a_slow_uplink_loses_no_closed_file(a, b):
+    @contextlib.contextmanager
+    def slow():
+        run(*there, "tc", "qdisc", "add", "dev", "uplink", "root", "tbf", "rate", "4mbit", "burst", "32k", "latency", "50ms")
+        yield
+        run(*there, "tc", "qdisc", "del", "dev", "uplink", "root")
+
+    with another_machine() as there, Mount(remote(a), before=there) as mount:
+        return copy_during(slow(), mount, b, [*SMALL * 200, *[300 * KIB] * 80, 5 * MIB])
+
+
+@check
+def absent_dataservers_lose_no_closed_file(a, b):
+    @contextlib.contextmanager
+    def absent():
+        ask("kill-dataserver 0")
+        try:
+            yield
+        finally:
+            ask("start-dataserver 0")
+
+    def copy_small_files():
+        """By now the leader knows that there is no DataServer."""
+        run("cp", *late.iterdir(), mount.path / "d", limit=EVENTUALLY)
+        assert set(os.listdir(late)) <= set(os.listdir(b / "d"))
+
+    late = files_of(SMALL * 5)
+    with Mount(remote(a)) as mount:
+        counts = copy_during(absent(), mount, b, [*SMALL * 30, *[300 * KIB] * 20, 5 * MIB], copy_small_files)
+    assert differences(late, b / "d") == []
+    return counts
+
+
+main()
