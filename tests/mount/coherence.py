@@ -346,7 +346,7 @@ def a_lock_of_a_descriptor_ends_with_its_last_close(a, b):
             os.close(os.dup(held))
             os.close(os.open(a / name, O_RDWR))
             refused(EAGAIN, lock, other)
-        for turn, door in enumerate([b, a] * 10 * ROUNDS):
+        for turn, door in enumerate([b, a] * 20 * ROUNDS):
             with opened(door / name, O_RDWR) as file:
                 assert outcome(lock, file) is None, f"{name} is refused in turn {turn}"
 

@@ -18,23 +18,29 @@ PROMISED_SECONDS = 10
 SMALL = [100, 4 * KIB, 16 * KIB]
 
 
-def copy_during(fault, mount, b, sizes, at_last=lambda: None):
-    """Copies files into `d`, while `fault` is entered. `at_last` runs before the fault ends."""
-    source, waits, is_over = files_of(sizes), [], threading.Event()
+def copy_during(fault, mount, b, groups, at_last=lambda: None):
+    """Copies a directory for each group of sizes into `d`, in this order. `at_last` runs before the fault ends."""
+    sources, waits, is_over = [files_of(sizes) for sizes in groups], [], threading.Event()
     fill(mount.path / "d")
     session = session_of(mount.path)["id"]
+
+    def walk(directory):
+        began = time.monotonic()
+        entries = list(os.scandir(directory))
+        waits.append(time.monotonic() - began)
+        for entry in entries:
+            if entry.is_dir():
+                walk(entry)
 
     def look():
         # The pauses let the mount take its write lease again, and fill its queue.
         while not is_over.wait(4):
-            began = time.monotonic()
-            os.listdir(b / "d")
-            waits.append(time.monotonic() - began)
+            walk(b / "d")
 
     def copy():
         try:
             with fault:
-                cp = start("cp", "-r", f"{source}/.", mount.path / "d")
+                cp = start("cp", "-r", *sources, mount.path / "d")
                 time.sleep(FAULT_SECONDS)
                 at_last()
             ended(cp)
@@ -42,7 +48,8 @@ def copy_during(fault, mount, b, sizes, at_last=lambda: None):
             is_over.set()
 
     together(look, copy)
-    assert not (lost := differences(source, b / "d")), f"{len(lost)} of {len(sizes)} closed files are lost"
+    lost = [name for source in sources for name in differences(source, b / "d" / source.name)]
+    assert not lost, f"{len(lost)} closed files are lost"
     assert session_of(mount.path)["id"] == session
     assert max(waits) < PROMISED_SECONDS + BUSY, waits
     return f"{len(waits)} listings, longest wait {max(waits):.1f} s"
@@ -78,7 +85,7 @@ def a_slow_uplink_loses_no_closed_file(a, b):
         run(*there, "tc", "qdisc", "del", "dev", "uplink", "root")
 
     with another_machine() as there, Mount(remote(a), before=there) as mount:
-        return copy_during(slow(), mount, b, [*SMALL * 200, *[300 * KIB] * 80, 5 * MIB])
+        return copy_during(slow(), mount, b, [SMALL * 50, [300 * KIB] * 100, SMALL * 50, [5 * MIB]])
 
 
 @check
@@ -98,7 +105,7 @@ def absent_dataservers_lose_no_closed_file(a, b):
 
     late = files_of(SMALL * 5)
     with Mount(remote(a)) as mount:
-        counts = copy_during(absent(), mount, b, [*SMALL * 30, *[300 * KIB] * 20, 5 * MIB], copy_small_files)
+        counts = copy_during(absent(), mount, b, [SMALL * 30, [*SMALL, 300 * KIB] * 20, [5 * MIB]], copy_small_files)
     assert differences(late, b / "d") == []
     return counts
 
