@@ -208,10 +208,10 @@ def a_file_handle_outlives_the_inode_of_the_kernel(a, b):
         write_durably(a / name, b"content")
     with Mount(remote(a)) as mount:
         handles = {name: handle_of(mount.path / name) for name in ("x/y/f", "x/y", "deleted")}
-    (b / "x").rename(b / "moved")
-    (b / "deleted").unlink()
-    # The kernel has no inode of a new mount. So it is when an NFS server restarts.
-    with Mount(remote(a)) as mount:
+        # A remount makes the kernel forget all inodes that are not in use.
+        run("mount", "--internal-only", "-o", "remount", mount.path)
+        (b / "x").rename(b / "moved")
+        (b / "deleted").unlink()
         assert by_handle("x/y/f", lambda file: os.read(file, 100)) == b"content"
         assert by_handle("x/y", os.listdir) == ["f"]
         assert by_handle("x/y", lambda file: os.readlink(f"/proc/self/fd/{file}")) == str(mount.path / "moved/y")

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use fuser::{Errno, FileAttr, INodeNo};
 
@@ -56,11 +57,11 @@ impl Fs {
         }
         let place = place_of(number)?;
         let parent = self.present(place.parent).map_err(|_| Errno::ESTALE)?;
-        let mut address = parent.clone();
+        let (mut address, asked) = (parent.clone(), Instant::now());
         (address.inode, address.target) = (number, parent.child(&place.name));
         match self.fetch(&address).await? {
             node if node.links == Some(0) => Err(Errno::ESTALE),
-            node => self.found(&parent, place, &node).await,
+            node => self.found(&parent, place, &node, asked).await,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileAttr, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
@@ -34,12 +34,12 @@ impl Fs {
         if let Some(open) = handle.and_then(|handle| self.open_files.get(handle).ok()) {
             open.check()?;
         }
-        let occasion = handle.map_or(Occasion::Stat, |_| Occasion::Read);
+        let (occasion, asked) = (handle.map_or(Occasion::Stat, |_| Occasion::Read), Instant::now());
         let attr = match (self.open_file(number), self.what(number)) {
             (Some(file), _) => Ok(Some(file.catch_up(self, occasion).await?)),
             (None, What::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
                 // It was opened meanwhile.
-                (Ok(node), Some(file)) => file.attr_beside(self, &node).await.map(Some),
+                (Ok(node), Some(file)) => file.attr_beside(self, &node, asked).await.map(Some),
                 // So the root shows its inode in the cluster, too.
                 (node, _) => node.map(|node| Some(attr_of(address.tree.number(node.inode), &node))),
             },
@@ -66,8 +66,10 @@ impl Fs {
         number: u64,
         changes: Changes,
     ) -> Result<FileAttr> {
-        let truncated = changes.size.map(|_| self.file(number)).transpose()?;
-        if let Some((file, size)) = truncated.as_ref().zip(changes.size) {
+        let size = changes.size;
+        let truncated = size.map(|_| self.file(number)).transpose()?;
+        let _resizing = truncated.as_ref().map(|file| file.resizing());
+        if let Some((file, size)) = truncated.as_ref().zip(size) {
             file.truncate(self, pid, size).await?;
         }
         let only_truncates = changes.size.is_some()
@@ -79,8 +81,8 @@ impl Fs {
         if !only_truncates {
             self.set_inode(pid, number, changes).await?;
         }
-        match truncated {
-            Some(file) => file.show_truncated(self).await,
+        match truncated.as_ref().zip(size) {
+            Some((file, size)) => file.show_truncated(self, size).await,
             None => self.getattr(number, None).await,
         }
     }

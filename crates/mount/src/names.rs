@@ -1,6 +1,7 @@
 //! Looks names up, and changes them.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
 use minfs_client::proto::path::MAX_PATH_BYTES;
@@ -81,27 +82,29 @@ impl Fs {
             What::Past(directory) => return self.lookup_moment(directory, place).await,
             What::Link(_) => return Err(Errno::ENOTDIR),
         };
+        let asked = Instant::now();
         let node = match self.child(&parent, &place.name).await {
             Err(Errno::ENOENT) if &*place.name == PAST && parent.tree.id == 0 => {
                 return self.lookup_past(&parent, place).await;
             }
             node => node?,
         };
-        self.found(&parent, place, &node).await
+        self.found(&parent, place, &node, asked).await
     }
 
-    /// The answer to a lookup that has found `node`.
+    /// The answer to a lookup that has arrived at `asked`, and has found `node`.
     pub(crate) async fn found(
         self: &Arc<Self>,
         parent: &Address,
         place: Place,
         node: &Node,
+        asked: Instant,
     ) -> Result<FileAttr> {
         // That may lack buffered writes, or be older than their commit.
         let shown = match self.open_file(parent.tree.number(node.inode)) {
             Some(file) => {
                 file.move_to(parent.of_child(&place.name, node));
-                Some(file.attr_beside(self, node).await?)
+                Some(file.attr_beside(self, node, asked).await?)
             }
             None => None,
         };

@@ -69,7 +69,8 @@ impl Notices {
     }
 
     /// Drops the pages that have these bytes.
-    pub(crate) async fn drop_range(&self, number: u64, offset: u64, length: usize) {
+    pub(crate) async fn drop_range(&self, number: u64, range: std::ops::Range<u64>) {
+        let (offset, length) = (range.start, range.end - range.start);
         self.send(move |notifier, _| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
             .await;
     }

@@ -141,6 +141,11 @@ impl Contacts {
     }
 }
 
+/// Whether a DataServer takes blocks when it runs and has space.
+fn may_take_later(known: &DataServer) -> bool {
+    known.own_from.is_some() && !matches!(known.mode, ServerMode::Draining | ServerMode::Forgotten)
+}
+
 /// See [`Contacts::targets`].
 #[derive(Debug, Default)]
 struct Targets {
@@ -219,7 +224,7 @@ impl AllocationPlanner {
         let known = servers
             .iter()
             .zip(places)
-            .filter(|(known, _)| known.own_from.is_some() && known.mode != ServerMode::Forgotten);
+            .filter(|(known, _)| may_take_later(known));
         let known = Vec::from_iter(known.map(|(known, place)| (known.server, place)));
         let replicas = placement::Replicas {
             at_least: 1,
@@ -279,14 +284,17 @@ impl AllocationPlanner {
     }
 
     /// Whether mounts may queue writes. Near the end of the space, each `close` must tell whether its bytes fit.
-    pub fn has_ample_space(&self, term: u64, now: Instant) -> bool {
+    /// A DataServer that is away counts with the space that it had: what is queued waits in the MetaServers.
+    pub fn has_ample_space(&self) -> bool {
         const AMPLE: u64 = 2 << 30;
         let (contacts, servers) = (self.contacts.borrow(), records(&self.state).unwrap_or_default());
-        let targets = contacts.targets(term, &servers, &self.settings, now).servers;
-        let is_ample = |contact: &&Contact| contact.heartbeats > 0 && !contact.space.is_full(AMPLE);
-        let ample = targets
+        let is_ample = |contact: &&Contact| {
+            contact.heartbeats > 0 && !contact.without_disk && !contact.space.is_full(AMPLE)
+        };
+        let ample = servers
             .iter()
-            .filter_map(|(server, _)| contacts.heard.get(server))
+            .filter(|known| may_take_later(known))
+            .filter_map(|known| contacts.heard.get(&known.server))
             .filter(is_ample);
         let needed = QUORUM
             .min(self.settings.replicas.wanted as usize)

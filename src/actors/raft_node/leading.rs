@@ -100,7 +100,7 @@ impl RaftNodeActor {
                             write.plan = Some(planner.plan_write(inline, returned.contains(&n), term, now));
                         }
                         ClientOp::Mount(MountOp::Lease(LeaseOp::Reserve { lacks_space })) => {
-                            *lacks_space = !planner.has_ample_space(term, now);
+                            *lacks_space = !planner.has_ample_space();
                         }
                         _ => {}
                     }

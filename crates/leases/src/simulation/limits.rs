@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::servers::{Records, way};
 use crate::records::{TOTAL, put};
 use crate::table::*;
-use crate::{END_SLOW_AFTER, Mode, Need, REVOKE_AFTER, Watchdog};
+use crate::{END_SLOW_AFTER, Mode, Need, Queue, REVOKE_AFTER, Verdict, Watchdog};
 
 fn by(session: u64, now_ms: i64) -> By {
     By { session, now_ms }
@@ -74,4 +74,41 @@ fn leases_follow_a_directory_that_their_session_moves() {
     assert!(follow(records, by(1, 0), 8, None).unwrap());
     end(records, 1).unwrap();
     assert_eq!(Vec::from_iter(records.0.clone()), [((TOTAL, 0, 0), Vec::new())]);
+}
+
+#[test]
+fn a_session_whose_queue_moves_keeps_its_write_lease_for_one_full_queue() {
+    let ends_after = |moves: u32| {
+        let mut watchdog = Watchdog::default();
+        (0..10_000).find(|&n| {
+            let standing = Standing {
+                session: 1,
+                recall: 1,
+                last_recall: 1,
+                has_reads: false,
+                has_ended: false,
+                progress: n.min(moves).into(),
+            };
+            !watchdog
+                .check(END_SLOW_AFTER / 2 * n, &[standing], |_| Duration::ZERO)
+                .is_empty()
+        })
+    };
+    assert_eq!([0, 9, u32::MAX].map(ends_after), [2, 11, 4098].map(Some));
+}
+
+#[test]
+fn a_queue_takes_as_many_bytes_as_it_has_committed_lately() {
+    let mut queue = Queue::default();
+    let mut fill_and_commit = |now| {
+        let mut steps = 0;
+        while queue.has_room(now) {
+            queue.push_returned((), 16 << 10, now);
+            steps += 1;
+        }
+        while queue.answer(Verdict::Done).is_some() {}
+        steps
+    };
+    let steps = [0, 100, 200, 300, 5000, 7000].map(|ms| fill_and_commit(Duration::from_millis(ms)));
+    assert_eq!(steps, [16, 16, 32, 64, 16, 16]);
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Errno, FallocateFlags};
 use minfs_client::proto::v1::write_range::Source;
@@ -77,11 +77,11 @@ impl OpenFile {
         if !mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
             write.extend_to = range.end;
         }
-        let end = write.extend_to;
+        let (end, _resizing) = (write.extend_to, self.file.resizing());
         if write != Write::default() {
             self.file.change(fs, pid, write).await?;
         }
-        self.file.state().kernel.grow(end);
+        self.file.state().kernel.grow(end, Instant::now());
         Ok(())
     }
 
@@ -95,6 +95,7 @@ impl OpenFile {
         range: Range<u64>,
     ) -> Result<u64> {
         self.check().and(source.check())?;
+        let _resizing = self.file.resizing();
         source.file.flush(fs).await;
         source.file.refresh(fs, Duration::ZERO).await?;
         let size = source.file.node().size;
@@ -130,7 +131,10 @@ impl OpenFile {
             }
         }
         if at > range.start {
-            self.file.state().kernel.grow(offset + (at - range.start));
+            self.file
+                .state()
+                .kernel
+                .grow(offset + (at - range.start), Instant::now());
         }
         Ok(at - range.start)
     }

@@ -53,7 +53,7 @@ pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {
 
 pub(crate) struct File {
     /// The kernel's number.
-    number: u64,
+    pub(crate) number: u64,
     opened: Instant,
     state: Mutex<State>,
     /// Questions share it. A commit has it alone.
@@ -194,16 +194,21 @@ impl File {
         self.state().node.clone()
     }
 
-    /// The attributes for a lookup that has found `node`.
-    pub(crate) async fn attr_beside(self: &Arc<Self>, fs: &Arc<Fs>, node: &Node) -> Result<FileAttr> {
+    /// The attributes for a request that has arrived at `asked`, and has found `node`.
+    pub(crate) async fn attr_beside(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        node: &Node,
+        asked: Instant,
+    ) -> Result<FileAttr> {
         let is_known = {
             let state = self.state();
             state.as_of.is_some() && state.node.version == node.version && state.node.ctime == node.ctime
         };
-        match is_known {
-            true => Ok(self.show(fs, Occasion::Stat).await),
-            false => self.catch_up(fs, Occasion::Stat).await,
+        if !is_known {
+            self.refresh(fs, Duration::ZERO).await?;
         }
+        Ok(self.show(fs, Occasion::Stat, asked).await)
     }
 
     pub(crate) fn move_to(&self, address: Address) {
@@ -349,7 +354,7 @@ impl Fs {
             true => file.refresh(self, Duration::ZERO).await?,
             false => file.locate(self).await?,
         }
-        file.show(self, Occasion::Other).await;
+        file.show(self, Occasion::Other, Instant::now()).await;
         Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }
 

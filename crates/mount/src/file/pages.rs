@@ -1,19 +1,38 @@
 //! What the kernel may have of a file, and what it must be told before it hears another size. A plain state machine.
 //!
-//! It follows from three habits of the kernel:
-//! - A notice makes it discard each answer with attributes that is under way.
+//! It follows from the habits of the kernel:
 //! - With an answer, it takes a larger size first, and drops its pages then. Meanwhile programs read zeros behind the old end.
 //! - Only a stored byte gives it a larger size without an answer. Nothing but an answer or a short read gives it a smaller one.
+//! - It ignores the size of these two if anything else happens to the file meanwhile: a notice, a write, or another answer. The rest
+//!   of a short read is zeros then.
 //!
-//! Invariant: the kernel gets a larger size only when it has no page of a shorter version.
+//! Invariant: the kernel has no page of a version that is shorter than its size.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+/// The kernel has acted on an answer after this time.
+const SETTLE: Duration = Duration::from_millis(20);
+
+/// A read that cannot end early yet is refused after this time.
+pub(super) const RETRY: Duration = Duration::from_millis(30);
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KernelView {
     pub pages: Pages,
+    /// The kernel's size is between these two. They differ while it may have ignored a smaller one.
     pub size: u64,
+    ceiling: u64,
     /// It has read since the last direct write.
     has_read: bool,
+    /// When it got `size` in an answer, and when anything else happened that makes it ignore a size.
+    answered: Option<Instant>,
+    disturbed: Option<Instant>,
+    /// Until then nothing may disturb it, so that it can take a smaller size.
+    settles_at: Option<Instant>,
+    /// The calls under way during which it ignores every size.
+    pub resizing: u32,
 }
 
 /// What the kernel's cache may have.
@@ -30,7 +49,9 @@ impl KernelView {
         Self {
             pages,
             size,
+            ceiling: size,
             has_read: true,
+            ..Self::default()
         }
     }
 
@@ -49,20 +70,57 @@ impl KernelView {
         }
     }
 
-    /// A read for its pages has ended early, at `end`.
-    pub fn cut(&mut self, end: u64) {
-        self.size = self.size.min(end);
+    pub fn disturb(&mut self, now: Instant) {
+        self.disturbed = Some(now);
+    }
+
+    /// Gives it the smaller `size` in answer to a request that has arrived at `asked`. Returns whether it certainly takes that.
+    fn lower(&mut self, size: u64, asked: Instant, now: Instant) -> bool {
+        if size < self.size {
+            self.disturbed = self.disturbed.max(self.answered);
+        }
+        let takes = self.resizing == 0 && self.disturbed.is_none_or(|at| at + SETTLE <= asked);
+        if takes {
+            (self.size, self.ceiling) = (self.size.min(size), size);
+            self.settles_at = Some(now + SETTLE);
+        }
+        takes
+    }
+
+    /// For how long notices and writes must wait.
+    pub fn settles_at(&self, now: Instant) -> Option<Instant> {
+        self.settles_at.filter(|at| now < *at)
+    }
+
+    /// A read for its pages, which has arrived at `asked`, ends early at `end`. Returns whether it may be answered so. If not, one
+    /// that comes after [`RETRY`] finds the file quiet.
+    pub fn cut(&mut self, end: u64, asked: Instant, now: Instant) -> bool {
+        let is_safe = end >= self.ceiling || self.lower(end, asked, now);
+        if !is_safe {
+            self.settles_at = Some(now + RETRY + SETTLE);
+        }
+        is_safe
     }
 
     /// It has written up to `end`.
-    pub fn grow(&mut self, end: u64) {
-        self.size = self.size.max(end);
+    pub fn grow(&mut self, end: u64, now: Instant) {
+        (self.size, self.ceiling) = (self.size.max(end), self.ceiling.max(end));
+        self.disturb(now);
     }
 
-    /// Whether the pages of a direct write must be dropped before it returns. The kernel does so before it sends the write, but a
-    /// reader may have filled them again.
-    pub fn meets_direct_write(&mut self) -> bool {
-        std::mem::take(&mut self.has_read) && self.pages != Pages::None
+    /// It has truncated the file.
+    pub fn truncate(&mut self, size: u64, now: Instant) {
+        (self.size, self.ceiling) = (size, size);
+        self.disturb(now);
+    }
+
+    /// A direct write of `range` is about to return. Returns the offset from which pages must be dropped before that. The kernel drops
+    /// those of `range` before it sends the write, but a reader may have filled them again, or found a smaller size.
+    pub fn write_directly(&mut self, range: &Range<u64>, now: Instant) -> Option<u64> {
+        let from = self.size.min(range.start);
+        self.ceiling = self.ceiling.max(range.end);
+        self.disturb(now);
+        (std::mem::take(&mut self.has_read) && self.pages != Pages::None).then_some(from)
     }
 
     /// Whether it shows the present version, which has `size` bytes, as far as a notice can make it.
@@ -70,19 +128,35 @@ impl KernelView {
         self.pages != Pages::Stale && size <= self.size
     }
 
-    /// It is about to see the present version, which has `size` bytes. Returns whether its pages must be dropped first. If the file
-    /// has grown, its last byte must be stored then. `answers`: an answer with that size follows.
-    pub fn show(&mut self, size: u64, answers: bool) -> bool {
-        if size < self.size && answers {
+    /// Whether it may keep attributes with this size.
+    pub fn has(&self, size: u64) -> bool {
+        self.shows(size) && self.ceiling == size
+    }
+
+    /// Whether the last byte of a file of `size` bytes must be stored. `answers`: an answer with that size follows.
+    pub fn needs_last_byte(&self, size: u64, answers: bool) -> bool {
+        size > self.size && !(answers && size < self.ceiling)
+    }
+
+    /// It is about to see the present version, which has `size` bytes. Returns whether its pages must be dropped first. `asked`:
+    /// when the request arrived, if an answer with that size follows.
+    pub fn show(&mut self, size: u64, asked: Option<Instant>, now: Instant) -> bool {
+        if let Some(asked) = asked.filter(|_| size < self.ceiling) {
             // The kernel drops them itself. After a notice it would keep the old size.
-            (self.size, self.pages) = (size, Pages::Current);
+            if self.lower(size, asked, now) {
+                self.pages = Pages::Current;
+            }
+            (self.size, self.answered) = (size, Some(now));
             return false;
         }
         let drops = self.pages != Pages::None && !self.shows(size);
         if drops {
             self.pages = Pages::None;
         }
-        self.grow(size);
+        if drops || size > self.size {
+            self.grow(size, now);
+        }
+        self.answered = asked.map(|_| now).or(self.answered);
         drops
     }
 }
@@ -135,7 +209,9 @@ mod tests {
         #[test]
         fn the_kernel_follows_and_reads_no_zeros(events in prop::collection::vec(event(), 1..40)) {
             let (mut view, mut kernel, mut file) = (KernelView::default(), Kernel::default(), (0, 0));
+            let mut now = Instant::now();
             for event in events {
+                now += SETTLE;
                 match event {
                     Event::Foreign(size) => {
                         file = (file.0 + 1, size);
@@ -143,19 +219,20 @@ mod tests {
                     }
                     Event::Read if kernel.page.is_none() && kernel.size > 0 => {
                         view.fill();
-                        view.cut(file.1);
+                        prop_assert!(view.cut(file.1, now, now));
                         (kernel.page, kernel.size) = (Some(file), kernel.size.min(file.1));
                     }
                     Event::Read => (),
                     Event::Extend => {
                         file = (file.0 + 1, file.1 + 1);
-                        kernel.page = kernel.page.filter(|_| !view.meets_direct_write());
-                        view.grow(file.1);
+                        kernel.page = kernel.page.filter(|_| view.write_directly(&(0..file.1), now).is_none());
+                        view.grow(file.1, now);
                         kernel.size = kernel.size.max(file.1);
                     }
                     Event::Stat | Event::Notice => {
-                        let (answers, stores) = (matches!(event, Event::Stat), file.1 > view.size);
-                        let drops = view.show(file.1, answers);
+                        let answers = matches!(event, Event::Stat);
+                        let stores = view.needs_last_byte(file.1, answers);
+                        let drops = view.show(file.1, answers.then_some(now), now);
                         kernel.page = kernel.page.filter(|_| !drops);
                         if stores {
                             kernel.size = kernel.size.max(file.1);
@@ -175,8 +252,30 @@ mod tests {
 
     #[test]
     fn an_unchanged_file_keeps_its_pages() {
-        let mut view = KernelView::new(Pages::Current, 5);
-        assert!(!view.show(5, true) && !view.show(5, false));
-        assert!(view.meets_direct_write() && !view.meets_direct_write());
+        let (mut view, now) = (KernelView::new(Pages::Current, 5), Instant::now());
+        assert!(!view.show(5, Some(now), now) && !view.show(5, None, now) && view.has(5));
+        assert_eq!(
+            [(); 2].map(|()| view.write_directly(&(7..8), now)),
+            [Some(5), None]
+        );
+    }
+
+    #[test]
+    fn no_read_ends_early_while_the_kernel_may_keep_a_larger_size() {
+        let (mut view, now) = (KernelView::new(Pages::Current, 9), Instant::now());
+        view.show(9, Some(now), now);
+        view.outdate();
+        // The first answer may come into effect after the second one has been asked for.
+        assert!(!view.show(2, Some(now), now) && !view.has(2));
+        assert!(!view.cut(2, now, now) && view.cut(9, now, now));
+        assert!(view.needs_last_byte(4, false) && !view.needs_last_byte(4, true));
+        view.resizing += 1;
+        assert!(!view.cut(2, now + SETTLE, now + SETTLE));
+        view.resizing -= 1;
+        assert!(view.cut(2, now + SETTLE, now + SETTLE) && view.cut(2, now, now));
+        assert_eq!(
+            [now + SETTLE, now + 2 * SETTLE].map(|at| view.settles_at(at)),
+            [Some(now + 2 * SETTLE), None]
+        );
     }
 }

@@ -16,6 +16,7 @@ use minfs_client::Reason;
 use minfs_client::files::{Opened, Patch, TransferError};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::pages::RETRY;
 use super::ranges::{Ranges, within};
 use super::{File, OpenFile};
 use crate::errno::{PAUSE, Result, errno, gone, patiently};
@@ -304,19 +305,37 @@ impl OpenFile {
     /// the kernel has asked.
     pub(crate) async fn read(&self, fs: &Arc<Fs>, wanted: Range<u64>, is_direct: bool) -> Result<Vec<Bytes>> {
         self.check()?;
-        let file = &self.file;
+        let (file, asked) = (&self.file, Instant::now());
         fs.note_use(file.state().address.tree);
         file.refresh(fs, if is_direct { Duration::ZERO } else { Duration::MAX })
             .await?;
-        if !is_direct {
-            file.state().kernel.fill();
+        if is_direct {
+            return file.read(fs, wanted, Some(self)).await;
         }
-        let chunks = file.read(fs, wanted.clone(), Some(self)).await?;
-        let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
-        if !is_direct && end < wanted.end {
-            file.state().kernel.cut(end);
+        file.state().kernel.fill();
+        loop {
+            let chunks = file.read(fs, wanted.clone(), Some(self)).await?;
+            let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+            let is_safe = {
+                let mut state = file.state();
+                // It has grown meanwhile, and the kernel may know that.
+                if end
+                    < wanted
+                        .end
+                        .min(state.kernel.size)
+                        .min(state.pending.size_after(state.node.size))
+                {
+                    continue;
+                }
+                end == wanted.end || state.kernel.cut(end, asked, Instant::now())
+            };
+            if is_safe {
+                return Ok(chunks);
+            }
+            // The kernel asks again by itself. Only after a second error does it tell the program, which tries again, too.
+            tokio::time::sleep(RETRY).await;
+            return Err(Errno::EINTR);
         }
-        Ok(chunks)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::FileAttr;
-use tokio::time::timeout;
+use tokio::time::{sleep_until, timeout};
 
 use super::File;
 use super::pages::Pages;
@@ -32,52 +32,109 @@ pub(crate) enum Occasion {
     Other,
 }
 
+/// See [`File::resizing`].
+pub(crate) struct Resizing<'f>(&'f File);
+
+impl Drop for Resizing<'_> {
+    fn drop(&mut self) {
+        let kernel = &mut self.0.state().kernel;
+        kernel.resizing -= 1;
+        kernel.disturb(Instant::now());
+    }
+}
+
 impl File {
     /// Asks for the present version, and shows it. Not for a request that holds a page.
     pub(crate) async fn catch_up(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> Result<FileAttr> {
+        let asked = Instant::now();
         let is_private = {
             let mut state = self.state();
-            state.shown_at = Instant::now();
+            state.shown_at = asked;
             state.is_unnamed && occasion == Occasion::Read
         };
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
-        Ok(self.show(fs, occasion).await)
+        Ok(self.show(fs, occasion, asked).await)
     }
 
-    /// Shows the version that is known. Returns its attributes.
-    pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> FileAttr {
+    /// Shows the version that is known, for a request that has arrived at `asked`. Returns its attributes.
+    pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion, asked: Instant) -> FileAttr {
         let answers = matches!(occasion, Occasion::Stat | Occasion::Read);
         loop {
             let (seen, has_grown) = {
                 let state = self.state();
                 let attr = state.attr(self.number);
-                (attr, attr.size > state.kernel.size)
+                (attr, state.kernel.needs_last_byte(attr.size, answers))
             };
             let last = match has_grown {
                 true => self.byte_at(fs, seen.size - 1, occasion).await,
                 false => None,
             };
             let showing = self.showing.clone().lock_owned().await;
+            if self.is_behind() {
+                self.settled().await;
+            }
             let (attr, drops, last) = {
                 let mut state = self.state();
-                let now = state.attr(self.number);
-                let attr = match now.size > state.kernel.size {
-                    false => now,
+                let present = state.attr(self.number);
+                if !state.kernel.shows(present.size) && state.kernel.settles_at(Instant::now()).is_some() {
+                    continue;
+                }
+                let attr = match state.kernel.needs_last_byte(present.size, answers) {
+                    false => present,
                     // A file that grows all the time must not keep this loop going.
-                    true if has_grown && (state.kernel.size..=now.size).contains(&seen.size) => seen,
+                    true if has_grown && (state.kernel.size..=present.size).contains(&seen.size) => seen,
                     true => continue,
                 };
-                let last = last.filter(|_| attr.size > state.kernel.size);
-                state.shown_at = Instant::now();
-                (attr, state.kernel.show(attr.size, answers), last)
+                let (last, now) = (
+                    last.filter(|_| state.kernel.needs_last_byte(attr.size, answers)),
+                    Instant::now(),
+                );
+                state.shown_at = now;
+                (
+                    attr,
+                    state.kernel.show(attr.size, answers.then_some(asked), now),
+                    last,
+                )
             };
             if drops || last.is_some() {
-                let last = last.map(|byte| (attr.size - 1, byte));
+                let (last, _resizing) = (last.map(|byte| (attr.size - 1, byte)), self.resizing());
                 fs.notices.show(self.number, drops, last, showing).await;
             }
             return attr;
         }
+    }
+
+    fn is_behind(&self) -> bool {
+        let state = self.state();
+        !state.kernel.shows(state.pending.size_after(state.node.size))
+    }
+
+    async fn settled(&self) {
+        let settles_at = self.state().kernel.settles_at(Instant::now());
+        if let Some(at) = settles_at {
+            sleep_until(at.into()).await;
+        }
+    }
+
+    /// Waits until a write may disturb the kernel.
+    pub(crate) async fn begin_write(&self) -> Resizing<'_> {
+        loop {
+            {
+                let kernel = &mut self.state().kernel;
+                if kernel.settles_at(Instant::now()).is_none() {
+                    kernel.resizing += 1;
+                    return Resizing(self);
+                }
+            }
+            self.settled().await;
+        }
+    }
+
+    /// As long as the result lives, the kernel may ignore the size of an answer or of a short read.
+    pub(crate) fn resizing(&self) -> Resizing<'_> {
+        self.state().kernel.resizing += 1;
+        Resizing(self)
     }
 
     /// `None`: it cannot be read. Then the kernel gets the size with a later answer.
@@ -90,21 +147,22 @@ impl File {
         chunks.ok()?.concat().pop()
     }
 
-    /// The answer to a truncation. The kernel takes it in any case, and holds up the changed pages that a notice would wait for.
-    pub(crate) async fn show_truncated(&self, fs: &Fs) -> Result<FileAttr> {
+    /// The answer to a truncation to `size`. The kernel takes it in any case, and holds up the changed pages that a notice would wait
+    /// for. So what others have appended since is shown later.
+    pub(crate) async fn show_truncated(&self, fs: &Fs, size: u64) -> Result<FileAttr> {
         self.refresh(fs, Duration::ZERO).await?;
         let mut state = self.state();
         let attr = state.attr(self.number);
-        state.kernel.size = attr.size;
-        Ok(attr)
+        let size = size.min(attr.size);
+        state.kernel.truncate(size, Instant::now());
+        Ok(FileAttr { size, ..attr })
     }
 
     /// Its version and attributes. `None`: the kernel must ask before it reads.
     pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
         let state = self.state();
         let attr = state.attr(self.number);
-        (state.kernel.shows(attr.size) && self.showing.try_lock().is_ok())
-            .then_some((state.node.version, attr))
+        (state.kernel.has(attr.size) && self.showing.try_lock().is_ok()).then_some((state.node.version, attr))
     }
 
     /// Shows the present version in the background, if that is due.
@@ -131,7 +189,7 @@ impl File {
             let _held = (following, fs.followers.acquire().await);
             // A request that has come meanwhile shows it, and a notice would void its answer.
             if file.refresh(&fs, Duration::ZERO).await.is_ok() && file.state().shown_at == began {
-                file.show(&fs, Occasion::Other).await;
+                file.show(&fs, Occasion::Other, began).await;
             }
         });
     }
@@ -146,6 +204,7 @@ impl File {
             }
             state.kernel.pages = Pages::None;
         }
+        let _resizing = self.resizing();
         fs.notices.show(self.number, true, None, showing).await;
     }
 }

@@ -260,29 +260,28 @@ impl File {
         Ok(())
     }
 
-    /// The kernel has written `range` by its own idea of the size. Returns whether it must drop these pages before the call returns.
-    pub(crate) fn note_write(&self, range: &Range<u64>, placement: Placement, is_direct: bool) -> bool {
+    /// Notes the pages of a buffered write. Returns the offset from which the kernel must drop them before the call returns.
+    pub(crate) fn meets_pages(
+        &self,
+        range: &Range<u64>,
+        placement: Placement,
+        is_direct: bool,
+    ) -> Option<u64> {
         let kernel = &mut self.state().kernel;
-        if is_direct && kernel.meets_direct_write() {
-            return true;
+        if is_direct {
+            return kernel.write_directly(range, Instant::now());
         }
-        if !is_direct {
-            kernel.fill();
-            // Only the commit decides where the bytes are.
-            if !matches!(placement, Placement::At(_)) {
-                kernel.outdate();
-            }
+        kernel.fill();
+        // Only the commit decides where the bytes are.
+        if !matches!(placement, Placement::At(_)) {
+            kernel.outdate();
         }
-        kernel.grow(range.end);
-        false
+        None
     }
 
-    /// Drops them.
-    pub(crate) async fn drop_written(&self, fs: &Fs, range: Range<u64>) {
-        fs.notices
-            .drop_range(self.number, range.start, (range.end - range.start) as usize)
-            .await;
-        self.state().kernel.grow(range.end);
+    /// A write is about to return. It has ended at `end`, by the kernel's idea of the size.
+    pub(crate) fn note_written(&self, end: u64) {
+        self.state().kernel.grow(end, Instant::now());
     }
 
     /// Begins to commit all that is buffered. Returns the end of that.

@@ -60,17 +60,23 @@ impl Requests {
         };
         let is_privileged = is_direct && open.file.privileges(clears_mode).is_some();
         let _runtime = self.runtime.enter();
-        let admitted = (!is_privileged).then(|| open.admit(&self.fs, req.pid(), length).now_or_never());
+        let resizing = open.file.begin_write().now_or_never().filter(|_| !is_privileged);
+        let admitted = resizing
+            .as_ref()
+            .map(|_| open.admit(&self.fs, req.pid(), length).now_or_never());
         let buffered = admitted.flatten().map(|admitted| {
             open.file.buffer(&self.fs, admitted?, placement, write.data)?;
-            Ok::<_, fuser::Errno>(open.file.note_write(&range, placement, is_direct))
+            Ok::<_, fuser::Errno>(open.file.meets_pages(&range, placement, is_direct))
         });
-        if buffered == Some(Ok(false)) && !syncs {
+        if buffered == Some(Ok(None)) && !syncs {
+            open.file.note_written(range.end);
             self.fs.metrics.count("write", began, None);
             return reply.written(length as u32);
         }
+        drop(resizing);
         let data = buffered.map_or_else(|| write.data.to_vec(), |_| Vec::new());
         let work = |Call { fs, pid, .. }| async move {
+            let _resizing = open.file.begin_write().await;
             let meets_pages = match buffered {
                 Some(buffered) => buffered?,
                 None => {
@@ -79,13 +85,17 @@ impl Requests {
                     }
                     open.file
                         .buffer(&fs, open.admit(&fs, pid, length).await?, placement, &data)?;
-                    open.file.note_write(&range, placement, is_direct)
+                    open.file.meets_pages(&range, placement, is_direct)
                 }
             };
-            if meets_pages {
-                open.file.drop_written(&fs, range).await;
+            if let Some(from) = meets_pages {
+                fs.notices.drop_range(open.file.number, from..range.end).await;
             }
-            if syncs { open.sync(&fs).await } else { Ok(()) }
+            if syncs {
+                open.sync(&fs).await?;
+            }
+            open.file.note_written(range.end);
+            Ok(())
         };
         self.serve(("write", req), reply, work, move |reply, ()| {
             reply.written(length as u32)

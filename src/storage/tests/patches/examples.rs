@@ -356,3 +356,23 @@ fn both_kinds_of_numbers_jump_with_an_epoch_and_never_meet() {
     assert!(mount.apply(UpkeepOp::BeginEpoch { skip: 2 }.into()).is_err());
     assert!(mount.reserve("/f", 8).is_err() && mount.reserve("/f", 4).is_ok());
 }
+
+#[test]
+fn holes_are_the_bytes_that_no_extent_has() {
+    let mut mount = Mount::new(100);
+    let holes = |mount: &Mount| {
+        let file = mount.file("/f");
+        mount
+            .storage
+            .reader()
+            .read(|view| crate::domain::content::holes::holes(view, &file))
+            .unwrap()
+    };
+    mount.write_at("/f", 0, inline(&[1; 100])).unwrap();
+    assert_eq!(holes(&mount), 0);
+    mount.write_at("/f", 1_000_010, inline(b"end")).unwrap();
+    assert_eq!(holes(&mount), 1_000_010 - 100);
+    mount.write_at("/f", 5_098, inline(b"across")).unwrap();
+    mount.write_at("/f", 10, Source::Zeros(20)).unwrap();
+    assert_eq!(holes(&mount), 1_000_010 - 100 - 6 + 20);
+}
