@@ -28,6 +28,9 @@ pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a client in use asks who the MetaServers are. A MetaServer that is removed serves on for longer.
 pub(super) const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The most refusals that a client logs. It logs each text once in that time.
+const DENIALS_PER_MINUTE: usize = 10;
+
 /// Timeouts and the choice of servers.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -89,7 +92,8 @@ struct Inner {
     source: Source,
     servers: Servers,
     user: Option<MetadataValue<Ascii>>,
-    token: Option<MetadataValue<Ascii>>,
+    /// The refusals that were logged in the last minute.
+    denials: Mutex<Vec<(Instant, String)>>,
     /// The time of the last discovery in etcd. The lock is held during a discovery, so that concurrent
     /// requests start only one.
     last_discovery: tokio::sync::Mutex<Instant>,
@@ -128,7 +132,7 @@ impl Client {
                 source,
                 servers,
                 user: user_value(&options.user),
-                token: options.token.as_ref().and_then(token_value),
+                denials: Mutex::default(),
                 last_discovery,
                 members_asked: Mutex::new(Instant::now()),
                 unknown_calls: OldServers::default(),
@@ -236,9 +240,7 @@ impl Client {
     pub(super) fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         let headers = request.metadata_mut();
-        if let Some(token) = &self.inner.token {
-            headers.insert(metadata::TOKEN, token.clone());
-        }
+        self.show_token(headers);
         if let Some(session) = &self.session {
             headers.insert(metadata::SESSION, session.load(Ordering::Relaxed).into());
         }
@@ -257,6 +259,26 @@ impl Client {
         request
     }
 
+    fn show_token(&self, headers: &mut MetadataMap) {
+        if let Some(token) = self.options.token.as_ref().and_then(token_value) {
+            headers.insert(metadata::TOKEN, token);
+        }
+    }
+
+    /// Tells the operator why this client is refused: a mount can give its programs only a number. The users of a gateway get
+    /// their own answers.
+    fn log_denial(&self, error: &Error) {
+        let (Error::Denied(why), None) = (error, &self.acts_for) else {
+            return;
+        };
+        let mut logged = self.inner.denials.lock().unwrap_or_else(PoisonError::into_inner);
+        logged.retain(|(time, _)| time.elapsed() < Duration::from_secs(60));
+        if logged.len() < DENIALS_PER_MINUTE && logged.iter().all(|(_, known)| known != why) {
+            log::warn!("the servers refuse: {why}");
+            logged.push((Instant::now(), why.clone()));
+        }
+    }
+
     /// The moment that this client reads.
     pub fn moment(&self) -> Moment {
         self.moment
@@ -273,7 +295,9 @@ impl Client {
         let answer = Mutex::new(None);
         let slot = &answer;
         let attempt = |server| {
-            let request = Request::from_parts(headers.clone(), Extensions::new(), message.clone());
+            let mut request = Request::from_parts(headers.clone(), Extensions::new(), message.clone());
+            // It may have been renewed since the first attempt.
+            self.show_token(request.metadata_mut());
             let sent = send(server, request);
             Box::pin(async move {
                 let answer = sent.await?.into_inner();
@@ -281,7 +305,8 @@ impl Client {
                 Ok(())
             }) as BoxFuture<'_, _>
         };
-        retry::run(self, kind, &attempt).await?;
+        let ran = retry::run(self, kind, &attempt).await;
+        ran.inspect_err(|error| self.log_denial(error))?;
         let answer = answer.into_inner().unwrap_or_else(PoisonError::into_inner);
         answer.ok_or_else(|| missing_content("a call"))
     }
@@ -386,7 +411,7 @@ fn request_id() -> Result<MetadataValue<Ascii>> {
 
 /// A token as metadata, which no log shows.
 fn token_value(token: &Token) -> Option<MetadataValue<Ascii>> {
-    let mut value = MetadataValue::try_from(token.to_string()).ok()?;
+    let mut value = MetadataValue::try_from(token.latest()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

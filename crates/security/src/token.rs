@@ -5,12 +5,17 @@
 //! and needs only the link before it. So whoever has a token can make a narrower one without asking anybody, and nobody can
 //! take a limit away.
 
+mod renewal;
+
 use std::fmt::{self, Write};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use ring::hmac;
+
+use self::renewal::TokenFile;
 
 /// The beginning of every token.
 const VERSION: &str = "minfs1";
@@ -33,14 +38,23 @@ pub enum TokenLimit {
 }
 
 /// A token. Whoever has it has the rights that it leaves of its user's, so it is a secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Token {
     user: String,
     key: String,
     limits: Vec<TokenLimit>,
     /// The last HMAC of the chain.
     tag: [u8; 32],
+    file: Option<Arc<TokenFile>>,
 }
+
+impl PartialEq for Token {
+    fn eq(&self, other: &Token) -> bool {
+        (&self.user, &self.key, &self.limits, self.tag) == (&other.user, &other.key, &other.limits, other.tag)
+    }
+}
+
+impl Eq for Token {}
 
 impl Token {
     /// A token with all rights of `user`, whose key `key` has this secret. Neither name contains a colon.
@@ -51,14 +65,24 @@ impl Token {
             key: key.to_owned(),
             limits: Vec::new(),
             tag: bytes_of(tag),
+            file: None,
         }
     }
 
-    /// The same token with one more limit.
+    /// The same token with one more limit. It is not renewed: the token in the file lacks that limit.
     pub fn narrow(mut self, limit: TokenLimit) -> Token {
         self.tag = bytes_of(hmac::sign(&link(&self.tag), limit.to_string().as_bytes()));
         self.limits.push(limit);
+        self.file = None;
         self
+    }
+
+    /// The text to send. For a token from a file, it is that of the last token of the same user that the file has had. From the
+    /// first call on, the file is read twice a second.
+    pub fn latest(&self) -> String {
+        self.file
+            .as_ref()
+            .map_or_else(|| self.to_string(), TokenFile::latest)
     }
 
     /// The name of its user.
@@ -201,12 +225,18 @@ impl Token {
         }
     }
 
-    /// The token in this file.
+    /// The token in this file. A client with it takes a renewed one from there: see [`Self::latest`].
     ///
     /// # Errors
     /// The file cannot be read, or has no token.
     pub fn from_file(path: &Path) -> Result<Token, TokenError> {
         let path = minfs_proto::home::expand(path);
+        let token = Token::read(path.clone())?;
+        let file = TokenFile::new(path, &token);
+        Ok(Token { file, ..token })
+    }
+
+    fn read(path: PathBuf) -> Result<Token, TokenError> {
         match minfs_proto::text_file::read(&path) {
             Ok(text) => text.parse().map_err(|error| TokenError::Content { path, error }),
             Err(source) => Err(TokenError::File { path, source }),
@@ -256,6 +286,7 @@ impl FromStr for Token {
                 .map(|limit| limit.parse())
                 .collect::<Result<_, _>>()?,
             tag: tag.ok_or(NotAToken)?,
+            file: None,
         })
     }
 }
