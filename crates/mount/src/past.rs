@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use fuser::{Errno, FileAttr, FileType, INodeNo};
 use futures::stream::{self, StreamExt};
 use minfs_client::names::unescape;
-use minfs_client::{Kind, Moment, Node};
+use minfs_client::{Client, Kind, Moment, Node, Target};
 use minfs_daemon::times::{parse_distance, parse_time};
 
 use crate::attributes::{attr_of, cluster_time};
@@ -53,6 +53,17 @@ impl Links {
 fn tree_at(place: &Place, moment: Moment) -> Tree {
     let id = number_of((place, moment));
     Tree { moment, id }
+}
+
+/// The address of the mounted directory, which `client` finds at `path`.
+pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Address {
+    let moment = client.moment();
+    let mut root = Address::of_directory(Tree { moment, id: 0 }, inode);
+    // The past of a name lasts longer than the way to it from the inode. But the name may be a link.
+    if !root.is_present() && client.stat_link(path).await.is_ok_and(|it| it.inode == inode) {
+        root.target = path.into();
+    }
+    root
 }
 
 impl Fs {
@@ -101,9 +112,12 @@ impl Fs {
                 Moment::time(time.ok_or(Errno::ENOENT)?)
             }
         };
-        let node = self.directory_at(directory, place.parent, moment).await?;
-        let tree = tree_at(&place, moment);
-        Ok(self.enter(&Address::of_directory(tree, node.inode), place, &node))
+        let (target, node) = self.directory_at(directory, place.parent, moment).await?;
+        let (tree, inode) = (tree_at(&place, moment), node.inode);
+        let attr = attr_of(tree.number(inode), &node);
+        self.inodes()
+            .remember(place, What::Real(Address { tree, inode, target }), attr);
+        Ok(attr)
     }
 
     fn link_to(&self, place: Place, unix_ms: i64) -> Result<FileAttr> {
@@ -124,18 +138,18 @@ impl Fs {
 
     /// What `directory` was at `moment`, under any name. If it is younger: the directory that had its path then. `past` is the
     /// kernel's number of its `.past`.
-    async fn directory_at(&self, directory: u64, past: u64, moment: Moment) -> Result<Node> {
+    async fn directory_at(&self, directory: u64, past: u64, moment: Moment) -> Result<(Target, Node)> {
         let client = self.client(moment);
-        let itself = Address::of_directory(Tree { moment, id: 0 }, directory).target;
-        let node = match patiently(|| client.stat_link(itself.clone())).await {
+        let mut target = Address::of_directory(Tree { moment, id: 0 }, directory).target;
+        let node = match patiently(|| client.stat_link(target.clone())).await {
             Err(Errno::ENOENT) => {
-                let path = self.path_above(past).ok_or(Errno::ENOENT)?;
-                patiently(|| client.stat_link(&path)).await?
+                target = self.path_above(past).ok_or(Errno::ENOENT)?.as_str().into();
+                patiently(|| client.stat_link(target.clone())).await?
             }
             node => node?,
         };
         (node.kind() == Kind::Directory)
-            .then_some(node)
+            .then_some((target, node))
             .ok_or(Errno::ENOENT)
     }
 
@@ -156,7 +170,7 @@ impl Fs {
         snapshots.retain(|it| !it.name.contains(['/', '\0']) && !matches!(&*it.name, "." | ".."));
         let entries = stream::iter(snapshots).map(|snapshot| async move {
             let (name, moment) = (unescape(&snapshot.name), Moment::of_change(snapshot.at));
-            let node = self.directory_at(directory, past, moment).await.ok()?;
+            let (_, node) = self.directory_at(directory, past, moment).await.ok()?;
             let number = tree_at(&Place::new(past, &name), moment).number(node.inode);
             Some(Entry::directory(&name, number))
         });

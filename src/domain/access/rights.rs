@@ -351,6 +351,12 @@ impl Demand<'_> {
         Demand { need, ..self }
     }
 
+    /// The same demand, but to read all of it.
+    pub(crate) fn to_read(self) -> Self {
+        let need = Need::Right(Right::Read);
+        Demand { need, ..self }
+    }
+
     /// The answer if it is not met.
     pub fn refusal(self, target: &dyn std::fmt::Display) -> Refusal {
         let right = match self.need {

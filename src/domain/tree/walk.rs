@@ -10,11 +10,14 @@ use minfs_proto::refusals;
 
 use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Entry, EntryKind, Origin, Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::state::{Entry, EntryKind, ExpiryKey, Origin, Stamp, WITH_LIMITS, WITH_VERSIONS};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The most symbolic links on one path, as on Linux.
 const MAX_LINKS: usize = 40;
+
+/// The most past entries that are read to find the former place of a directory.
+const MAX_TRACED: usize = 10_000;
 
 /// The value of a rule's result. A refusal ends the calling function, which returns `Ok(Err(refusal))`.
 macro_rules! allowed {
@@ -307,6 +310,51 @@ fn place_of_directory<T: ReadTables>(tables: &T, inode: InodeId, at: Stamp) -> R
         // At another moment the directory may have had another place. Only its own entry says how it was.
         entry: entry.filter(|entry| entry.inode == inode),
     })
+}
+
+/// The entry that a directory had at `at`, before it was renamed. Each entry begins at the stamp at which the one before it ended.
+/// `None`: it is younger, an entry in between has expired, or its former place may not be read.
+///
+/// Only for reads: what commands find is part of the format.
+///
+/// # Errors
+/// Those of the tables.
+pub fn entry_before_rename<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    inode: InodeId,
+    at: Stamp,
+) -> Result<Option<Entry>, T::Error> {
+    let Some(record) = tables.directory(inode)? else {
+        return Ok(None);
+    };
+    let last = record.deleted.map_or(Stamp::PRESENT, Stamp::before);
+    let Some(last) = place_of_directory(tables, inode, last)?.entry else {
+        return Ok(None);
+    };
+    let ended_at = |until| ExpiryKey {
+        until,
+        ..ExpiryKey::default()
+    };
+    let mut position = ended_at(last.since);
+    for _ in 0..MAX_TRACED {
+        let next = tables.next_to_expire(&position)?;
+        let Some(key) = next.filter(|key| key.until == position.until && key.until > at) else {
+            break;
+        };
+        let past = tables.past_before(key.directory, &key.name, key.until)?;
+        position = match past.map(|past| past.entry).filter(|entry| entry.inode == inode) {
+            None => key,
+            Some(entry) if entry.since > at => ended_at(entry.since),
+            Some(entry) => {
+                let may_read = demand
+                    .to_read()
+                    .is_met(tables, key.directory, &key.name, Some(&entry))?;
+                return Ok((may_read && check_horizon(tables, inode, at)?.is_ok()).then_some(entry));
+            }
+        };
+    }
+    Ok(None)
 }
 
 /// The directory above `directory` at the moment `at`. `None`: nothing says where the directory was then, because it has

@@ -33,7 +33,7 @@ use crate::domain::history::read_versions::place_at;
 use crate::domain::names::inodes::resolve;
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{Dentry, LastLink, place_of};
+use crate::domain::tree::walk::{Dentry, LastLink, entry_before_rename, place_of};
 use crate::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
     target_from_proto, time_to_proto,
@@ -395,7 +395,10 @@ pub(super) fn existing(
     at: Stamp,
     last_link: LastLink,
 ) -> Result<(String, Entry), ScanError> {
-    let Dentry { name, entry, .. } = place_at(view, demand, target, at, last_link)??;
+    let Dentry { name, mut entry, .. } = place_at(view, demand, target, at, last_link)??;
+    if entry.is_none() && target.path.names().next().is_none() {
+        entry = entry_before_rename(view, demand, target.directory, at)?;
+    }
     let entry = entry.ok_or_else(|| Refusal::not_found(format!("not found: {target}")))?;
     Ok((name, entry))
 }
