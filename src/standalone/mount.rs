@@ -30,7 +30,12 @@ impl Mount {
             return Err("--mount and --data must not be inside each other".into());
         }
         let files = Files::new(client.clone(), TransferOptions::default());
-        let mounted = minfs_mount::mount(files, directory, Options::default()).await?;
+        // What this account stores without the mount belongs to the administrator, whose id is 0. No other account gets in.
+        let options = Options {
+            mount_options: vec!["map_root".to_owned()],
+            ..Options::default()
+        };
+        let mounted = minfs_mount::mount(files, directory, options).await?;
         Ok(Mount(Some((mounted, directory.to_owned()))))
     }
 
