@@ -1,6 +1,7 @@
 //! Attaches a file system to a directory, and names what is missing for that. All of it blocks.
 
-mod stale;
+mod children;
+mod existing;
 mod watchdog;
 
 use std::fs::{self, OpenOptions};
@@ -10,8 +11,18 @@ use std::path::Path;
 
 use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
 
+pub use self::children::run_child_if_called;
+pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
+use crate::owners::MAP_ROOT;
 use crate::{Error, Options};
+
+const OPPOSITES: [(&str, &str); 4] = [
+    ("dev", "nodev"),
+    ("suid", "nosuid"),
+    ("exec", "noexec"),
+    ("sync", "async"),
+];
 
 /// The options for the kernel.
 pub(crate) fn config(options: &Options) -> Result<Config, Error> {
@@ -22,7 +33,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
         MountOption::DefaultPermissions,
     ];
     flags.extend(options.read_only.then_some(MountOption::RO));
-    for option in &options.mount_options {
+    for (at, option) in options.mount_options.iter().enumerate() {
         let flag = match option.as_str() {
             "dev" => MountOption::Dev,
             "nodev" => MountOption::NoDev,
@@ -34,10 +45,17 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
             // These need nothing of the kernel.
-            "dirsync" | "default_permissions" | "nodiratime" | "relatime" => continue,
+            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | MAP_ROOT => continue,
             _ => return Err(Error::Option(option.clone())),
         };
-        flags.push(flag);
+        // fuser refuses opposites. As in mount(8), the later one counts.
+        let is_opposite = |later: &String| {
+            OPPOSITES.contains(&(option.as_str(), later.as_str()))
+                || OPPOSITES.contains(&(later.as_str(), option.as_str()))
+        };
+        if !options.mount_options[at..].iter().any(is_opposite) {
+            flags.push(flag);
+        }
     }
     let mut config = Config::default();
     config.mount_options = flags;
@@ -55,7 +73,9 @@ pub(crate) fn attach<F: Filesystem>(
 ) -> Result<(Session<F>, io::Result<Abort>), Error> {
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
     device.map_err(Error::Device)?;
-    stale::remove(directory);
+    if let Ok(existing) = Existing::at(directory) {
+        existing.remove_if_dead();
+    }
     let covered = check(directory)?;
     let real = fs::canonicalize(directory);
     let session =

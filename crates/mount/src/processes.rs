@@ -15,7 +15,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// A process that handles its signal gets `EINTR` after this time. Usually the answer comes earlier.
 const HANDLED: Duration = Duration::from_secs(1);
 
-/// The time for a process that cannot be seen, and for one that exits: no signal reaches that any more.
+/// The time for a process that exits: no signal reaches that any more. Also for one in another pid namespace: its signal is
+/// unknown, and may be SIGKILL.
 const UNREACHABLE: Duration = Duration::from_secs(5);
 
 /// `PF_EXITING`
@@ -32,6 +33,10 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
     field(&status, "Tgid:")?.parse().ok()
+}
+
+pub(crate) fn is_umount(thread: u32) -> bool {
+    read_to_string(format!("/proc/{thread}/comm")).is_ok_and(|name| name == "umount\n")
 }
 
 /// Waits until these threads have taken the answers that they were sent. A thread that was woken, and has not run yet, would put

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
-use crate::processes::gives_up;
+use crate::processes::{gives_up, is_umount};
 
 /// The kernel does not interrupt this request of a process that is dying.
 pub(crate) const FLUSH: &str = "flush";
@@ -40,6 +40,17 @@ pub(crate) struct Call {
     /// The calling thread. 0: the kernel itself, or a process of another namespace.
     pub(crate) pid: u32,
     pub(crate) interrupt: Arc<Interrupt>,
+}
+
+impl Call {
+    /// The answer to `statfs`. If umount(8) gets one, it takes the type for `fuse` and skips our helper, which reports losses.
+    /// Without one, it looks the type up.
+    pub(crate) fn unless_unmounting<T>(&self, space: Result<T>) -> Result<T> {
+        match is_umount(self.pid) {
+            true => Err(Errno::ENOSYS),
+            false => space,
+        }
+    }
 }
 
 /// An answer that can be an error.
