@@ -17,12 +17,13 @@ use tokio::sync::Semaphore;
 use crate::Options;
 use crate::errno::Result;
 use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles};
-use crate::inodes::{Address, Inodes, Place, ROOT, Tree, What};
+use crate::inodes::{Address, Inodes, Place, ROOT, What};
 use crate::leases::Leases;
 use crate::listing::Listing;
 use crate::losses::Losses;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
+use crate::owners::Owners;
 use crate::past::Links;
 use crate::sessions::Sessions;
 
@@ -92,12 +93,12 @@ pub(crate) struct Fs {
     pub(crate) leases: Arc<Leases>,
     pub(crate) notices: Arc<Notices>,
     pub(crate) metrics: Metrics,
+    pub(crate) owners: Owners,
 }
 
 impl Fs {
-    /// `root`: the inode of the mounted directory.
-    pub(crate) fn new(transfers: Files, options: &Options, root: u64) -> Self {
-        let moment = transfers.client().moment();
+    /// `root`: the mounted directory.
+    pub(crate) fn new(transfers: Files, options: &Options, root: Address) -> Self {
         let eighth = usize::try_from(options.cache_bytes)
             .unwrap_or(usize::MAX)
             .min(Semaphore::MAX_PERMITS)
@@ -117,7 +118,7 @@ impl Fs {
         Self {
             transfers,
             path: options.path.clone(),
-            root: Address::of_directory(Tree { moment, id: 0 }, root),
+            root,
             sessions: Sessions::default(),
             inodes: Mutex::default(),
             losses: Mutex::default(),
@@ -133,6 +134,7 @@ impl Fs {
             leases: Leases::new(most, notices.clone()),
             notices,
             metrics: Metrics::default(),
+            owners: Owners::new(options),
         }
     }
 

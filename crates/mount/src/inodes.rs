@@ -86,7 +86,8 @@ impl Address {
     /// The address of `node`, which has this name in this directory.
     pub(crate) fn of_child(&self, name: &str, node: &Node) -> Address {
         let mut address = Address::of_directory(self.tree, node.inode);
-        if node.kind() != Kind::Directory {
+        // A directory of the past may have been renamed since.
+        if node.kind() != Kind::Directory || !self.is_present() {
             address.target = self.child(name);
         }
         address

@@ -17,7 +17,7 @@
 //! - `long_names`: names that are too long when they are escaped
 //! - `past`: the directory `.past`
 //! - `file`: open files. `losses`: lost writes, until `fsync` reports them
-//! - `attributes`, `errno`: the cluster's attributes and errors as the kernel's
+//! - `attributes`, `owners`, `errno`: the cluster's attributes and errors as the kernel's
 //! - `metrics`, `error`
 
 mod acl;
@@ -38,6 +38,7 @@ mod metrics;
 mod mount_point;
 mod names;
 mod notices;
+mod owners;
 mod past;
 mod processes;
 mod requests;
@@ -63,6 +64,7 @@ pub use self::error::Error;
 use self::fs::Fs;
 use self::metrics::Monitor;
 use self::mount_point::refused;
+pub use self::mount_point::{Existing, Stored, run_child_if_called};
 use self::requests::Requests;
 
 /// How often old writes are committed, and surplus inodes dropped.
@@ -88,6 +90,7 @@ pub struct Options {
     pub write_leases: bool,
     /// For the kernel: `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`, `noatime`, `nodiratime`,
     /// `relatime`. Default: none, which means `nodev` and `nosuid`.
+    /// With `map_root`, what root owns is shown as the mounting user's.
     pub mount_options: Vec<String>,
 }
 
@@ -141,6 +144,7 @@ pub fn mount(
         let config = mount_point::config(&options)?;
         let files = files.with_client(files.client().for_mount());
         let root = root_of(&files, &options.path).await?;
+        let root = past::root_address(files.client(), &options.path, root).await;
         let fs = Arc::new(Fs::new(files, &options, root));
         let mut mounted = Mounted {
             fs: fs.clone(),

@@ -56,7 +56,9 @@ impl Requests {
                 |of_name, of_attr| match found {
                     None if of_name.is_zero() => reply.error(Errno::ENOENT),
                     None => reply.entry(&of_name, &attr_of(0, &Node::default()), GENERATION),
-                    Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &attr, GENERATION),
+                    Some(attr) => {
+                        reply.entry_with_ttls(&of_attr, &of_name, &fs.owners.shown(attr), GENERATION)
+                    }
                 },
             );
         }
@@ -102,6 +104,10 @@ impl Requests {
 
     pub(super) fn attributes(&self, req: &Request, ino: INodeNo) -> impl FnOnce(ReplyAttr, FileAttr) + use<> {
         let (fs, pid) = (self.fs.clone(), req.pid());
-        move |reply, attr| fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| reply.attr(&ttl, &attr))
+        move |reply, attr| {
+            fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
+                reply.attr(&ttl, &fs.owners.shown(attr))
+            })
+        }
     }
 }

@@ -440,7 +440,7 @@ impl Filesystem for Requests {
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let work = |call: Call| async move { call.fs.space(ino.0).await };
+        let work = |call: Call| async move { call.unless_unmounting(call.fs.space(ino.0).await) };
         self.serve(("statfs", req), reply, work, |reply, space| space.answer(reply));
     }
 
