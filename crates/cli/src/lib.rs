@@ -49,7 +49,11 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
 
 /// The same in a program that has the code of the servers.
 pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> ExitCode {
+    minfs_mount::run_child_if_called();
     let words: Vec<OsString> = std::env::args_os().collect();
+    if let Some(code) = mount::unmount::run_if_called(&words) {
+        return code.into();
+    }
     if mount::helper::is_called(&words) {
         // A helper prints only errors.
         let run = |words: Vec<_>| {

@@ -8,8 +8,12 @@ use std::path::Path;
 
 use clap::{ArgAction, Parser};
 
+use super::privileges::as_written;
 use crate::shared::failure::Exit;
 use crate::shared::paths::REMOTE;
+
+const INCORRECT_INVOCATION: u8 = 1;
+pub(super) const MOUNT_FAILURE: u8 = 32;
 
 /// The helper of mount(8) for MinFS: see `minfs mount --help`.
 #[derive(Debug, Parser)]
@@ -20,7 +24,7 @@ struct Helper {
     directory: OsString,
     /// The options of `minfs mount -o`
     #[arg(short)]
-    options: Vec<OsString>,
+    options: Vec<String>,
     /// Mount nothing
     #[arg(short)]
     fake: bool,
@@ -39,29 +43,30 @@ pub(crate) fn is_called(words: &[OsString]) -> bool {
 
 /// Gives `run` the same request as a command line of `minfs`. Returns an exit code of mount(8).
 pub(crate) fn main(words: Vec<OsString>, run: impl FnOnce(Vec<OsString>) -> u8) -> u8 {
-    const INCORRECT_INVOCATION: u8 = 1;
-    const MOUNT_FAILURE: u8 = 32;
     let helper = match Helper::try_parse_from(words) {
         Ok(helper) if helper.fake => return 0,
         Ok(helper) => helper,
-        Err(error) => {
-            // A closed pipe is not an error here.
-            let _ = error.print();
-            return if error.use_stderr() {
-                INCORRECT_INVOCATION
-            } else {
-                0
-            };
-        }
+        Err(error) => return usage(&error),
     };
-    let mut words = ["minfs", "mount", "--daemon"].map(OsString::from).to_vec();
-    for options in helper.options {
-        words.extend(["-o".into(), options]);
-    }
-    words.extend(["--".into(), helper.source, helper.directory]);
+    let options = as_written(&helper.options.join(","), &helper.source, &helper.directory);
+    let mut words = ["minfs", "mount", "--daemon", "-o", &options, "--"]
+        .map(OsString::from)
+        .to_vec();
+    words.extend([helper.source, helper.directory]);
     match run(words) {
         0 => 0,
         code if code == Exit::Usage as u8 => INCORRECT_INVOCATION,
         _ => MOUNT_FAILURE,
+    }
+}
+
+/// Prints the error or the help, and returns the exit code.
+pub(super) fn usage(error: &clap::Error) -> u8 {
+    // A closed pipe is not an error here.
+    let _ = error.print();
+    if error.use_stderr() {
+        INCORRECT_INVOCATION
+    } else {
+        0
     }
 }

@@ -1,10 +1,13 @@
 //! `minfs mount`: runs a mount of [`minfs_mount`] until it is unmounted, or until a signal comes.
 //!
-//! `options` reads `-o`, `helper` the command line of mount(8), and `daemon` starts the mount in the background.
+//! `options` reads `-o`, `helper` and `privileges` the command line of mount(8), and `daemon` starts the mount in the background.
+//! `unmount` ends or changes a mount that runs.
 
 mod daemon;
 pub(crate) mod helper;
 mod options;
+mod privileges;
+pub(crate) mod unmount;
 
 use std::ffi::OsString;
 use std::io;
@@ -76,17 +79,23 @@ pub(crate) struct Mount {
     #[arg(long, value_name = "[HOST:]PORT")]
     monitoring_port: Option<String>,
     /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
-    /// as allow_other or cache_size=1G
+    /// as allow_other or cache_size=1G. map_root shows what root owns as yours. remount,ro and remount,rw change a
+    /// mount that runs
     #[arg(short, long, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Those of `options` that are for the kernel.
     #[arg(skip)]
     for_kernel: Vec<String>,
+    #[arg(skip)]
+    remount: bool,
 }
 
 /// Runs the command, and returns its exit code. `words` is the command line.
 pub(crate) fn main(mut mount: Mount, mut connection: Connection, words: &[OsString], out: &mut Output) -> u8 {
     let done = options::apply(&mut mount, &mut connection).and_then(|()| {
+        if mount.remount {
+            return unmount::remount(mount.directory(), mount.settings()?).map(|()| Exit::Ok as u8);
+        }
         if daemon::enter(&mut mount, out) || !mount.daemon {
             return in_foreground(mount, connection, out).map(|exit| exit as u8);
         }
@@ -118,7 +127,7 @@ fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Resu
 
 async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen().map_err(local("signals"))?;
-    let directory = mount.second.as_ref().unwrap_or(&mount.first);
+    let directory = mount.directory();
     let directory = std::path::absolute(directory).map_err(local(directory))?;
     let mut mounted = tokio::select! {
         mounted = mount.start(connection, &directory) => mounted?,
@@ -165,13 +174,13 @@ impl Mount {
         typed.strip_prefix(REMOTE).unwrap_or(&typed).to_owned()
     }
 
-    async fn start(&self, connection: Connection, directory: &Path) -> Result<Mounted, Failure> {
-        let client = self.connect(connection).await?;
-        let listener = self.listen().await?;
-        // A mount must not keep another file system in use. All paths are absolute by now.
-        std::env::set_current_dir("/").map_err(local("/"))?;
+    fn directory(&self) -> &Path {
+        Path::new(self.second.as_ref().unwrap_or(&self.first))
+    }
+
+    fn settings(&self) -> Result<minfs_mount::Options, Failure> {
         let defaults = minfs_mount::Options::default();
-        let options = minfs_mount::Options {
+        Ok(minfs_mount::Options {
             path: cluster_path(&self.path())?,
             read_only: self.read_only,
             allow_other: self.allow_other,
@@ -179,7 +188,15 @@ impl Mount {
             read_leases: !self.no_read_leases,
             write_leases: !self.no_write_leases,
             mount_options: self.for_kernel.clone(),
-        };
+        })
+    }
+
+    async fn start(&self, connection: Connection, directory: &Path) -> Result<Mounted, Failure> {
+        let client = self.connect(connection).await?;
+        let listener = self.listen().await?;
+        // A mount must not keep another file system in use. All paths are absolute by now.
+        std::env::set_current_dir("/").map_err(local("/"))?;
+        let options = self.settings()?;
         let files = Files::new(self.at.client(&client).await?, TransferOptions::default());
         let mounted = minfs_mount::mount(files, directory, options).await?;
         if let Some(listener) = listener {

@@ -33,6 +33,7 @@ pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<()
             ("ro" | "read_only", None) => mount.read_only = true,
             // mount(8) always passes it. It must not undo --read-only.
             ("rw", None) => {}
+            ("remount", None) => mount.remount = true,
             ("allow_other", None) => mount.allow_other = true,
             ("no_read_leases", None) => mount.no_read_leases = true,
             ("no_write_leases", None) => mount.no_write_leases = true,
