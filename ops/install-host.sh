@@ -39,6 +39,9 @@ for file in systemd/*.service; do
     # The package's own units are upgraded with it.
     [ -e "/lib/systemd/system/${file#systemd/}" ] || install -m 644 "$file" /etc/systemd/system/
 done
+for helper in mount.minfs mount.fuse.minfs umount.fuse.minfs; do
+    [ -e "/sbin/$helper" ] || ln -sf /usr/bin/minfs "/sbin/$helper"
+done
 
 systemctl daemon-reload
 xargs -d '\n' systemctl enable --now <units

@@ -20,6 +20,8 @@ fail() {
 collect() {
     local system="$1/system" file libraries libc=/lib
     install -D --strip -t "$system/usr/bin" "$programs"/{minfs,metaserver,dataserver}
+    install -d "$system/sbin"
+    ln -sf /usr/bin/minfs "$system/sbin/umount.fuse.minfs"
     mapfile -t libraries < <(ldd "$system"/usr/bin/* | sed -n 's|^\t[^/]*\(/.*\) (0x.*|\1|p' | sort -u)
     for file in "${libraries[@]}"; do
         install -D "$file" "$system$file"

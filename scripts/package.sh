@@ -37,10 +37,11 @@ trap 'rm -rf "$files"' EXIT
 chmod 755 "$files"
 install -D --strip -t "$files/usr/bin" "$programs"/{metaserver,dataserver,minfs}
 install -D -m 644 -t "$files/lib/systemd/system" ops/*.service
-# mount(8) looks for its helpers here.
+# mount(8) and umount(8) look for their helpers here.
 install -d "$files/sbin"
-ln -s /usr/bin/minfs "$files/sbin/mount.minfs"
-ln -s /usr/bin/minfs "$files/sbin/mount.fuse.minfs"
+for helper in mount.minfs mount.fuse.minfs umount.fuse.minfs; do
+    ln -s /usr/bin/minfs "$files/sbin/$helper"
+done
 install -D -m 644 -t "$files/etc/minfs" config.yaml
 install -D -m 644 -t "$files/usr/share/doc/minfs" README.md CHANGELOG.md ops/alerts.yml ops/dashboard.json
 install -D -m 644 LICENSE "$files/usr/share/doc/minfs/copyright"

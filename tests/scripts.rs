@@ -188,7 +188,11 @@ fn the_package_has_programs_that_run_and_what_their_units_need() {
     ] {
         assert!(dir.path().join(file).metadata().unwrap().len() > 0, "{file}");
     }
-    for helper in ["sbin/mount.minfs", "sbin/mount.fuse.minfs"] {
+    for helper in [
+        "sbin/mount.minfs",
+        "sbin/mount.fuse.minfs",
+        "sbin/umount.fuse.minfs",
+    ] {
         let program = std::fs::read_link(dir.path().join(helper)).unwrap();
         assert_eq!(program, Path::new("/usr/bin/minfs"));
     }
