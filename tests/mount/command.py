@@ -7,7 +7,8 @@ import shutil
 import signal
 import socket
 import stat
-from errno import EACCES, ENOTCONN, EROFS
+from errno import EACCES, ENOENT, ENOTCONN, EROFS
+from pathlib import Path
 
 from harness import PROGRAM, WORK, Mount, check, ended, local, main, minfs, mounts_at, need_root, opened, refused, remote, run
 from harness import has_ended, start, until
@@ -21,6 +22,28 @@ def isolated(script, *arguments, **options):
     """Runs a script whose mounts nobody else sees."""
     need_root()
     return run("unshare", "--mount", "sh", "-ec", script, "sh", *arguments, **options)
+
+
+def with_helpers(script, *arguments):
+    """The same with the helpers of mount(8) and umount(8), in a directory that has `minfs`. `user` runs a command as nobody."""
+    need_root()
+    home = local()
+    for name in ("mount", "dev", "sbin"):
+        (home / name).mkdir()
+    shutil.copy(PROGRAM, home / "minfs")
+    for helper in ("mount.minfs", "mount.fuse.minfs", "umount.fuse.minfs"):
+        (home / "sbin" / helper).symlink_to(home / "minfs")
+    for path in (home, home / "mount"):
+        shutil.chown(path, "nobody")
+    before = """
+        mount -t tmpfs devices dev; mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse
+        mount -t overlay overlay -o "lowerdir=$PWD/sbin:$(realpath /sbin)" /sbin
+        mount -t tmpfs run /run
+        user() { HOME=$PWD setpriv --reuid nobody --regid nogroup --clear-groups "$@"; }
+        flags() { findmnt --noheadings --output VFS-OPTIONS --mountpoint "$PWD/mount" | sed s/,relatime//; }
+        trap 'umount -ilq mount || true' EXIT
+    """
+    return isolated(before + script, *arguments, cwd=home)
 
 
 @check
@@ -88,6 +111,37 @@ def read_only_and_past_mounts_refuse_changes(a, b):
 
 
 @check
+def a_renamed_directory_keeps_its_past(a, b):
+    (a / "top/docs/below").mkdir(parents=True)
+    (a / "top/docs/below/f").write_text("then")
+    minfs("snapshot", "create", "unrenamed")
+    for old, new in [("top/docs/below", "moved"), ("top/docs", "top/once"), ("top/once", "top/twice"), ("top", "other")]:
+        (a / old).rename(a / new)
+    (a / "other/twice").chmod(0o700)
+    (a / "top/docs").mkdir(parents=True)
+    with Mount("--at", "unrenamed", remote(a / "top/docs")) as then:
+        places = [".past/unrenamed/top/docs", "top/docs/.past/unrenamed", "other/twice/.past/unrenamed"]
+        for docs in [then.path, *(b / place for place in places)]:
+            assert (os.listdir(docs), os.listdir(docs / "below"), (docs / "below/f").read_text()) == (["below"], ["f"], "then")
+            assert docs.stat().st_mode != (a / "other/twice").stat().st_mode
+    assert "unrenamed" in os.listdir(b / "moved/.past")
+
+
+@check
+def the_watchdog_needs_no_shell(a, b):
+    need_root()
+    script = 'mount --bind /dev/null /bin/sh; exec "$@"'
+    mount = Mount(remote(a), before=["unshare", "--mount", "sh", "-ec", script, "sh"])
+    with mount:
+        os.listdir(f"/proc/{mount.process.pid}/root{mount.path}")
+        [watchdog] = " ".join(it.read_text() for it in Path(f"/proc/{mount.process.pid}/task").glob("*/children")).split()
+        until("it has its name", lambda: Path(f"/proc/{watchdog}/comm").read_text() == "fuse-watchdog\n")
+        assert os.readlink(f"/proc/{watchdog}/fd/1").endswith("/abort")
+        mount.kill()
+    until("the watchdog ends", lambda: has_ended(watchdog))
+
+
+@check
 def it_has_metrics_and_tells_systemd(a, b):
     def page(path):
         connection = http.client.HTTPConnection("127.0.0.1", PORT)
@@ -127,6 +181,83 @@ def fstab_mounts_it(a, b):
     said = isolated(script, helpers, first, second, options, env=environment).splitlines()
     assert (said[0], said[2]) == ("2", "exit 32") and "/missing" in said[1], said
     assert (b / "copy").read_text() == "content"
+
+
+@check
+def suid_and_dev_hold_only_where_they_are_written_and_a_remount_keeps_them(a, b):
+    script = """
+        try() { mount "$@"; flags; }
+        cycle() {
+            try -o remount,ro "$@" mount
+            ! touch mount/f 2>/dev/null || echo written
+            try -o remount,rw "$@" mount
+            touch mount/f
+        }
+        line() { echo "minfs:$1 $PWD/mount fuse.minfs $2 0 0" >fstab; }
+        line "$1" "$2,suid,dev"
+        try --fstab fstab mount; cycle; try -o remount,nosuid mount; umount mount
+        try --fstab fstab -t minfs -o "$2,dev" "minfs:$1" mount; umount mount
+        line "$1" "$2,defaults"
+        try --fstab fstab -a; cycle --fstab fstab; umount mount
+        # Only mount.fuse3, and then no helper.
+        umount -l /sbin
+        mount -t tmpfs bin /usr/local/bin; ln -s "$PWD/minfs" /usr/local/bin
+        try --fstab fstab mount; cycle; cycle --internal-only
+    """
+    said = with_helpers(script, remote(a), f"server={SERVER},log_file={LOG}").split()
+    safe = ["rw,nosuid,nodev", "ro,nosuid,nodev", "rw,nosuid,nodev"]
+    assert said == ["rw", "ro", "rw", "rw,nosuid", "rw,nosuid", *safe, *safe, *safe[1:]], said
+
+
+@check
+def umount_and_remount_return_when_closed_files_are_stored(a, b):
+    script = """
+        top=$1
+        try() {
+            as=$1 n=$((n + 1)); shift
+            ./minfs mkdir -q "$top/$n"; ./minfs chown -q nobody "$top/$n"
+            said=$($as ./minfs --json mount --daemon --log-file "$as.log" "$top/$n" mount)
+            $as sh -c 'for f in 1 2 3; do head -c 100000 minfs >mount/$f; done'
+            "$@"
+            kill -KILL "$(echo "$said" | sed 's/.*"pid":\\([0-9]*\\).*/\\1/')" 2>/dev/null || true
+        }
+        try env umount "$PWD/mount"; try env umount -l mount; try env umount -f mount
+        try user umount mount; try user user umount mount
+        try env mount -o remount,ro mount
+        while stat -f mount >/dev/null 2>&1; do :; done
+        umount "$PWD/mount"; flags
+    """
+    assert with_helpers(script, remote(a)) == ""
+    # The leases of a killed mount would delay a listing.
+    for mount in minfs("mounts").splitlines():
+        if remote(a) in mount:
+            start(PROGRAM, "mounts", "--end", mount.split()[0]).communicate()
+    assert [path.stat().st_size for path in b.glob("*/*")] == [100_000] * 18
+
+
+@check
+def umount_reports_a_loss(a, b):
+    minfs("quota", remote(a), "--bytes", "1K")
+    script = """
+        ./minfs mount --daemon --log-file log "$1" mount
+        python3 -c 'import os, subprocess, sys
+os.write(os.open("mount/f", os.O_WRONLY | os.O_CREAT), bytes(5000))
+print("exit", subprocess.run(["umount", os.path.abspath("mount")]).returncode)'
+    """
+    said = with_helpers(script, remote(a))
+    assert "writes were lost" in said and "exit 32" in said, said
+
+
+@check
+def mounts_stop_before_the_servers_of_their_machine(a, b):
+    def names(unit, key):
+        lines = Path(f"ops/{unit}.service").read_text().splitlines()
+        return [name for line in lines if line.startswith(f"{key}=") for name in line.partition("=")[2].split()]
+
+    # systemd puts the lines of fstab with _netdev behind this target.
+    assert "remote-fs-pre.target" in names("minfs-mount@", "After")
+    for server in ("metaserver", "dataserver", "dataserver@", "minfs-server"):
+        assert "remote-fs-pre.target" in set(names(server, "Before")) & set(names(server, "Wants")), server
 
 
 @check
@@ -190,6 +321,66 @@ def the_server_mounts_itself_and_unmounts_before_it_stops(a, b):
     assert (at / "buffered").read_text() == "buffered"
     server.terminate()
     ended(server)
+
+
+@check
+def an_ordinary_account_writes_in_the_mount_of_its_server(a, b):
+    script = """
+        mkfifo said
+        user sh -c 'echo $$; exec ./minfs server --s3 127.0.0.1:0 --data data --mount mount' >said &
+        exec 3<said; read -r pid <&3; trap 'kill "$pid"; wait' EXIT
+        grep -q "MinFS is ready" <&3
+        export MINFS_SERVER=$(sed -n 's/.*grpc_addr: "\\(.*\\)".*/\\1/p' data/config.yaml)
+        user sh -ec 'echo put >note; ./minfs mkdir /docs; ./minfs put note /docs/note; ./minfs put note /foreign
+            ./minfs chown 7:7 /foreign
+            cd mount; echo more >>docs/note; cp docs/note copy; chmod 600 docs/note; mv copy docs' >/dev/null
+        user stat -c %U:%G mount mount/docs/note
+        user sh -c 'echo more >>mount/foreign' 2>/dev/null || echo "not its own"
+        ls mount 2>/dev/null || echo "not for others"
+        ./minfs cat /docs/copy
+    """
+    said = with_helpers(script).splitlines()
+    assert said == ["nobody:nogroup", "nobody:nogroup", "not its own", "not for others", "put", "more"], said
+
+
+@check
+def a_mount_follows_its_token_file_and_has_only_those_rights(a, b):
+    def link(name):
+        (home / "next").symlink_to(name)
+        (home / "next").rename(home / "token")
+
+    def is_readable():
+        try:
+            return (mount.path / "f").read_text() == "content"
+        except PermissionError:
+            return False
+
+    home = local()
+    server = start(PROGRAM, "server", "--s3", "127.0.0.1:0", "--data", home / "data")
+    try:
+        assert "MinFS is ready.\n" in iter(server.stdout.readline, "")
+        address = (home / "data/config.yaml").read_text().split('grpc_addr: "')[1].split('"')[0]
+        there = {"env": os.environ | {"MINFS_SERVER": address}, "cwd": home}
+        (home / "f").write_text("content")
+        commands = """mkdir -p /anna/out /secret; put f /anna/f; snapshot create s; mv /secret /anna/in; mv /anna/out /out;
+            user add anna; user grant anna read /anna; user token anna --to valid"""
+        for command in commands.split(";"):
+            minfs(*command.split(), **there)
+        minfs("token", "narrow", "--for", "1ms", "--to", "expired", cwd=home, env=os.environ | {"MINFS_TOKEN_FILE": "valid"})
+        link("valid")
+        with Mount("--no-read-leases", "--token-file", "token", "/anna", **there) as mount:
+            # The past of a renamed directory needs a right at both of its places.
+            refused(EACCES, os.listdir, mount.path / ".past/s/out")
+            refused(ENOENT, os.listdir, mount.path / "in/.past/s")
+            link("expired")
+            until("it is refused", lambda: not is_readable())
+            assert not any(is_readable() for _ in range(20))
+            assert mount.log.read_text().count("the servers refuse: the token of anna has expired") == 1
+            link("valid")
+            until("it has the new token", is_readable)
+    finally:
+        server.terminate()
+        ended(server)
 
 
 main()
