@@ -12,7 +12,7 @@ from pathlib import Path
 
 import programs
 from harness import MIB, Mount, ask, check, ended, local, main, minfs, need_root, remote, run, start, together, until
-from harness import has_ended
+from harness import PROGRAM, has_ended
 from programs import LONG
 
 EXERCISERS = Path.home() / ".cache/minfs/exercisers/bin"
@@ -77,11 +77,16 @@ def while_servers_are_killed(work):
 def pjdfstest(a, b):
     need_root()
     settings = Path(__file__).with_name("pjdfstest.toml").absolute()
-    process = start(EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), env=os.environ | {"NO_COLOR": "1"})
+    # It remounts with mount(8), which needs our helper.
+    helpers = local()
+    (helpers / "mount.fuse.minfs").symlink_to(PROGRAM)
+    script = 'mount -t overlay overlay -o "lowerdir=$0:$(realpath /sbin)" /sbin; exec "$@"'
+    command = [EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local()]
+    process = start("unshare", "--mount", "sh", "-ec", script, helpers, *command, env=os.environ | {"NO_COLOR": "1"})
     said, _ = process.communicate(timeout=LONG)
     assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
     # The mount guide names these, with the reasons. No other test may be left out.
-    assert " 14 skipped, 384 passed" in said, said
+    assert " 1 skipped, 397 passed" in said, said
     return re.search("Summary: (.*)", said)[1]
 
 
