@@ -82,7 +82,7 @@ impl Fs {
             self.set_inode(pid, number, changes).await?;
         }
         match truncated.as_ref().zip(size) {
-            Some((file, size)) => file.show_truncated(self, size).await,
+            Some((file, size)) => file.show_truncated(self, pid, size).await,
             None => self.getattr(number, None).await,
         }
     }

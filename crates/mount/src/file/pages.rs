@@ -31,6 +31,8 @@ pub(super) struct KernelView {
     disturbed: Option<Instant>,
     /// Until then nothing may disturb it, so that it can take a smaller size.
     settles_at: Option<Instant>,
+    /// The thread that has truncated the file last, and when it got the answer.
+    truncated: Option<(u32, Instant)>,
     /// The calls under way during which it ignores every size.
     pub resizing: u32,
 }
@@ -95,9 +97,13 @@ impl KernelView {
     /// A read for its pages, which has arrived at `asked`, ends early at `end`. Returns whether it may be answered so. If not, one
     /// that comes after [`RETRY`] finds the file quiet.
     pub fn cut(&mut self, end: u64, asked: Instant, now: Instant) -> bool {
-        let is_safe = end >= self.ceiling || self.lower(end, asked, now);
-        if !is_safe {
-            self.settles_at = Some(now + RETRY + SETTLE);
+        if end >= self.ceiling {
+            return true;
+        }
+        let is_safe = self.lower(end, asked, now);
+        match is_safe {
+            true => self.disturb(now),
+            false => self.settles_at = Some(now + RETRY + SETTLE),
         }
         is_safe
     }
@@ -108,10 +114,22 @@ impl KernelView {
         self.disturb(now);
     }
 
-    /// It has truncated the file.
-    pub fn truncate(&mut self, size: u64, now: Instant) {
-        (self.size, self.ceiling) = (size, size);
+    /// It gets the answer to the truncation by `thread`.
+    pub fn truncate(&mut self, size: u64, thread: u32, now: Instant) {
+        self.truncated = Some((thread, now));
+        // Beside the truncation itself, a byte may be about to be stored.
+        let before = if self.resizing > 1 { self.ceiling } else { 0 };
+        (self.size, self.ceiling) = (size, size.max(before));
         self.disturb(now);
+    }
+
+    /// Until when such a read of `thread` must wait, because the kernel is taking a smaller size.
+    pub fn holds_cut(&self, end: u64, thread: u32, now: Instant) -> Option<Instant> {
+        let of_other = self.truncated.filter(|(by, _)| *by != thread || *by == 0);
+        let until = of_other
+            .map(|(_, at)| at + SETTLE)
+            .max(self.settles_at.filter(|_| end > self.ceiling));
+        until.filter(|until| now < *until)
     }
 
     /// A direct write of `range` is about to return. Returns the offset from which pages must be dropped before that. The kernel drops

@@ -303,7 +303,13 @@ impl File {
 impl OpenFile {
     /// The bytes `wanted`, as far as the file has them. A read that `is_direct` asks for the present version. Before any other one,
     /// the kernel has asked.
-    pub(crate) async fn read(&self, fs: &Arc<Fs>, wanted: Range<u64>, is_direct: bool) -> Result<Vec<Bytes>> {
+    pub(crate) async fn read(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        wanted: Range<u64>,
+        is_direct: bool,
+    ) -> Result<Vec<Bytes>> {
         self.check()?;
         let (file, asked) = (&self.file, Instant::now());
         fs.note_use(file.state().address.tree);
@@ -330,6 +336,10 @@ impl OpenFile {
                 end == wanted.end || state.kernel.cut(end, asked, Instant::now())
             };
             if is_safe {
+                let held = file.state().kernel.holds_cut(end, pid, Instant::now());
+                if let Some(until) = held.filter(|_| end < wanted.end) {
+                    tokio::time::sleep_until(until.into()).await;
+                }
                 return Ok(chunks);
             }
             // The kernel asks again by itself. Only after a second error does it tell the program, which tries again, too.

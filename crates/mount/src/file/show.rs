@@ -149,12 +149,12 @@ impl File {
 
     /// The answer to a truncation to `size`. The kernel takes it in any case, and holds up the changed pages that a notice would wait
     /// for. So what others have appended since is shown later.
-    pub(crate) async fn show_truncated(&self, fs: &Fs, size: u64) -> Result<FileAttr> {
+    pub(crate) async fn show_truncated(&self, fs: &Fs, pid: u32, size: u64) -> Result<FileAttr> {
         self.refresh(fs, Duration::ZERO).await?;
         let mut state = self.state();
         let attr = state.attr(self.number);
         let size = size.min(attr.size);
-        state.kernel.truncate(size, Instant::now());
+        state.kernel.truncate(size, pid, Instant::now());
         Ok(FileAttr { size, ..attr })
     }
 

@@ -77,7 +77,7 @@ impl Requests {
                 reply.created_with_ttls(
                     &of_attr,
                     &of_name,
-                    &attr,
+                    &fs.owners.shown(attr),
                     GENERATION,
                     FileHandle(handle),
                     caching(flags),
@@ -94,7 +94,7 @@ impl Requests {
     ) -> impl FnOnce(ReplyStatx, FileAttr) + use<> {
         let (fs, pid) = (self.fs.clone(), req.pid());
         move |reply, attr| {
-            let mut extended = StatxAttr::from(attr);
+            let mut extended = StatxAttr::from(fs.owners.shown(attr));
             extended.btime = Some(attr.crtime).filter(|time| *time != UNIX_EPOCH);
             fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
                 reply.statx(&ttl, &extended)

@@ -344,11 +344,11 @@ impl Filesystem for Requests {
     ) {
         // Pages belong to no process.
         let is_direct = owner.is_some();
-        let work = |Call { fs, .. }| async move {
+        let work = |Call { fs, pid, .. }| async move {
             let chunks = fs
                 .open_files
                 .get(fh.0)?
-                .read(&fs, offset..offset + u64::from(size), is_direct)
+                .read(&fs, pid, offset..offset + u64::from(size), is_direct)
                 .await?;
             fs.metrics
                 .read
