@@ -35,7 +35,7 @@ done
 cp -R etc/minfs/security /etc/minfs/
 chown -R minfs: /etc/minfs/security
 chmod -R u=rwX,go= /etc/minfs/security
-for file in systemd/*.service; do
+for file in systemd/*; do
     # The package's own units are upgraded with it.
     [ -e "/lib/systemd/system/${file#systemd/}" ] || install -m 644 "$file" /etc/systemd/system/
 done

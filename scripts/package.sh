@@ -36,7 +36,7 @@ files="$(mktemp -d)"
 trap 'rm -rf "$files"' EXIT
 chmod 755 "$files"
 install -D --strip -t "$files/usr/bin" "$programs"/{metaserver,dataserver,minfs}
-install -D -m 644 -t "$files/lib/systemd/system" ops/*.service
+install -D -m 644 -t "$files/lib/systemd/system" ops/*.service ops/*.target
 # mount(8) and umount(8) look for their helpers here.
 install -d "$files/sbin"
 for helper in mount.minfs mount.fuse.minfs umount.fuse.minfs; do

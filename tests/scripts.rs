@@ -181,6 +181,7 @@ fn the_package_has_programs_that_run_and_what_their_units_need() {
         "lib/systemd/system/minfs-mount@.service",
         "lib/systemd/system/minfs-s3.service",
         "lib/systemd/system/minfs-server.service",
+        "lib/systemd/system/minfs-servers.target",
         "usr/share/man/man1/minfs.1.gz",
         "usr/share/bash-completion/completions/minfs",
         "usr/share/zsh/vendor-completions/_metaserver",

@@ -254,10 +254,9 @@ def mounts_stop_before_the_servers_of_their_machine(a, b):
         lines = Path(f"ops/{unit}.service").read_text().splitlines()
         return [name for line in lines if line.startswith(f"{key}=") for name in line.partition("=")[2].split()]
 
-    # systemd puts the lines of fstab with _netdev behind this target.
-    assert "remote-fs-pre.target" in names("minfs-mount@", "After")
+    assert "minfs-servers.target" in names("minfs-mount@", "After")
     for server in ("metaserver", "dataserver", "dataserver@", "minfs-server"):
-        assert "remote-fs-pre.target" in set(names(server, "Before")) & set(names(server, "Wants")), server
+        assert "minfs-servers.target" in set(names(server, "Before")) & set(names(server, "Wants")), server
 
 
 @check

@@ -27,6 +27,7 @@ const INSTALL: &str = include_str!("../../../../ops/install-host.sh");
 const META_SERVER: &str = include_str!("../../../../ops/metaserver.service");
 const DATA_SERVER: &str = include_str!("../../../../ops/dataserver.service");
 const DATA_SERVER_OF_DISK: &str = include_str!("../../../../ops/dataserver@.service");
+const SERVERS: &str = include_str!("../../../../ops/minfs-servers.target");
 const GATEWAY: &str = include_str!("../../../../ops/minfs-s3.service");
 
 /// The directory of the CA, beside those of the hosts and of the administrator.
@@ -249,6 +250,7 @@ impl Plan<'_> {
         let certificate = |role, suffix: &str| {
             issue(role, suffix).map(|name| format!("MINFS_SECURITY_DIR=/etc/minfs/security/{name}\n"))
         };
+        unit("minfs-servers.target", SERVERS)?;
         let mut units = Vec::new();
         if number < self.metaservers {
             setting("config.yaml", self.config())?;
