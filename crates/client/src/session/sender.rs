@@ -32,6 +32,9 @@ const MIN_BYTES: usize = MAX_BYTES / 32;
 /// What has returned waits so long for a new token. The servers keep a silent session no longer.
 const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
+/// The client has found a new token in its file after this time.
+const REREAD_WITHIN: Duration = Duration::from_secs(1);
+
 /// Content has few fields, so it counts with this share. A request may have 1 MiB.
 const CONTENT_SHARE: usize = 6;
 
@@ -223,7 +226,7 @@ impl State {
 
     /// Sends the first steps. Answers and removes those whose outcome is known.
     async fn send_next(&self, number: u64, steps: Vec<Step>) {
-        let (count, attempts) = (steps.len(), AtomicU32::new(0));
+        let (count, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
         let answer = tokio::select! {
             biased;
             answer = self.send(number, steps, &attempts) => answer,
@@ -246,8 +249,7 @@ impl State {
         match error {
             _ if !results.is_empty() => self.answer(results.into_iter().take(count)),
             None | Some(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => sleep(INTERVAL / 10).await,
-            // The fence has passed, so there is a new token.
-            Some(refusal) if is_expiry(&refusal) => (),
+            Some(Error::Denied(_)) if token != self.token() => (),
             Some(refusal) if count == 1 => self.answer([Err(refusal)]),
             Some(_) => locked(&self.queue)
                 .steps()
@@ -322,15 +324,10 @@ impl State {
 
     /// What has happened of the request `number`. An error: nobody can tell any more.
     async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
-        let began = Instant::now();
-        let has_returned_steps = || locked(&self.queue).steps().any(|(_, has_returned)| has_returned);
         loop {
+            let token = self.token();
             match self.send(number, Vec::new(), &AtomicU32::new(0)).await {
-                Err(error)
-                    if is_expiry(&error) && has_returned_steps() && began.elapsed() < RENEWED_WITHIN =>
-                {
-                    ()
-                }
+                Err(Error::Denied(why)) if self.is_renewed(token.as_deref(), &why).await => continue,
                 Err(error) if !error.is_user_mistake() => {
                     log::warn!("session {} waits for the MetaServers: {error}", self.id);
                 }
@@ -338,6 +335,25 @@ impl State {
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    fn token(&self) -> Option<String> {
+        self.client.options().token.as_ref().map(|token| token.latest())
+    }
+
+    /// Waits for another token than `refused`, which was refused because of `why`. Returns whether there is one.
+    async fn is_renewed(&self, refused: Option<&str>, why: &str) -> bool {
+        let has_returned = locked(&self.queue).steps().any(|(_, has_returned)| has_returned);
+        let within = match has_returned && why.contains("has expired") {
+            true => RENEWED_WITHIN,
+            false => REREAD_WITHIN,
+        };
+        let renewed = async {
+            while self.token().as_deref() == refused {
+                sleep(INTERVAL / 10).await;
+            }
+        };
+        refused.is_some() && timeout(within, renewed).await.is_ok()
     }
 
     async fn send(
@@ -361,8 +377,4 @@ impl State {
             });
         Ok(answer.await?.results.into_iter().map(result_of).collect())
     }
-}
-
-fn is_expiry(error: &Error) -> bool {
-    matches!(error, Error::Denied(why) if why.contains("has expired"))
 }
