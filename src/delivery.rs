@@ -152,7 +152,9 @@ impl Deliveries {
         } = self.state.read(|view| self.batch(view, position.next))?;
         let stored = join_all(undelivered.iter().map(async |waiting| {
             let Undelivered { run, block, content } = waiting;
-            let stored = self.files.store(block, run.replication, content.clone()).await;
+            // The factor of the file may be above that of the plan. FSCK makes the other replicas.
+            let replicas = run.replication.min(run.servers.len() as u32);
+            let stored = self.files.store(block, replicas, content.clone()).await;
             stored.map(drop).map_err(|error| (run, error))
         }));
         let (mut delivered, mut failed) = (Vec::new(), Vec::new());

@@ -3,7 +3,7 @@
 use super::extents::stored_runs;
 use super::pieces::{runs_in, runs_of};
 use crate::domain::command::{Applied, MAX_REPLICAS, Outcome, Refusal};
-use crate::domain::state::{Entry, Piece, Storage, UsedRun, WriteState};
+use crate::domain::state::{Entry, Piece, Storage, UsedRun, WITH_CREATION_TIMES, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// Checks a replication factor for `target`.
@@ -52,6 +52,31 @@ pub fn runs_to_set<T: ReadTables>(
         }
     }
     Ok(found)
+}
+
+/// The factor that new blocks of a file inherit: that of its first block. `None`: it has none, or the format is older than 15.
+pub(crate) fn inherited<T: ReadTables>(tables: &T, file: &Entry) -> Result<Option<u32>, T::Error> {
+    Ok(match file.pieces().first() {
+        Some(piece) if tables.counters()?.format >= WITH_CREATION_TIMES => {
+            tables.run(piece.first)?.map(|used| used.run.replication)
+        }
+        Some(_) | None => None,
+    })
+}
+
+/// Raises the factor of blocks that a client has just written. It is never lowered: the first replica may be one that failed.
+pub(crate) fn raise<T: Tables>(
+    tables: &mut T,
+    pieces: &[Piece],
+    replicas: Option<u32>,
+) -> Result<(), T::Error> {
+    let Some(replicas) = replicas else { return Ok(()) };
+    for piece in pieces {
+        let mut runs = runs_in(tables, piece.blocks())?;
+        runs.retain(|used| used.run.replication < replicas);
+        set(tables, runs, replicas)?;
+    }
+    Ok(())
 }
 
 /// Sets the factor of these blocks. Those that no file has any more are skipped.

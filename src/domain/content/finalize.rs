@@ -382,6 +382,10 @@ pub(crate) fn put_version<T: Tables>(
             Successor::Rewritten => Revision::Rewrite,
             Successor::Modified => Revision::Attributes,
         };
+        if revision == Revision::Rewrite {
+            let factor = replication::inherited(tables, &old)?;
+            replication::raise(tables, entry.pieces(), factor)?;
+        }
         // A program that has the file open must not notice a rewrite.
         let ctime = (has_mounts && revision == Revision::Rewrite).then(|| old.ctime());
         if ctime.is_some() {

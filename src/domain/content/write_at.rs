@@ -19,6 +19,7 @@ use super::finalize::close_run;
 use super::layout::{Layout, Stored, block_size_of};
 use super::{inline, store_layout};
 use crate::domain::access::rights::Demand;
+use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::history::past::Cause;
 use crate::domain::names::inodes::{Found, Revision, resolve, revise};
@@ -64,6 +65,9 @@ pub(crate) fn stage<T: Tables>(
         false => {
             let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
             plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
+            // The plan may have too few DataServers for a higher factor. The Write raises it.
+            let factor = replication::inherited(tables, &found.entry)?;
+            plan.replication = plan.replication.min(factor.unwrap_or(u32::MAX));
             (found.clone().into(), Some(found))
         }
     };
@@ -128,6 +132,11 @@ fn write_or_refuse<T: Tables>(
         Stamp::PRESENT
     )?);
     let (old, now) = (&found.entry, cause.now_ms);
+    let factor = replication::inherited(tables, old)?;
+    let plan = &AllocationPlan {
+        replication: factor.unwrap_or(plan.replication),
+        ..plan.clone()
+    };
     let staged = allowed!(allocations_of(tables, write)?);
     let block_size = staged
         .values()
@@ -153,6 +162,7 @@ fn write_or_refuse<T: Tables>(
     for used in staged.values() {
         stored.extend(close_run(tables, now, used.clone(), requested_size(used))?);
     }
+    replication::raise(tables, &stored, factor)?;
     allowed!(change.apply_to(tables, &mut layout)?);
     let size = layout.size();
     if write.compacts && size != old.size {

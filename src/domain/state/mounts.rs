@@ -10,7 +10,8 @@ pub const WITH_MOUNTS: u32 = 13;
 /// The first format with leases.
 pub const WITH_LEASES: u32 = 14;
 
-/// The first format with creation times, files without a name, expectations of steps, and locks that end with their right.
+/// The first format with creation times, files without a name, expectations of steps, locks that end with their right, and
+/// writes that keep the replication factor of their file.
 pub const WITH_CREATION_TIMES: u32 = 15;
 
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path

@@ -6,7 +6,7 @@ use minfs_proto::limits::{MAX_EXTENTS, MAX_PIECES};
 use super::super::limits::reclaim_all;
 use super::super::users::{assert_denied, with_users};
 use super::*;
-use crate::domain::state::{EntryKind, Quota};
+use crate::domain::state::{EntryKind, Quota, WITH_CREATION_TIMES};
 
 #[test]
 fn a_hole_of_any_length_is_one_run() {
@@ -330,6 +330,44 @@ fn the_replicas_of_a_file_are_those_of_its_extents() {
         &mut mount.storage,
         vec![(move_replica(PATCHED_FROM, 1, 2), NotFound, &why)],
     );
+}
+
+#[test]
+fn new_blocks_inherit_the_factor_of_their_file() {
+    // The plans ask for 2.
+    for (format, replicas, inherited) in [
+        (WITH_CREATION_TIMES, 3, 3),
+        (WITH_CREATION_TIMES, 1, 1),
+        (WITH_MOUNTS, 3, 2),
+    ] {
+        let mut mount = Mount::new(4);
+        raise(&mut mount.storage, format);
+        mount.write_at("/f", 0, inline(b"abcd")).unwrap();
+        let target = target("/f");
+        mount
+            .apply(ClientOp::SetReplicas { target, replicas }.into())
+            .unwrap();
+        let check = |mount: &mut Mount, write: Write| {
+            mount.write(write).unwrap();
+            let runs = mount.tables().runs;
+            let factors = BTreeSet::from_iter(runs.values().map(|used| used.run.replication));
+            assert!(
+                factors.contains(&inherited) && factors.is_subset(&[replicas, inherited].into()),
+                "{factors:?}"
+            );
+        };
+        let (in_place, hole) = (mount.change("/f", [(1, inline(b"x"))]), mount.cut("/f", 40));
+        check(&mut mount, in_place);
+        check(&mut mount, hole);
+        let staged = mount.stage("/f", b"appended");
+        let (append, cut) = (mount.change("/f", [(40, staged)]), mount.cut("/f", 3));
+        check(&mut mount, append);
+        check(&mut mount, cut);
+        let staged = mount.stage("/f", b"axc");
+        let mut compaction = mount.change("/f", [(0, staged)]);
+        compaction.compacts = true;
+        check(&mut mount, compaction);
+    }
 }
 
 #[test]
