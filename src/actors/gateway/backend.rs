@@ -21,6 +21,7 @@ use super::scanner::Scanner;
 use super::settings::GatewaySettings;
 use super::slow::SlowRequests;
 use super::status::{Failure, status_of};
+use crate::actors::data_servers::messages::DataServerReports;
 use crate::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use crate::domain::command::{Op, Outcome, Refusal};
 use crate::raft::types::Node;
@@ -245,4 +246,10 @@ impl Backend {
             Ok(Err(_)) | Err(_) => String::new(),
         }
     }
+}
+
+/// To a new leader every replica without a report would look missing.
+pub(super) fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
+    let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
+    reports.complete.then_some(()).ok_or(waits)
 }

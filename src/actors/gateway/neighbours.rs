@@ -25,7 +25,7 @@ use crate::actors::scheduler::messages::{
 };
 use crate::actors::store::CopyAtSnapshot;
 use crate::actors::surveyor::GetTolerance;
-use crate::domain::command::{Op, Outcome};
+use crate::domain::command::{Op, Outcome, UpkeepOp};
 use crate::domain::state::SessionId;
 use crate::raft::types::Node;
 use crate::storage::tables::StateView;
@@ -86,9 +86,12 @@ impl RaftNodeClient {
 
     /// Proposes a command and waits until it is applied. When there is no answer, it may have been applied.
     pub(super) async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
+        let op = op.into();
+        // It only prepares the command that the id stands for, and a repeat plans it anew.
+        let has_id = !matches!(op, Op::Upkeep(UpkeepOp::PlaceBlocks { .. }));
         let proposal = Propose {
-            op: op.into(),
-            request_id: call.request_id()?,
+            op,
+            request_id: call.request_id()?.filter(|_| has_id),
             caller: call.caller(),
             deadline: call.deadline.for_actors(),
             forwarded: false,

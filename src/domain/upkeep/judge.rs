@@ -59,12 +59,12 @@ pub struct Judgement<'j> {
     pub view: BlockView<'j>,
     /// Its health.
     pub health: Health,
-    /// Whether its bytes are only on DataServers.
-    pub needs_replica: bool,
     /// Whether a replica may still be on its way. Then nothing is copied or removed.
     pub is_pending: bool,
     replica_map: &'j ReplicaMap,
     written_ms: Option<i64>,
+    /// Whether its bytes are only on DataServers, or will be when its write ends.
+    needs_replica: bool,
 }
 
 /// Judges a block that is stored as `storage` says.
@@ -81,7 +81,7 @@ pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: 
     let mut block = Judgement {
         view,
         health: Health::Healthy,
-        needs_replica: written_ms.is_some() && view.wanted > 0,
+        needs_replica: storage != Storage::Inline && view.wanted > 0,
         is_pending,
         replica_map,
         written_ms,
@@ -92,7 +92,7 @@ pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: 
         sources += usize::from(state.is_source());
     }
     block.health = match sources {
-        0 if block.needs_replica => Health::Missing,
+        0 if block.needs_replica && written_ms.is_some() => Health::Missing,
         _ if sources < view.wanted => Health::UnderReplicated,
         _ if block.is_pending => Health::Unreported,
         _ if view.good.len() > view.wanted => Health::OverReplicated,
@@ -190,6 +190,17 @@ impl<'j> Judgement<'j> {
         ];
         let (all, left) = counts.into_iter().find(|(all, _)| *all > 0)?;
         (self.needs_replica && left < all).then_some(left)
+    }
+
+    /// The order that the record needs before it is cut to so many replicas, so that no source goes in place of a useless replica.
+    /// `None`: it has that order.
+    pub fn order_to_keep(self, replicas: usize) -> Option<Vec<ServerId>> {
+        let is_source = |(_, state): &(ServerId, ReplicaState)| state.is_source();
+        let kept = self.recorded().take(replicas).filter(is_source).count();
+        (kept < self.sources().count().min(replicas)).then(|| {
+            let others = self.recorded().filter(|replica| !is_source(replica));
+            self.sources().chain(others.map(|(server, _)| server)).collect()
+        })
     }
 
     /// The replicas to make, the most urgent first. Each names the DataServer that it replaces; `None`: the record has too few.

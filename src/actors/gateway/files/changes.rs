@@ -11,6 +11,7 @@ use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::reads::block;
 use crate::actors::gateway::files::refused;
 use crate::actors::gateway::locator::allocated_bytes;
+use crate::actors::gateway::lowering;
 use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
@@ -31,6 +32,7 @@ pub(super) async fn change(
     let ops = request.operations.into_iter().map(operation_from_proto);
     let ops = ops.collect::<Result<Vec<_>, _>>()?;
     check_ops(backend, &ops)?;
+    lowering::prepare_files(backend, call, &ops).await?;
     let sizes = ops.iter().map(allocated_size).collect();
     let outcomes = carry_out(backend, call, ops, request.atomic).await?;
     results_of(backend, call, outcomes, sizes).await

@@ -15,6 +15,7 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::membership::requests::MemberRequest;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::command::{Refusal, RefusalKind};
+use crate::domain::state::Storage;
 use crate::domain::upkeep::judge::judge;
 use crate::domain::upkeep::replica_map::{ReplicaMap, Views};
 use crate::domain::upkeep::slices::{RunSlice, SliceBounds, read_runs};
@@ -116,43 +117,46 @@ async fn check_data_servers(
     let replica_map = ReplicaMap::from(reports);
     let until = call.deadline.halfway();
     let scan = move |view: &StateView<'_>| {
-        let mut next = Some(BlockId(from.max(1)));
+        let (mut next, mut open) = (Some(BlockId(from.max(1))), 0);
         while let Some(from) = next {
             let slice = read_runs(view, from, SLICE)?;
-            count(&mut answer, &replica_map, &slice, &stopped);
+            open += count(&mut answer, &replica_map, &slice, &stopped);
             next = slice.next;
             if Instant::now() >= until {
                 answer.next = next.map_or(0, |next| next.0);
                 break;
             }
         }
+        answer.problems.extend((open > 0).then(|| {
+            format!("{open} blocks that are being written could not be read: wait until their writes end")
+        }));
         Ok(answer)
     };
     backend.scanner.scan_large(call, scan).await
 }
 
-/// Counts the blocks of a slice that need the `stopped` DataServers.
+/// Counts the blocks of a slice that need the `stopped` DataServers. Returns how many of open writes have no other one.
 fn count(
     answer: &mut CheckStopResponse,
     replica_map: &ReplicaMap,
     slice: &RunSlice,
     stopped: &BTreeSet<ServerId>,
-) {
+) -> u64 {
+    let mut open = 0;
     for part in &slice.parts {
-        if !part.used.storage().is_stored() {
-            continue;
-        }
+        let storage = part.used.storage();
         let (run, blocks) = (&part.used.run, part.blocks.clone());
         let moved = slice.moved_from(blocks.start);
         let mut blocks = Views::new(replica_map.sweep(blocks.clone()), run, blocks, moved);
         while let Some(block) = blocks.next() {
-            match judge(replica_map, block, part.used.storage())
-                .left_without(|server| stopped.contains(&server))
-            {
+            match judge(replica_map, block, storage).left_without(|server| stopped.contains(&server)) {
+                // The client may have sent it already, and then its write is acknowledged without these DataServers.
+                left if storage == Storage::Allocated => open += u64::from(left == Some(0)),
                 Some(0) => answer.last_replicas += 1,
                 Some(1) if block.wanted > 1 => answer.single_replicas += 1,
                 Some(_) | None => {}
             }
         }
     }
+    open
 }

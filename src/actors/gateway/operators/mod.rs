@@ -18,12 +18,11 @@ use minfs_proto::state_hash::StateHash;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::backend::Backend;
+use super::backend::{Backend, check_complete};
 use super::call::Call;
 use super::rights::Rule;
 use super::status::Failure;
 use crate::actors::auditor::messages::Verification;
-use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::raft_node::membership::requests::MemberRequest;
 use crate::actors::raft_node::messages::{MemberStatus, Role};
 use crate::domain::command::Refusal;
@@ -253,12 +252,6 @@ impl AdminService for OperatorService {
         self.0
             .respond(&call, check_stop::check_stop(&self.0, &call, message).await)
     }
-}
-
-/// To a new leader every replica without a report would look missing.
-fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
-    let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
-    reports.complete.then_some(()).ok_or(waits)
 }
 
 async fn change_members(

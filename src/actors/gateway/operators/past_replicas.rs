@@ -11,6 +11,7 @@ use minfs_proto::path::CleanPath;
 
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::lowering;
 use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
@@ -38,6 +39,8 @@ pub(super) async fn set_past_replicas(
         .scanner
         .scan_large(call, move |view| page(view, &reader, &request, until));
     let (runs, answer) = scan.await?;
+    let changed = runs.iter().map(|run| (*run, replicas)).collect();
+    lowering::prepare(backend, call, |_| Ok(changed)).await?;
     for runs in runs.chunks(RUNS).map(<[Piece]>::to_vec) {
         backend
             .propose(call, UpkeepOp::SetReplication { runs, replicas })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use minfs_proto::admin::{
-    BlockProblem, CheckFilesRequest, CheckFilesResponse, FileCounts, FileProblem, FileState,
+    BlockProblem, CheckFilesRequest, CheckFilesResponse, CheckStopRequest, FileCounts, FileProblem, FileState,
 };
 use minfs_proto::ids::{BlockId, InodeId};
 
@@ -332,5 +332,20 @@ async fn a_new_file_is_not_missing_before_its_data_servers_have_reported() {
         assert_eq!((counts.unreported, counts.missing), (unreported, missing));
         assert_eq!(counts.healthy, 1 - unreported - missing);
         assert_eq!(page.problems.len() as u64, missing);
+    }
+}
+
+#[actix::test]
+async fn a_stop_waits_for_open_writes_that_have_no_other_data_server() {
+    let rig = Rig::leading().await;
+    rig.data_servers(6).await;
+    rig.blocks("/open", 4).await.unwrap(); // on ds-1,2,3
+    let reports = Vec::from_iter((1..=6).map(|n| report(n, if n <= 3 { &[1] } else { &[] })));
+    rig.with(move |neighbour, _| neighbour.reports = reports).await;
+    let why = "1 blocks that are being written could not be read: wait until their writes end";
+    for (node, problems) in [("ds-1,ds-2", &[][..]), ("ds-1,ds-2,ds-3", &[why])] {
+        let (node, from) = (node.to_owned(), 0);
+        let answer = rig.admin().check_stop(CheckStopRequest { node, from }).await;
+        assert_eq!(answer.unwrap().into_inner().problems, problems);
     }
 }

@@ -1,0 +1,92 @@
+//! Prepares a lower replication factor. `files` and `operators` call it before they propose one.
+//!
+//! Apply keeps the first replicas of a record, and only the leader knows which ones can be read. So it puts these first.
+//!
+//! Invariant: a lower factor leaves a readable block readable.
+
+use super::backend::{Backend, check_complete};
+use super::call::Call;
+use super::scanner::ScanError;
+use super::status::Failure;
+use crate::domain::blocks::replication::runs_to_set;
+use crate::domain::command::{ClientOp, UpkeepOp};
+use crate::domain::state::{BlockRun, Piece, Right, Stamp};
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::walk::{LastLink, place_of};
+use crate::domain::upkeep::judge::judge;
+use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::storage::tables::StateView;
+
+/// The records that one command writes.
+const RECORDS: usize = 1024;
+
+/// Prepares the files of each `SetReplicas` among `ops`.
+pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientOp]) -> Result<(), Failure> {
+    let files = Vec::from_iter(ops.iter().filter_map(|op| match op {
+        ClientOp::SetReplicas { target, replicas } => Some((target.clone(), *replicas)),
+        _ => None,
+    }));
+    if files.is_empty() {
+        return Ok(());
+    }
+    backend.neighbours.raft_node.await_read(call).await?;
+    let reader = call.reader();
+    let find = move |view: &StateView<'_>| {
+        let (look, mut runs) = (reader.look(view)?, Vec::new());
+        for (target, replicas) in files {
+            let demand = look.access.to(Right::Administer);
+            // Apply refuses the others.
+            if let Ok(place) = place_of(view, demand, &target, Stamp::PRESENT, LastLink::Follow)?
+                && let Some(file) = place.entry
+            {
+                let found = runs_to_set(view, &file, replicas, true)?;
+                runs.extend(found.into_iter().map(|run| (run, replicas)));
+            }
+        }
+        Ok(runs)
+    };
+    prepare(backend, call, find).await
+}
+
+/// Prepares the runs that `find` returns with their new factors. Only the leader lowers one.
+pub(super) async fn prepare(
+    backend: &Backend,
+    call: &Call,
+    find: impl FnOnce(&StateView<'_>) -> Result<Vec<(Piece, u32)>, ScanError> + Send + 'static,
+) -> Result<(), Failure> {
+    let reports = backend.neighbours.registry.reports(call).await?;
+    let replica_map = ReplicaMap::from(&reports);
+    let scan = move |view: &StateView<'_>| {
+        let (mut lowers, mut placed) = (false, Vec::new());
+        for (Piece { first, count }, replicas) in find(view)? {
+            let Some(used) = view.run(first)?.filter(|used| used.run.replication > replicas) else {
+                continue;
+            };
+            lowers = true;
+            if !used.storage().is_stored() {
+                continue;
+            }
+            let moved = view.moved_in(first, count)?;
+            let mut blocks = replica_map.views(&used.run, &moved);
+            while let Some((block, _)) = blocks.next_alike() {
+                let order = judge(&replica_map, block, used.storage()).order_to_keep(replicas as usize);
+                placed.extend(order.map(|servers| BlockRun {
+                    first: block.block,
+                    count: 1,
+                    servers,
+                    ..used.run
+                }));
+            }
+        }
+        Ok((lowers, placed))
+    };
+    let (lowers, placed) = backend.scanner.scan_large(call, scan).await?;
+    if lowers {
+        backend.confirm_leadership(call).await?;
+        check_complete(&reports)?;
+    }
+    for runs in placed.chunks(RECORDS).map(<[BlockRun]>::to_vec) {
+        backend.propose(call, UpkeepOp::PlaceBlocks { runs }).await?;
+    }
+    Ok(())
+}
