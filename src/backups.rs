@@ -25,6 +25,9 @@ use crate::{background, catalog};
 /// The bounds of the pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 
+/// The bounds of the time between two checks that the newest backup is still there.
+const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
 /// How long this node may take to say which cluster it belongs to.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -77,19 +80,23 @@ pub async fn make_backups(
         if known.is_none() {
             publish(None, false, tolerance::Backup::Unknown);
         }
-        let pause = match in_background(schedule.clone()).await {
+        let (pause, name) = match in_background(schedule.clone()).await {
             Ok((newest, manifest, content)) => {
                 publish(Some(newest), manifest.unreadable_files() > 0, content);
-                every.saturating_sub(newest.elapsed())
+                (every.saturating_sub(newest.elapsed()), Some(manifest.name))
             }
             Err(error) => {
                 log::error!("no backup was made: {error} (backup.to)");
-                publish(known.flatten(), true, tolerance::Backup::Unknown);
-                (every / 10).clamp(RETRY.0, RETRY.1)
+                publish(known.flatten(), true, tolerance::Backup::Failing);
+                ((every / 10).clamp(RETRY.0, RETRY.1), None)
             }
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
+            Some(name) = schedule.until_gone(name) => {
+                log::warn!("{name} cannot be read any more in {} (backup.to)", schedule.to);
+                publish(None, false, tolerance::Backup::Unknown);
+            }
             _ = leadership.wait_for(|now| !now.is_leader()) => {
                 status.send_replace(None);
             }
@@ -110,9 +117,25 @@ async fn in_background(schedule: Schedule) -> Result<(Instant, Manifest, toleran
 }
 
 impl Schedule {
+    /// Returns the name of a backup when it is deleted, or its place does not answer.
+    async fn until_gone(&self, name: Option<String>) -> Option<String> {
+        let name = name?;
+        loop {
+            tokio::time::sleep((self.settings.every / 600).clamp(CHECK.0, CHECK.1)).await;
+            let (to, wanted) = (self.to.clone(), name.clone());
+            let check = background::block_on("backups", move || async move {
+                Some(Place::open(&to).ok()?.0.has(&wanted).await)
+            });
+            if !matches!(tokio::time::timeout(CHECK.1, check).await, Ok(Ok(Some(true)))) {
+                return Some(name);
+            }
+        }
+    }
+
     fn content_of(&self, backup: &Manifest) -> tolerance::Backup {
         let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        match backup.content.is_some() && backup.unreadable_files() == 0 {
+        match backup.content.is_some() {
+            true if backup.unreadable_files() > 0 => tolerance::Backup::Failing,
             true if device(Path::new(&self.to)) == device(&self.scratch) => tolerance::Backup::SameDisk,
             true => tolerance::Backup::Elsewhere,
             false => tolerance::Backup::Unknown,

@@ -6,7 +6,7 @@ use minfs_client::view::{check_files, fault_tolerance};
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
-use crate::support::minfs::{done, got, put};
+use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::wait::{until, until_newest_format};
 
 const HOSTS: [&str; 3] = ["127.0.0.41", "127.0.0.42", "127.0.0.43"];
@@ -162,4 +162,69 @@ async fn replicas_that_a_full_host_crowds_on_another_are_reported_and_spread_aga
     says(&client, "Survives the loss of any 1 host or 1 disk.").await;
     (0..2).for_each(|n| data.kill(n));
     assert!(got(&cluster.servers(), "/f") == content(1, 100_000));
+}
+
+#[tokio::test]
+async fn a_damaged_or_stopped_replica_is_neither_counted_nor_kept() {
+    let _turn = shared_turn();
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}").await;
+    let servers = cluster.servers();
+    (0..2).for_each(|n| start(&mut data, n, HOSTS[n], &[]));
+    data.alive(&client, 2).await;
+    let paths = ["/0", "/1", "/2", "/3"];
+    paths.iter().for_each(|path| store(&cluster, path, 1));
+    done(&servers, &["snapshot", "create", "monday"]);
+    done(&servers, &["rm", "/2", "/3"]);
+    says(&client, "Survives the loss of any 1 host").await;
+
+    // Without space the replica is not repaired.
+    data.kill(0);
+    let (_, file) = data.blocks(0).pop_first().unwrap();
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[5000] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    start(&mut data, 0, HOSTS[0], &["--reserved-space", "1000TiB"]);
+    until("it is back", EVENTUALLY, async || {
+        let servers = client.upkeep().await.ok()?.data_servers;
+        servers.iter().any(|server| server.free_space == 0).then_some(())
+    })
+    .await;
+    let deep = ended(minfs(&servers, &["fsck", "--deep"]).spawn().unwrap(), "fsck");
+    let said = String::from_utf8_lossy(&deep.stdout);
+    assert!(
+        said.contains("AT RISK: 1 file would be lost with host 127.0.0.42"),
+        "{said}"
+    );
+
+    data.kill(0);
+    says(&client, "AT RISK: 4 files would be lost").await;
+    done(&servers, &["replicas", "--set", "1", "/"]);
+    let all = check_files(&client, "", 0).await.unwrap().all();
+    assert_eq!((all.files, all.missing), (4, 0));
+}
+
+#[tokio::test]
+async fn a_single_server_notices_that_its_backups_are_gone() {
+    let _turn = shared_turn();
+    let place = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        backup: format!(
+            "{{ to: '{}', every: 5m, with_content: true }}",
+            place.path().display()
+        ),
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    cluster.complete().await;
+    let monitoring = cluster.node(0).monitoring();
+    until("there is a backup", EVENTUALLY, async || {
+        metric(&monitoring, "minfs_backup_age_seconds").await
+    })
+    .await;
+    place.close().unwrap();
+    until("the loss is shown", EVENTUALLY, async || {
+        (metric(&monitoring, "minfs_backup_failed").await? == 1.0).then_some(())
+    })
+    .await;
 }

@@ -258,6 +258,11 @@ impl Place {
         })
     }
 
+    /// Whether the manifest of this backup can be read now.
+    pub fn has<'a>(&'a self, name: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move { self.manifest(name).await.is_ok() })
+    }
+
     /// The name of the newest backup.
     pub(crate) async fn newest(&self) -> Result<Option<String>> {
         let last = self.names().await?.pop();

@@ -22,7 +22,8 @@ use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
 use crate::domain::blocks::failure_domains::host_of;
-use crate::domain::upkeep::tolerance::{Backup, Disk, Site, Tolerance, Voter};
+use crate::domain::state::ServerMode;
+use crate::domain::upkeep::tolerance::{Backup, Disk, Obstacle, Site, Tolerance, Voter};
 use crate::storage::StateReader;
 
 /// For the monitoring, a survey lasts so many times as long as it took.
@@ -155,7 +156,7 @@ impl SurveyorNeighbours {
             host: host_of(&report.addr).into_owned(),
             zone: report.zone.clone(),
             runs: report.runs(),
-            takes_blocks: report.takes_blocks,
+            obstacle: obstacle_of(report),
         };
         Some(Site {
             data_servers: reports.listed().map(disk).collect(),
@@ -170,5 +171,16 @@ impl SurveyorNeighbours {
             replication: reports.written_replicas.unwrap_or(1),
             backup: (self.backup)(),
         })
+    }
+}
+
+fn obstacle_of(report: &DataServerReport) -> Option<Obstacle> {
+    match report.mode {
+        ServerMode::Draining | ServerMode::Forgotten => Some(Obstacle::Drained),
+        _ if report.blank || report.runs() && report.disk_failure.is_some() => Some(Obstacle::NoDisk),
+        _ if report.takes_blocks || !report.runs() => None,
+        _ if report.own_from.is_none() => Some(Obstacle::NotAdmitted),
+        ServerMode::Maintenance { .. } => Some(Obstacle::Maintenance),
+        ServerMode::Normal => Some(Obstacle::Full),
     }
 }

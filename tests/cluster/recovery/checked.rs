@@ -100,6 +100,7 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     assert_eq!(exit, 10, "{said}");
     for line in [
         "DATA DAMAGED: 2 files",
+        "AT RISK: 3 files are damaged or cannot be read.",
         "/b: damaged: the replicas of block",
         "/b (in snapshot monday): damaged: CRC-32C",
         "/dir/sub/a (in snapshot monday): block",

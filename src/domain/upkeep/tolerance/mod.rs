@@ -133,8 +133,23 @@ pub struct Disk {
     pub zone: String,
     /// Whether it answers readers.
     pub runs: bool,
-    /// Whether it may get new replicas.
-    pub takes_blocks: bool,
+    /// Why it gets no new replicas, even while it runs.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Why a DataServer gets no new replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Its disk has failed, or is not mounted.
+    NoDisk,
+    /// It has blocks of another cluster.
+    NotAdmitted,
+    /// An operator drains it.
+    Drained,
+    /// An operator has announced a maintenance.
+    Maintenance,
+    /// It has no space.
+    Full,
 }
 
 impl Disk {
@@ -161,8 +176,10 @@ pub struct Voter {
 /// Where a backup with content is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backup {
-    /// None is known, or the last one has failed.
+    /// None is known.
     Unknown,
+    /// The last try has failed, or lacks files. There may be earlier ones.
+    Failing,
     /// On the file system of this MetaServer's data.
     SameDisk,
     /// Anywhere else.
@@ -206,6 +223,22 @@ impl Site {
                 spare.checked_sub(count).inspect(|left| *spare = *left)
             });
         left.count()
+    }
+
+    /// One of several zones that the majority depends on. Only the MetaServers count whose hosts are wholly in it.
+    fn zone_of_majority(&self) -> Option<&str> {
+        let zones = self.domains(Level::Zone, |_| true);
+        let is_needed = |zone: &&str| {
+            let is_inside =
+                |voter: &&Voter| self.domains(Level::Zone, |disk| disk.host == voter.host) == [*zone].into();
+            self.voters
+                .iter()
+                .filter(|voter| voter.answers)
+                .filter(is_inside)
+                .count()
+                > self.spare_voters()
+        };
+        zones.iter().copied().find(is_needed).filter(|_| zones.len() > 1)
     }
 
     /// How many domains the files can lose. Without any block, the answer is for the next one.
@@ -265,6 +298,7 @@ impl Tolerance {
             at_risk: zones == 0 && site.domains(Level::Zone, |_| true).len() > 1,
             summary: String::new(),
         };
+        found.at_risk |= site.zone_of_majority().is_some();
         found.at_risk |= match site.has_one_host() {
             true if site.is_single_server() => files.unreadable > 0 || site.backup != Backup::Elsewhere,
             true => found.disks == 0,

@@ -1,6 +1,6 @@
 //! A [`Tolerance`] in words: what the cluster survives, what it does not, and what to do.
 
-use super::{Backup, Cause, Exposure, Level, Site, Tolerance};
+use super::{Backup, Cause, Disk, Exposure, Level, Obstacle, Site, Tolerance};
 
 pub(super) fn line(tolerance: &Tolerance, site: &Site, files: &Exposure) -> String {
     let mut sentences = Vec::new();
@@ -40,6 +40,10 @@ fn single_server(backup: Backup) -> &'static str {
         Backup::Unknown => {
             "This is a single server, and no backup is known: all files would be lost with its disk. \
                             Schedule backups to another disk with `backup.to` and `backup.with_content`"
+        }
+        Backup::Failing => {
+            "This is a single server, and its last scheduled backup has failed: all that no earlier backup has \
+             would be lost with its disk. See its log, and `minfs backup list`"
         }
         Backup::SameDisk => {
             "This is a single server, and its backups are on its own disk: all files would be lost with it. \
@@ -111,13 +115,7 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
             let replicas = site.data_servers.len().min(3);
             format!("raise the replication factor with `minfs replicas --set {replicas} /`")
         }
-        (_, Some(other)) if !others.any(|other| other.runs && other.takes_blocks) => match other.runs {
-            true => format!(
-                "DataServer {} on {} is full or takes no blocks; free space there, or add a disk",
-                other.id, other.host
-            ),
-            false => format!("start DataServer {} on {}", other.id, other.host),
-        },
+        (_, Some(other)) if !others.any(|other| other.runs && other.obstacle.is_none()) => remedy(other),
         (Cause::MissingReplicas, _) => {
             "start the DataServers that are down, or wait for the repair".to_owned()
         }
@@ -136,7 +134,28 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
     ))
 }
 
-/// The loss of one host that the MetaServers do not survive. On a single host, that of one MetaServer.
+/// What lets a DataServer take blocks again.
+fn remedy(
+    Disk {
+        id, host, obstacle, ..
+    }: &Disk,
+) -> String {
+    let why = match obstacle {
+        None => return format!("start DataServer {id} on {host}"),
+        Some(Obstacle::NoDisk) => "has no working disk; mount or replace it".to_owned(),
+        Some(Obstacle::NotAdmitted) => "is not admitted; see `minfs cluster`".to_owned(),
+        Some(Obstacle::Drained) => {
+            format!("is drained; add a DataServer, or run `minfs node drain {id} --cancel`")
+        }
+        Some(Obstacle::Maintenance) => {
+            format!("is in maintenance; end it with `minfs node maintenance {id} --end`")
+        }
+        Some(Obstacle::Full) => "is full; free space there, or add a disk".to_owned(),
+    };
+    format!("DataServer {id} on {host} {why}")
+}
+
+/// The loss of one host or zone that the MetaServers do not survive. On a single host, that of one MetaServer.
 fn majority_at_risk(site: &Site) -> Option<String> {
     if let [only] = &site.voters[..] {
         return Some(format!(
@@ -149,14 +168,18 @@ fn majority_at_risk(site: &Site) -> Option<String> {
     } else {
         (Level::Host, "host")
     };
-    let &(voters, name) = site
-        .voters_by(level)
-        .first()
-        .filter(|_| site.majority_bears(level) == 0)?;
-    let advice = match site.voters.iter().find(|voter| !voter.answers) {
+    let advice = |places: &str| match site.voters.iter().find(|voter| !voter.answers) {
         Some(silent) => format!("start MetaServer {}", silent.name),
-        None => "run three MetaServers on three hosts".to_owned(),
+        None => format!("run three MetaServers {places}"),
     };
+    if site.majority_bears(level) > 0 {
+        let (zone, advice) = (site.zone_of_majority()?, advice("in three zones"));
+        let zone = if zone.is_empty() { "(unnamed)" } else { zone };
+        return Some(format!(
+            "The MetaServers would have no majority without zone {zone}: {advice}"
+        ));
+    }
+    let ((voters, name), advice) = (*site.voters_by(level).first()?, advice("on three hosts"));
     Some(match voters == site.voters.len() {
         true => format!("All files would be lost with host {name}, which has all MetaServers: {advice}"),
         false => format!("The MetaServers would have no majority without {kind} {name}: {advice}"),

@@ -66,7 +66,10 @@ impl World {
             host: format!("h{}", it.place.host),
             zone: format!("z{}", it.place.zone),
             runs: it.runs(),
-            takes_blocks: it.takes_blocks,
+            obstacle: match it.draining {
+                true => Some(Obstacle::Drained),
+                false => (it.runs() && !it.takes_blocks).then_some(Obstacle::Full),
+            },
         };
         let voter = |(&(host, answers), number)| Voter {
             name: format!("m{number}"),
@@ -175,6 +178,18 @@ proptest! {
     }
 
     #[test]
+    fn a_lower_factor_leaves_a_readable_block_readable(world in world(), replicas in 1..4usize) {
+        for file in &world.files {
+            let mut lowered = file.clone();
+            if let Some(order) = world.judged(file, |_, block| block.order_to_keep(replicas)) {
+                lowered.run.servers = order;
+            }
+            lowered.run.servers.truncate(replicas);
+            prop_assert_eq!(world.reads(&lowered, |_| false), world.reads(file, |_| false));
+        }
+    }
+
+    #[test]
     fn no_removal_and_no_drain_takes_a_source_from_readers(mut world in world()) {
         let sources = |world: &World| {
             let of = |file| (1..=6).filter(|only| world.reads(file, |it| it.server.0 != *only)).count();
@@ -230,7 +245,21 @@ fn the_line_names_the_loss_and_what_to_do() {
     full.servers[2].takes_blocks = false;
     short.voters[2].1 = false;
     zoned.servers[2].place.zone = 1;
+    let (mut drained, mut two_in_a_zone) = (full.clone(), site(&[1, 2, 3, 4], three, 4));
+    drained.servers[2].draining = true;
+    (
+        two_in_a_zone.servers[2].place.zone,
+        two_in_a_zone.servers[3].place.zone,
+    ) = (1, 2);
     for (world, begins) in [
+        (
+            drained,
+            "AT RISK: 2 files would be lost with host h1: DataServer d3 on h2 is drained",
+        ),
+        (
+            two_in_a_zone,
+            "AT RISK: The MetaServers would have no majority without zone z0: run three",
+        ),
         (
             site(three, three, 3),
             "Survives the loss of any 1 host or 2 disks (at most 1 MetaServer).",
@@ -275,6 +304,8 @@ fn the_line_names_the_loss_and_what_to_do() {
         let line = world.tolerance(Backup::Unknown).summary;
         assert!(line.starts_with(begins), "{line}");
     }
+    let failing = site(&[1], &[1], 1).tolerance(Backup::Failing);
+    assert!(failing.at_risk && failing.summary.contains("backup has failed"));
     assert!(site(&[1], &[1], 1).tolerance(Backup::SameDisk).at_risk);
     assert!(!site(&[1], &[1], 1).tolerance(Backup::Elsewhere).at_risk);
 }

@@ -1,11 +1,12 @@
 //! `fsck --deep`: reads every replica of every file, at a limited rate, and compares the content with the checksums.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verified, Verifier};
-use minfs_client::view::{CheckPages, FileCheck, FileReport, Verdict};
+use minfs_client::view::{CheckPages, FaultTolerance, FileCheck, FileReport, Verdict};
 use minfs_client::{Client, Error, Moment};
 use minfs_proto::admin::{CheckFilesRequest, FileProblem};
 use minfs_proto::v1::Target;
@@ -23,6 +24,9 @@ const FILES_AT_ONCE: usize = 8;
 /// A read counts for at least this many bytes, because a small one costs a disk a seek.
 const MIN_READ_BYTES: u64 = 16 << 10;
 
+/// How long the leader may take to learn of a damaged replica: two heartbeats.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// What was read.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Content {
@@ -37,6 +41,9 @@ pub(super) struct Content {
     changed: u64,
     unread_replicas: u64,
     problems: Vec<Problem>,
+    /// The addresses of the DataServers with a damaged replica.
+    #[serde(skip)]
+    damaged_on: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,7 +121,28 @@ pub(super) async fn read_all(
     }
     progress.finish(content.bytes);
     content.problems.sort_by(|a, b| a.message.cmp(&b.message));
+    await_reports(client, &content.damaged_on).await?;
     Ok(content)
+}
+
+/// Waits for the next heartbeat of these DataServers. Until then the leader counts their damaged replicas as good.
+async fn await_reports(client: &Client, addresses: &BTreeSet<String>) -> Result<(), Failure> {
+    let begun = Instant::now();
+    while !addresses.is_empty() && begun.elapsed() < REPORT_TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let (waited, servers) = (begun.elapsed(), client.upkeep().await?.data_servers);
+        let mut awaited = servers
+            .iter()
+            .filter(|server| server.alive && addresses.contains(&server.addr));
+        if awaited.all(|server| {
+            server
+                .silent_ms
+                .is_some_and(|ms| Duration::from_millis(ms) < waited)
+        }) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Where and when a file can be read.
@@ -139,6 +167,8 @@ impl Content {
             Ok(verified) => {
                 self.without_checksum += u64::from(!verified.has_checksum);
                 self.unread_replicas += verified.unread_replicas;
+                self.damaged_on
+                    .extend(verified.damaged_replicas.iter().map(|(_, addr)| addr.clone()));
                 let Some((block, addr)) = verified.damaged_replicas.first() else {
                     return Ok(());
                 };
@@ -178,6 +208,16 @@ impl Content {
 
     pub(super) fn verdict(&self) -> Verdict {
         Verdict::of_content(self.damaged, self.unreadable, self.with_damaged_replica)
+    }
+
+    /// Takes back the leader's promise if files are lost already. No report shows wrong bytes with matching block checksums.
+    pub(super) fn correct(&self, tolerance: &mut FaultTolerance) {
+        let lost = self.damaged + self.unreadable;
+        if lost > 0 {
+            (tolerance.zones, tolerance.hosts, tolerance.disks) = (0, 0, 0);
+            tolerance.at_risk = true;
+            tolerance.summary = format!("AT RISK: {lost} files are damaged or cannot be read.");
+        }
     }
 
     pub(super) fn print(&self, out: &mut Output) {

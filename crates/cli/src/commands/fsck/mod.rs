@@ -55,11 +55,16 @@ impl Fsck {
         let below = path.unwrap_or_default();
         let begun = Instant::now();
         let result = view::check_files(client, below, max_problems).await?;
-        let tolerance = fault_tolerance(client, begun.elapsed() * 3).await?;
+        let patience = begun.elapsed() * 3;
         let content = match self.deep.then_some(self.rate) {
             Some(rate) => Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?),
             None => None,
         };
+        // It comes last, because reading finds damage.
+        let mut tolerance = fault_tolerance(client, patience).await?;
+        if let (Some(content), Some(tolerance)) = (&content, &mut tolerance) {
+            content.correct(tolerance);
+        }
         let verdict = content
             .iter()
             .map(deep::Content::verdict)
