@@ -13,6 +13,7 @@ use actix::prelude::*;
 use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::{self, ListenError};
 use minfs_daemon::record::Recorder;
+use minfs_proto::raft::CheckCopyRequest;
 use minfs_security::{SecretsError, TlsError};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -20,7 +21,7 @@ use tokio::task::JoinHandle;
 
 use crate::actors::gateway::{self, GatewayActor, MembershipClient};
 use crate::actors::proposer::Proposer;
-use crate::actors::raft_node::copies::CopyCheck;
+use crate::actors::raft_node::copies::{CopyCheck, Moves};
 use crate::actors::raft_node::membership::{Membership, MembershipPorts};
 use crate::actors::raft_node::messages::{HandOver, Subscribe};
 use crate::actors::raft_node::peer_service::{PeerServer, PeerServerNeighbours};
@@ -170,7 +171,9 @@ impl Node {
             failed.clone(),
         );
         subscribe_to_leadership(&actors, unverified, failed.clone());
-        let peer_server = serve_peers(&core, &actors.raft_node, listeners.raft, bootstrap)?;
+        let moves = Moves::default();
+        let told = moves.subscribe();
+        let peer_server = serve_peers(&core, &actors.raft_node, moves, listeners.raft, bootstrap)?;
         let connections = core.connections.clone();
         let monitoring = actix::spawn(async move {
             if let Some(listener) = listeners.monitoring {
@@ -186,7 +189,7 @@ impl Node {
             format: core.format.clone(),
         };
         let mut tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed.clone());
-        tasks.extend(copy_check.map(|check| actix::spawn(stop_if_copy(check, failed))));
+        tasks.extend(copy_check.map(|check| actix::spawn(stop_if_copy(check, told, failed))));
 
         let settings = &core.settings;
         log::info!(
@@ -306,8 +309,12 @@ async fn copy_check(core: &Core, standalone: bool) -> io::Result<Option<CopyChec
     Ok(Some(check))
 }
 
-async fn stop_if_copy(check: CopyCheck, failed: mpsc::Sender<String>) {
-    if let Err(error) = check.while_running().await {
+async fn stop_if_copy(
+    check: CopyCheck,
+    moves: watch::Receiver<CheckCopyRequest>,
+    failed: mpsc::Sender<String>,
+) {
+    if let Err(error) = check.while_running(moves).await {
         // Fails when the node is being stopped.
         let _ = failed.send(error.to_string()).await;
     }
@@ -355,6 +362,7 @@ async fn verify(
 fn serve_peers(
     core: &Core,
     raft_node: &Addr<RaftNodeActor>,
+    moves: Moves,
     listener: TcpListener,
     bootstrap: bool,
 ) -> Result<JoinHandle<()>, NodeError> {
@@ -370,6 +378,7 @@ fn serve_peers(
         PeerServerNeighbours {
             propose: raft_node.clone().recipient(),
             read_index: raft_node.clone().recipient(),
+            moves,
         },
         core.space.subscribe(),
         core.reader.clone(),

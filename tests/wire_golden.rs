@@ -378,6 +378,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             disk_failure: text("e"),
             blank: true,
             assembles: true,
+            process: 9,
         },
         &[
             b"\x0a\x02ds",                           // 1 dataServer_id
@@ -395,6 +396,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x62\x01e",                            // 12 disk_failure
             b"\x68\x01",                             // 13 blank
             b"\x70\x01",                             // 14 assembles
+            b"\x78\x09",                             // 15 process
         ],
     );
     let unpacked = HeartbeatRequest::decode(&b"\x28\x01\x28\xac\x02"[..]).unwrap();
@@ -444,6 +446,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             ticket_keys: vec![key],
             old_locations: vec![text("a:1")],
             unregistered: false,
+            position: text("s"),
         },
         &[
             b"\x0a\x02\x10\x05", // 1 commands; DELETE_BLOCK is 0 and so is not sent
@@ -453,6 +456,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x22\x06",  // 4 ticket_keys
             &key_fields.concat(),
             b"\x2a\x03a:1", // 5 old_locations
+            b"\x3a\x01s",   // 7 position
         ],
     );
 }

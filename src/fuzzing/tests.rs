@@ -326,6 +326,7 @@ fn requests() -> Vec<Vec<u8>> {
         disk_failure: "EIO".to_owned(),
         blank: true,
         assembles: true,
+        process: 7,
     };
     let finalize = dfs::FinalizeWriteRequest {
         path: path(),

@@ -50,10 +50,12 @@ pub struct HeartbeatRequest {
     pub blank: bool,
     /// The DataServer serves patched blocks: it assembles them from their extents.
     pub assembles: bool,
+    /// Random, and new at each start. It tells a DataServer from a copy with the same address. 0: none.
+    pub process: u64,
 }
 
 /// The field names by tag, from 1 on, for decoding errors.
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 15] = [
     "data_server_id",
     "data_server_addr",
     "block_count",
@@ -68,6 +70,7 @@ const FIELDS: [&str; 14] = [
     "disk_failure",
     "blank",
     "assembles",
+    "process",
 ];
 
 impl Message for HeartbeatRequest {
@@ -109,6 +112,9 @@ impl Message for HeartbeatRequest {
         if self.assembles {
             bool::encode(14, &self.assembles, buf);
         }
+        if self.process != 0 {
+            uint64::encode(15, &self.process, buf);
+        }
     }
 
     fn merge_field(
@@ -133,6 +139,7 @@ impl Message for HeartbeatRequest {
             12 => string::merge(wire_type, &mut self.disk_failure, buf, ctx),
             13 => bool::merge(wire_type, &mut self.blank, buf, ctx),
             14 => bool::merge(wire_type, &mut self.assembles, buf, ctx),
+            15 => uint64::merge(wire_type, &mut self.process, buf, ctx),
             _ => return prost::encoding::skip_field(wire_type, tag, buf, ctx),
         };
         merged.map_err(|mut error| {
@@ -164,6 +171,7 @@ impl Message for HeartbeatRequest {
             + text(12, &self.disk_failure)
             + number(13, u64::from(self.blank))
             + number(14, u64::from(self.assembles))
+            + number(15, self.process)
     }
 
     fn clear(&mut self) {
@@ -300,6 +308,20 @@ fn check(mut bytes: &[u8]) -> Result<(), DecodeError> {
     Ok(())
 }
 
+/// Why a MetaServer refuses a call with [`SERVED`](crate::metadata::SERVED).
+pub const LACKS_SERVED_STATE: &str = "this DataServer has served a state of the cluster that the MetaServer lacks, and does not obey it. \
+    Two copies of the MetaServers' data directories were started: keep those that the DataServers report to, and remove the others \
+    (docs/guides/copies.md)";
+
+/// The first word of an [`original_service`], and the metadata key with which an original answers.
+pub const ORIGINAL: &str = "minfs.original";
+
+/// The service of a health check that only another process with this `id` answers. The `process` at `addr` is a copy then.
+pub fn original_service(cluster: &str, id: &str, process: u64, addr: &str) -> String {
+    let cluster = crate::cluster_id::without_epoch(cluster);
+    format!("{ORIGINAL} {cluster} {id} {process} {addr}")
+}
+
 /// Why the DataServer at `refused` cannot have the `id` of the one at `holder`. DataServers read it with [`holder_of_id`].
 pub fn id_conflict(id: &str, holder: &str, refused: &str) -> String {
     format!(
@@ -350,6 +372,8 @@ mod tests {
         blank: bool,
         #[prost(bool, tag = "14")]
         assembles: bool,
+        #[prost(uint64, tag = "15")]
+        process: u64,
     }
 
     impl From<HeartbeatRequest> for Generated {
@@ -369,6 +393,7 @@ mod tests {
                 disk_failure: heartbeat.disk_failure,
                 blank: heartbeat.blank,
                 assembles: heartbeat.assembles,
+                process: heartbeat.process,
             }
         }
     }
@@ -461,7 +486,7 @@ mod tests {
             shift in prop::collection::vec((any::<u64>(), 0..64u32), 0..20),
             corrupt in prop::collection::vec(any::<u64>(), 0..3),
             cluster_id in ".{0,3}", leaving in any::<bool>(), connection in 0..300u64, zone in ".{0,3}",
-            disk_failure in ".{0,3}", blank in any::<bool>(), assembles in any::<bool>(),
+            disk_failure in ".{0,3}", blank in any::<bool>(), assembles in any::<bool>(), process in 0..300u64,
         ) {
             let generated = Generated {
                 data_server_id: id,
@@ -478,6 +503,7 @@ mod tests {
                 disk_failure,
                 blank,
                 assembles,
+                process,
             };
             let bytes = generated.encode_to_vec();
             let ours = HeartbeatRequest::decode(&bytes[..]).unwrap();

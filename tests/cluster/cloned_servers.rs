@@ -2,7 +2,11 @@
 
 use std::fs;
 
+use minfs_proto::admin::GetBlockSizesRequest;
+use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::FileType;
+use minfs_proto::heartbeat::LACKS_SERVED_STATE;
+use minfs_proto::metadata::SERVED;
 
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
@@ -156,7 +160,10 @@ async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
     logged(&data, 0, &format!("{}: remove that copy", data.addr(1)), 1).await;
     let shown = done(&cluster.servers(), &["cluster"]);
     assert!(
-        shown.contains(&format!("the one at {} is refused", data.addr(1))),
+        shown.contains(&format!(
+            "the one at {} is refused; remove that one",
+            data.addr(1)
+        )),
         "{shown}"
     );
 
@@ -178,4 +185,105 @@ async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
         logged(&data, n, "Remove this copy", 2).await;
     }
     assert_eq!(client.upkeep().await.unwrap().data_servers[0].addr, data.addr(0));
+}
+
+#[tokio::test]
+async fn a_meta_server_clone_that_finds_itself_at_the_address_of_its_original_stops() {
+    let _turn = shared_turn();
+    let mut original = stopped(2).await;
+    let mut copy = original.copy();
+    copy.keep_addresses_of(&original);
+    (0..2).for_each(|n| original.start(n));
+    original.answers(0).await;
+    original.answers(1).await;
+    refused(&mut copy, 0, "config.yaml", "a second one with this address").await;
+    original.logged(1, "remove that copy on 127.0.0.1").await;
+    assert!(original.ended(0).is_none());
+}
+
+#[tokio::test]
+async fn a_data_server_clone_that_finds_itself_at_the_address_of_its_original_stops() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        ..Setup::default()
+    })
+    .await;
+    let mut data = DataServers::new(cluster.servers(), 2);
+    data.start(0);
+    data.alive(&cluster.any_client().await, 1).await;
+    data.terminate(0).await;
+    copy_directory(data.data_dir(0), data.data_dir(1));
+    // The clone is first, and does not ask at a loopback address.
+    let addr = data.addr(0);
+    data.start_with(1, &["--advertise", &addr, "--heartbeat-interval", "200ms"]);
+    until_logged(&data, 1, "blocks, 0 damaged").await;
+    data.start(0);
+    until_logged(&data, 1, "Remove this copy").await;
+    until_logged(&data, 0, "127.0.0.1: remove that copy").await;
+    let shown = done(&cluster.servers(), &["cluster"]);
+    assert!(
+        shown.contains("the one at 127.0.0.1 is refused; remove that one"),
+        "{shown}"
+    );
+    assert!(!data.data_dir(0).join("copy").exists());
+}
+
+async fn until_logged(data: &DataServers, n: usize, text: &str) {
+    until(text, EVENTUALLY, async || {
+        data.log(n).contains(text).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn after_a_move_of_all_meta_servers_the_old_directories_stop_or_are_not_obeyed() {
+    let _turn = shared_turn();
+    let mut old = stopped(1).await;
+    let mut moved = old.copy();
+    moved.start(0);
+    moved.all_know(0).await;
+    let mut data = DataServers::new(format!("{},{}", old.servers(), moved.servers()), 1);
+    data.start(0);
+    let file = data.data_dir(0).join("served");
+    let served = until("a position is stored", EVENTUALLY, async || {
+        fs::read_to_string(&file).ok()
+    })
+    .await;
+    data.kill(0);
+    let why = names(&old, 0);
+    refused(&mut old, 0, "config.yaml", &why).await;
+
+    // Nobody tells the old directory now, and its log grows beyond that of the moved one.
+    moved.kill(0);
+    fs::remove_file(old.data_dir(0).join("raft/copy")).unwrap();
+    old.start(0);
+    let client = old.any_client().await;
+    for n in 0..20 {
+        client.create(&format!("/{n}"), FileType::File).await.unwrap();
+    }
+    data.start(0);
+    until_logged(&data, 0, LACKS_SERVED_STATE).await;
+    assert_eq!(client.upkeep().await.unwrap().data_servers, []);
+    // This answer would permit an overwrite. Without the later membership, the hash shows the fork.
+    let mut same_members: Vec<_> = served.split_whitespace().collect();
+    same_members[1] = "0";
+    for served in [served.trim(), &same_members.join(" ")] {
+        let mut request = tonic::Request::new(GetBlockSizesRequest::default());
+        request.metadata_mut().insert(SERVED, served.parse().unwrap());
+        let answer = AdminServiceClient::new(old.channel(0))
+            .get_block_sizes(request)
+            .await;
+        assert_eq!(answer.unwrap_err().message(), LACKS_SERVED_STATE);
+    }
+
+    // A directory that was used may be the original of a clone, so it does not stop.
+    old.kill(0);
+    old.start(0);
+    moved.start(0);
+    old.logged(0, "both data directories were used").await;
+    let client = moved.any_client().await;
+    data.kill(0);
+    data.start(0);
+    data.alive(&client, 1).await;
 }

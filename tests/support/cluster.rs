@@ -372,6 +372,13 @@ impl Cluster {
         copy
     }
 
+    /// Gives this copy the configuration of its original. Its nodes keep their own ports, so they do not find the original at
+    /// their address, like machines whose host name leads to themselves.
+    pub fn keep_addresses_of(&self, original: &Cluster) {
+        let config = |cluster: &Cluster| cluster.dir().join("config.yaml");
+        fs::copy(config(original), config(self)).unwrap();
+    }
+
     /// The number of nodes, running or not.
     pub fn len(&self) -> usize {
         self.nodes.len()

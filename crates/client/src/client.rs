@@ -10,6 +10,7 @@ use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Tls, Token};
 use prost::Message;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, Binary, MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
@@ -81,6 +82,8 @@ pub struct Client {
     is_linearizable: bool,
     /// See [`Client::for_mount`].
     session: Option<Arc<AtomicU64>>,
+    /// See [`Client::for_data_server`].
+    served: Option<watch::Receiver<String>>,
     /// See [`Client::on_stand_in`].
     pub(super) stand_ins: Option<Observer>,
     local: Option<Arc<dyn LocalDataServer>>,
@@ -126,6 +129,7 @@ impl Client {
             by_policy: Vec::new(),
             is_linearizable: false,
             session: None,
+            served: None,
             stand_ins: None,
             local: None,
             inner: Arc::new(Inner {
@@ -230,6 +234,15 @@ impl Client {
         }
     }
 
+    /// The same client for a DataServer. `served` has the `position` in the last answer to its heartbeats. The client passes
+    /// over MetaServers whose state lacks that position.
+    pub fn for_data_server(&self, served: watch::Receiver<String>) -> Self {
+        Self {
+            served: Some(served),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn read_in_session(&self, id: u64) {
         self.session
             .iter()
@@ -243,6 +256,11 @@ impl Client {
         self.show_token(headers);
         if let Some(session) = &self.session {
             headers.insert(metadata::SESSION, session.load(Ordering::Relaxed).into());
+        }
+        if let Some(served) = &self.served
+            && let Ok(served) = MetadataValue::try_from(served.borrow().as_str())
+        {
+            headers.insert(metadata::SERVED, served);
         }
         if self.is_linearizable {
             headers.insert(metadata::LINEARIZABLE, MetadataValue::from_static("1"));
@@ -267,7 +285,7 @@ impl Client {
 
     /// Tells the operator why this client is refused: a mount can give its programs only a number. The users of a gateway get
     /// their own answers.
-    fn log_denial(&self, error: &Error) {
+    pub(super) fn log_denial(&self, error: &Error) {
         let (Error::Denied(why), None) = (error, &self.acts_for) else {
             return;
         };

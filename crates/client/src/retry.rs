@@ -13,6 +13,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::metadata;
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
@@ -247,6 +248,10 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
             }
         };
         log::debug!("{}: {message} ({outcome:?}, leader: {leader:?})", server.addr);
+        // The result does not show it: another server may answer, or fail later.
+        if message.contains(LACKS_SERVED_STATE) {
+            client.log_denial(&Error::Denied(format!("{}: {message}", server.addr)));
+        }
         any_failed = true;
         outcome_unknown |= kind == OperationKind::Write && outcome == AttemptOutcome::Unknown;
         // Waiting does not mend an address.

@@ -1,7 +1,8 @@
 //! Tells a DataServer that has moved from a copy of its data directory. Both have the same id.
 //!
 //! `<data dir>/address` has the address of the last start. With another one, a DataServer first asks there who it is. It also asks
-//! where the leader says that its id is in use. The question is a health check, which other servers answer with an error.
+//! where the leader says that its id is in use. The question is a health check, which other servers answer with an error. The
+//! leader asks it, too: on a cloned machine, the host name of the original may lead to the clone itself.
 //!
 //! Invariant: a DataServer that has met its original sends no further heartbeat, also after a restart.
 
@@ -14,7 +15,7 @@ use minfs_daemon::durable;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
 use minfs_proto::cluster_id::without_epoch;
-use minfs_proto::heartbeat::id_conflict;
+use minfs_proto::heartbeat::{ORIGINAL, id_conflict, original_service};
 use minfs_security::{Role, Tls};
 use tokio::time::{Instant, sleep};
 use tonic_health::pb::health_client::HealthClient;
@@ -23,9 +24,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::owning_cluster::OwningCluster;
 
 const FILE: &str = "address";
-
-/// The name of the health service begins so. The cluster, the id, and the process and address of the caller follow.
-const SERVICE: &str = "minfs.original";
 
 /// How long the former address must stay unused, because the original may be restarting. And the time between two questions.
 pub(super) const RESTART_TIME: Duration = Duration::from_secs(10);
@@ -37,7 +35,7 @@ pub(super) struct CopyCheck {
     id: String,
     tls: Tls,
     /// Random. Two names may stand for one address, so a process may ask itself.
-    process: String,
+    pub process: u64,
     log: LogThrottle,
 }
 
@@ -47,7 +45,7 @@ impl CopyCheck {
             dir,
             id,
             tls,
-            process: rand::random::<u64>().to_string(),
+            process: rand::random_range(1..=u64::MAX),
             log: LogThrottle::default(),
         }
     }
@@ -100,16 +98,29 @@ impl CopyCheck {
         }
     }
 
+    /// The leader says that the id of the DataServer at `addr` is in use at `holder`. Fails, and marks the directory, if that is
+    /// its original.
+    pub async fn refused_for(&self, holder: &str, addr: &str) -> io::Result<()> {
+        if holder == addr {
+            let why = format!(
+                "the leader finds another DataServer with the id {} at {addr}",
+                self.id
+            );
+            return Err(copies::mark(&self.dir, &why));
+        }
+        self.ask(holder, addr).await.map(drop)
+    }
+
     /// Fails, and marks the directory, if the original of the DataServer at `addr` answers at `other`. Returns whether a process
     /// there is [`Probe::Silent`].
-    pub async fn ask(&self, other: &str, addr: &str) -> io::Result<bool> {
+    async fn ask(&self, other: &str, addr: &str) -> io::Result<bool> {
         let (Some(cluster), Ok(endpoint)) = (self.cluster(), minfs_proto::channel::endpoint(other)) else {
             return Ok(false);
         };
-        let service = [SERVICE, &cluster, &self.id, &self.process, addr].join(" ");
+        let service = original_service(&cluster, &self.id, self.process, addr);
         let mut health = HealthClient::new(self.tls.connect_lazy(&endpoint, Role::DataServer));
         match copies::probe(other, health.check(HealthCheckRequest { service })).await {
-            Probe::Answered(Ok(answer)) if answer.metadata().contains_key(SERVICE) => {
+            Probe::Answered(Ok(answer)) if answer.metadata().contains_key(ORIGINAL) => {
                 Err(copies::mark(&self.dir, &id_conflict(&self.id, other, addr)))
             }
             Probe::Answered(_) | Probe::Off => Ok(false),
@@ -119,10 +130,10 @@ impl CopyCheck {
 
     /// The answer to a health check of `service`, if a copy of this DataServer asks.
     pub fn answer(&self, service: &str) -> Option<tonic::Response<HealthCheckResponse>> {
-        let [SERVICE, cluster, id, process, addr] = service.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+        let [ORIGINAL, cluster, id, process, addr] = service.splitn(5, ' ').collect::<Vec<_>>()[..] else {
             return None;
         };
-        if id != self.id || process == self.process || self.cluster()? != cluster {
+        if id != self.id || process.parse() == Ok(self.process) || self.cluster()? != cluster {
             return None;
         }
         if self.log.is_due() {
@@ -133,7 +144,7 @@ impl CopyCheck {
         }
         // Another program may call every service healthy.
         let mut answer = tonic::Response::new(HealthCheckResponse::default());
-        answer.metadata_mut().insert(SERVICE, 1.into());
+        answer.metadata_mut().insert(ORIGINAL, 1.into());
         Some(answer)
     }
 }

@@ -4,7 +4,7 @@
 //! blocks has changed ([`HeartbeatSchedule`]). Each heartbeat has a full block report. The client finds the
 //! leader, also after a failover. The task continues while no MetaServer answers.
 //!
-//! Invariant: orders are carried out only if they come from the cluster that the blocks belong to.
+//! Invariant: orders are carried out only if they come from the cluster that the blocks belong to, and not from an old copy of it.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use minfs_client::{self as client, Client, Options, Source};
 use minfs_proto::admin::Role;
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
-use minfs_proto::heartbeat::holder_of_id;
+use minfs_proto::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
 use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
@@ -29,6 +29,7 @@ use super::meta_servers;
 use super::orders::Orders;
 use super::owning_cluster::{ClusterCheck, OwningCluster};
 use super::rewrite::Rewriter;
+use super::served::Served;
 use super::surplus::Surplus;
 
 /// Limits for one heartbeat with all its attempts, and for one attempt.
@@ -98,6 +99,7 @@ pub(super) struct HeartbeatSender {
     pub copies: Arc<CopyCheck>,
     /// Gets the reason if this DataServer is a copy. The task ends then.
     pub is_copy: watch::Sender<Option<String>>,
+    pub served: Served,
     pub tls: Tls,
     /// The answers to heartbeats have the keys.
     pub tickets: TicketKeys,
@@ -129,6 +131,7 @@ impl HeartbeatSender {
             never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},
             never = self.members.clone().follow(&client) => match never {},
             never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
+            never = self.served.clone().store(self.store.clone()) => match never {},
             why = self.send_regularly(&client, outage) => {
                 self.is_copy.send_replace(Some(why.to_string()));
                 return;
@@ -162,7 +165,7 @@ impl HeartbeatSender {
                 Err(error) => {
                     outage.record_failure(&error);
                     if let Some(holder) = holder_of_id(&self.id, &error.to_string())
-                        && let Err(why) = self.copies.ask(holder, &self.addr).await
+                        && let Err(why) = self.copies.refused_for(holder, &self.addr).await
                     {
                         return why;
                     }
@@ -203,7 +206,7 @@ impl HeartbeatSender {
         };
         loop {
             match Client::connect(self.source.clone(), options.clone()).await {
-                Ok(client) => return client,
+                Ok(client) => return client.for_data_server(self.served.subscribe()),
                 Err(error) => outage.record_failure(&error),
             }
             tokio::time::sleep(HeartbeatSchedule::MIN_INTERVAL).await;
@@ -232,11 +235,16 @@ impl HeartbeatSender {
             disk_failure: failure.map(|failure| failure.why).unwrap_or_default(),
             blank: self.blank.is_blank(),
             assembles: true,
+            process: self.copies.process,
         };
         // The client has its own timeout. This one is a safeguard.
-        match timeout(HEARTBEAT_TIMEOUT * 2, client.heartbeat(heartbeat)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(client::Error::Unavailable("no answer".to_owned())),
+        let answer = timeout(HEARTBEAT_TIMEOUT * 2, client.heartbeat(heartbeat)).await;
+        let answer = answer.map_err(|_| client::Error::Unavailable("no answer".to_owned()))??;
+        // The position of another cluster must not replace that of this one.
+        let is_own = self.owning_cluster.accepts(&answer.cluster_id);
+        match is_own && !self.served.advance(&answer.cluster_id, &answer.position) {
+            true => Err(client::Error::Denied(LACKS_SERVED_STATE.to_owned())),
+            false => Ok(answer),
         }
     }
 

@@ -8,7 +8,7 @@
 //! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
 //!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
 //!    client in the same process
-//! 5. `identity`, `owning_cluster`, `blank`, `copies`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
+//! 5. `identity`, `owning_cluster`, `blank`, `copies`, `served`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
 //! 6. `registration`: the key in etcd
 //! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
 //! 8. `monitoring`: metrics, and whether this DataServer can serve
@@ -42,6 +42,7 @@ mod pipeline;
 mod registration;
 mod rewrite;
 mod scrubber;
+mod served;
 mod service;
 pub mod settings;
 mod shares;
@@ -87,6 +88,7 @@ use self::peers::{OwnAddress, Peers};
 use self::registration::Registration;
 use self::rewrite::Rewriter;
 use self::scrubber::Pace;
+use self::served::Served;
 use self::service::Service;
 pub use self::settings::{Arguments, Settings};
 
@@ -300,6 +302,7 @@ impl DataServer {
         let sender = HeartbeatSender {
             copies: copy_check,
             is_copy: found_copy,
+            served: Served::open(&settings.data_dir),
             id: id.clone(),
             addr: addr.clone(),
             zone: settings.zone.clone(),

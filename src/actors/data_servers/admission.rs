@@ -61,7 +61,8 @@ impl Conflicts {
 
 /// The conflict with a second DataServer at `addr` that has the id of `known`.
 pub fn same_id(known: &DataServer, addr: &str) -> String {
-    id_conflict(&known.id, &known.addr, addr) + "; give it an id and a data directory of its own"
+    id_conflict(&known.id, &known.addr, addr)
+        + "; remove that one, or give it an empty data directory and an unused id"
 }
 
 /// Refuses a heartbeat if another live DataServer has the same id or the same address.

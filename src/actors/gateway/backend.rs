@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::about::About;
 use super::call::Call;
+use super::copies::Copies;
 use super::leadership::Leadership;
 use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
@@ -45,6 +46,7 @@ pub(super) struct Backend {
     cluster_id: OnceLock<String>,
     pub outage: LeaderOutage,
     pub guesses: Guesses,
+    pub copies: Copies,
     /// `None`: slow requests are not logged.
     slow: Option<Arc<SlowRequests>>,
     /// Becomes true when the server stops.
@@ -79,6 +81,7 @@ impl Backend {
             cluster_id: OnceLock::new(),
             outage: LeaderOutage::default(),
             guesses: Guesses::default(),
+            copies: Copies::default(),
             stopping,
         })
     }

@@ -199,6 +199,12 @@ impl Call {
         Ok(id.map(|id| id.of_round(self.round.load(Ordering::Relaxed))))
     }
 
+    /// The position of the state that the calling DataServer has served. Empty: none.
+    pub fn served(&self) -> &str {
+        let served = self.metadata.get(metadata::SERVED);
+        served.and_then(|served| served.to_str().ok()).unwrap_or_default()
+    }
+
     /// Begins the next command of a request that needs several. It has an id of its own, which a repeat gets, too.
     pub fn begin_round(&self) {
         self.round.fetch_add(1, Ordering::Relaxed);

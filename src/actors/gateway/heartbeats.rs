@@ -12,6 +12,7 @@ use minfs_security::tickets::{Operation, ticket};
 
 use super::backend::Backend;
 use super::call::Call;
+use super::copies;
 use super::old_clients::old_locations;
 use super::status::Failure;
 use crate::actors::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
@@ -54,6 +55,7 @@ pub(super) async fn receive(
         );
         return Err(Refusal::permission_denied(why).into());
     }
+    copies::check_position(backend, call).await?;
     if !call.is_forwarded() {
         // A DataServer that says that it leaves is heard over any connection.
         let connection = call.connection.as_ref().filter(|_| !request.leaving);
@@ -71,6 +73,9 @@ pub(super) async fn receive(
     }
     let cluster_id = backend.cluster_id(call).await;
     let of_this_cluster = is_of_cluster(&request, &cluster_id)?;
+    if of_this_cluster {
+        copies::check_original(backend, call, &request, &addr).await?;
+    }
     let id = request.data_server_id.clone();
     let heartbeat = HeartbeatReceived {
         id: request.data_server_id,
@@ -98,7 +103,11 @@ pub(super) async fn receive(
     let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
     let mut response = response(cluster_id, orders);
     response.unregistered = request.blank;
+    response.position = copies::position(backend, &response.cluster_id)?;
     add_tickets(backend, &id, &mut response)?;
+    if of_this_cluster && !request.blank {
+        backend.copies.accepted(id, request.process);
+    }
     Ok(response)
 }
 

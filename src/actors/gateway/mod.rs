@@ -10,7 +10,7 @@
 //! 3. `guard`: the layer behind it: who asks, and whether it may ask this at all. `rights` is its table;
 //! 4. `service`, `files` and `operators`: the gRPC services: the contract with old clients, the one for clients of today,
 //!    and the one for operators; each RPC goes to the module of its subject;
-//! 5. `namespace`, `blocks` with `overwrites`, `replication`, `lowering`, `cluster`, `heartbeats`: the subjects;
+//! 5. `namespace`, `blocks` with `overwrites`, `replication`, `lowering`, `cluster`, `heartbeats` with `copies`: the subjects;
 //! 6. `backend`: what all subjects share: `neighbours` (the other actors), `leadership` (who leads, and forwarding to
 //!    the leader), `scanner` (reads of this node's state) and its `locator` (addresses of replicas);
 //! 7. `call`, `slow`, `status`, `record`, `about` and `settings`: what each request brings, what it waits for, how it
@@ -42,6 +42,7 @@ mod blocks;
 mod by_policy;
 mod call;
 mod cluster;
+mod copies;
 mod files;
 mod guard;
 mod heartbeats;

@@ -6,17 +6,19 @@
 //! Invariant: of two processes with one incarnation, the one at the address in the newest membership stays.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::join_all;
-use minfs_daemon::copies::{self, Probe};
+use minfs_daemon::copies::{self, PROBE_TIMEOUT, Probe};
 use minfs_daemon::durable;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
 use minfs_proto::raft::CheckCopyRequest;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::peers::GrpcPeers;
 use crate::config::{NodeSettings, Peer};
@@ -27,11 +29,26 @@ use crate::raft::types::{Node, NodeId};
 const WHILE_MOVING: Duration = Duration::from_millis(200);
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time between two checks after each member has answered.
+const REGULARLY: Duration = Duration::from_secs(10);
+
+/// How long after its start a node can learn that a move has left it behind.
+const JUST_STARTED: Duration = Duration::from_secs(60);
+
 /// How long the former address must stay unused: the original may have been started at the same time.
 const START_TIME: Duration = Duration::from_secs(2);
 
 /// The file with `raft.peers` of the last start at the recorded address.
 const FORMER_PEERS: &str = "peers";
+
+/// The file with the addresses that this node has left, each with its last log index there.
+const FORMER_ADDRESSES: &str = "former-addresses";
+
+/// Tells this process from a copy with the same address. Never 0.
+pub(super) static PROCESS: LazyLock<u64> = LazyLock::new(|| rand::random_range(1..=u64::MAX));
+
+/// Gets the calls of a node that has moved away from the address of this one.
+pub type Moves = watch::Sender<CheckCopyRequest>;
 
 /// Finds out whether this node is a copy.
 pub struct CopyCheck {
@@ -42,9 +59,8 @@ pub struct CopyCheck {
     me: Peer,
     /// The entries of other nodes in `raft.peers` that have changed together with that of this node.
     changed: Vec<Peer>,
-    /// The membership at the start, with its log index.
+    /// The membership at the start.
     members: Vec<(NodeId, Node)>,
-    membership_index: u64,
     /// The address of this node in that membership, if it has another one now.
     former: Option<String>,
     last_log_index: u64,
@@ -74,7 +90,6 @@ impl CopyCheck {
         Ok(CopyCheck {
             changed: changed.cloned().collect(),
             members: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
-            membership_index: membership.log_id().map_or(0, |id| id.index),
             last_log_index: metrics.last_log_index.unwrap_or(0),
             raft,
             peers,
@@ -122,8 +137,12 @@ impl CopyCheck {
             }
         };
         // The members log what they find, so they are asked also if the original has answered.
+        let asked = self.ask(&self.members, Some(self.last_log_index));
         if is_alive || self.former.is_some() {
-            self.ask(&self.members, Some(self.last_log_index)).await?;
+            asked.await?;
+        } else if let Ok(answer) = timeout(PROBE_TIMEOUT, asked).await {
+            // An ordinary start waits only a moment for a member that is off.
+            answer?;
         }
         if is_alive {
             return Err(copies::mark(
@@ -135,13 +154,27 @@ impl CopyCheck {
     }
 
     /// Goes on with the check while the node runs, because its original or the members may start later. Also finds a directory
-    /// that a move has left behind. Ends when no question is left.
+    /// that a move has left behind. `moves` is the other end of [`Moves`].
     ///
     /// # Errors
     /// This node is a copy.
-    pub async fn while_running(self) -> io::Result<()> {
+    pub async fn while_running(self, moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
+        let asking = async {
+            self.ask_each_member().await?;
+            tokio::try_join!(self.ask_regularly(), self.tell_former_addresses())
+        };
+        tokio::try_join!(asking, self.stop_if_left_behind(moves)).map(drop)
+    }
+
+    /// Ends when the new address is recorded, or else when each member has answered once.
+    async fn ask_each_member(&self) -> io::Result<()> {
         let me = *self.raft.node_id();
-        if self.former.is_some() {
+        if let Some(former) = &self.former {
+            let line = format!("{former} {}\n", self.last_log_index);
+            let before = fs::read_to_string(self.dir.join(FORMER_ADDRESSES)).unwrap_or_default();
+            if !before.contains(&line) {
+                durable::replace_file(&self.dir.join(FORMER_ADDRESSES), (before + &line).as_bytes())?;
+            }
             while recorded_address(&self.raft, me) == self.former {
                 tokio::try_join!(self.ask(&self.members, None), self.check_site())?;
                 sleep(WHILE_MOVING).await;
@@ -159,17 +192,80 @@ impl CopyCheck {
         Ok(())
     }
 
+    /// A clone with the address of its original may have started first.
+    async fn ask_regularly(&self) -> io::Result<()> {
+        while self.original_address().is_some() {
+            sleep(REGULARLY).await;
+            let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+            let others = membership.nodes().filter(|(id, _)| *id != self.raft.node_id());
+            let others: Vec<_> = others.map(|(id, node)| (*id, node.clone())).collect();
+            self.ask(&others, None).await?;
+        }
+        Ok(())
+    }
+
+    /// After a move of all members, their old directories know nobody who could object. So the node that has moved calls them.
+    async fn tell_former_addresses(&self) -> io::Result<()> {
+        while let Ok(text) = fs::read_to_string(self.dir.join(FORMER_ADDRESSES)) {
+            let former = text.lines().filter_map(|line| line.split_once(' '));
+            let calls = former.map(|(address, index)| {
+                let request = CheckCopyRequest {
+                    moved_at: Some(index.parse().unwrap_or(0)),
+                    ..self.request(None)
+                };
+                self.peers.check_copy(*self.raft.node_id(), address, request)
+            });
+            join_all(calls).await;
+            sleep(INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Fails if this directory has just started, and was not used since it was copied for a move. Any other one may be the
+    /// original of a clone that was out of reach.
+    async fn stop_if_left_behind(&self, mut moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
+        let (log, began) = (LogThrottle::default(), Instant::now());
+        while moves.changed().await.is_ok() {
+            let CheckCopyRequest {
+                raft_addr, moved_at, ..
+            } = moves.borrow_and_update().clone();
+            if began.elapsed() < JUST_STARTED && moved_at >= Some(self.last_log_index) {
+                return Err(copies::mark(
+                    &self.dir,
+                    &runs_at(&self.me.id, &raft_addr, &self.me.raft_addr),
+                ));
+            }
+            if log.is_due() {
+                log::error!(
+                    "{} also runs at {raft_addr}, and both data directories were used since one was copied: keep the MetaServers \
+                     that the DataServers report to, and remove the others (docs/guides/copies.md)",
+                    self.me.id
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, last_log_index: Option<u64>) -> CheckCopyRequest {
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let me = membership.membership().get_node(self.raft.node_id());
+        let is_recorded = me.is_none_or(|me| me.raft_addr == self.me.raft_addr);
+        CheckCopyRequest {
+            raft_addr: self.me.raft_addr.clone(),
+            recorded_at: is_recorded.then(|| membership.log_id().map_or(0, |id| id.index)),
+            last_log_index,
+            process: *PROCESS,
+            moved_at: None,
+        }
+    }
+
     /// Asks `members` for objections. Returns those that did not answer.
     async fn ask(
         &self,
         members: &[(NodeId, Node)],
         last_log_index: Option<u64>,
     ) -> io::Result<Vec<(NodeId, Node)>> {
-        let request = CheckCopyRequest {
-            raft_addr: self.me.raft_addr.clone(),
-            recorded_at: self.former.is_none().then_some(self.membership_index),
-            last_log_index,
-        };
+        let request = self.request(last_log_index);
         let answers = members
             .iter()
             .map(|(id, node)| self.peers.check_copy(*id, &node.raft_addr, request.clone()));
@@ -243,7 +339,12 @@ pub(super) async fn objection(
         raft_addr: recorded,
         ..
     } = membership.membership().get_node(&id)?;
-    if recorded == address || caller.recorded_at >= membership.log_id().map(|id| id.index) {
+    if recorded == address {
+        // On a clone, the host name of the original may lead to the clone itself. From here it leads to the original.
+        let is_copy = caller.process != 0 && peers.finds_another(id, recorded, caller.process).await;
+        return is_copy.then(|| runs_at(name, recorded, address));
+    }
+    if caller.recorded_at >= membership.log_id().map(|id| id.index) {
         return None;
     }
     if let Probe::Answered(Some(original)) = peers.locate(id, recorded).await

@@ -1,5 +1,6 @@
 //! The gRPC service for other nodes, on `raft_addr`. [`super::peers`] is its client.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use actix::{MailboxError, Recipient};
@@ -17,7 +18,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::copies::objection;
+use super::copies::{Moves, PROCESS, objection};
 use super::messages::{GetReadIndex, Leader, Propose, ProposeError, ReadError};
 use super::peers::GrpcPeers;
 use crate::config::Peer;
@@ -56,6 +57,8 @@ pub struct PeerServerNeighbours {
     pub propose: Recipient<Propose>,
     /// The Raft node.
     pub read_index: Recipient<GetReadIndex>,
+    /// The check for copies.
+    pub moves: Moves,
 }
 
 /// How many state hashes one answer has at most. They take 1 ms to read and 100 KiB to send.
@@ -98,12 +101,18 @@ impl PeerServer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Why the caller `id` is a copy, if it is one. Logs that.
-    async fn objection(&self, id: NodeId, caller: &pb::CheckCopyRequest) -> Option<String> {
+    /// Why the caller `id` is a copy, if it is one. Logs that, with the `sender`: a clone may have the address of its original.
+    async fn objection(
+        &self,
+        id: NodeId,
+        caller: &pb::CheckCopyRequest,
+        sender: Option<SocketAddr>,
+    ) -> Option<String> {
         let peers = GrpcPeers::new(self.identity.clone(), self.channels.clone());
         let why = objection(&self.raft, &peers, &self.me, id, caller).await?;
         if self.copy_log.is_due() {
-            log::warn!("{why}. It is refused: remove that copy");
+            let on = sender.map(|sender| format!(" on {}", sender.ip().to_canonical()));
+            log::warn!("{why}. It is refused: remove that copy{}", on.unwrap_or_default());
         }
         Some(why)
     }
@@ -143,6 +152,7 @@ impl PeerService for PeerServer {
             members: membership.nodes().map(|(id, _)| *id).collect(),
             membership_index: membership.log_id().map_or(0, |id| id.index),
             format: FORMAT,
+            process: *PROCESS,
         }))
     }
 
@@ -155,13 +165,14 @@ impl PeerService for PeerServer {
         let Some(node) = membership.membership().get_node(&from) else {
             return Err(Status::failed_precondition(format!("{from} is no member")));
         };
+        let sender = request.remote_addr();
         let raft_addr = request.into_inner().raft_addr;
         check_address(&raft_addr)?;
         let caller = pb::CheckCopyRequest {
             raft_addr,
             ..Default::default()
         };
-        if let Ok(Some(why)) = timeout(ORIGINAL_TIMEOUT, self.objection(from, &caller)).await {
+        if let Ok(Some(why)) = timeout(ORIGINAL_TIMEOUT, self.objection(from, &caller, sender)).await {
             return Err(Status::failed_precondition(why));
         }
         self.channels.announce(&node.name, &caller.raft_addr);
@@ -174,7 +185,15 @@ impl PeerService for PeerServer {
     ) -> Result<Response<pb::CheckCopyResponse>, Status> {
         let from = check(&self.identity, request.metadata().as_ref())?;
         check_address(&request.get_ref().raft_addr)?;
-        let objection = self.objection(from, request.get_ref()).await;
+        let (sender, caller) = (request.remote_addr(), request.into_inner());
+        if caller.moved_at.is_some() {
+            // The former address may be another name for the new one.
+            if from == self.identity.incarnation() && caller.process != *PROCESS {
+                self.neighbours.moves.send_replace(caller);
+            }
+            return Ok(Response::new(pb::CheckCopyResponse::default()));
+        }
+        let objection = self.objection(from, &caller, sender).await;
         Ok(Response::new(pb::CheckCopyResponse { objection }))
     }
 

@@ -157,6 +157,12 @@ impl GrpcPeers {
         probe(address, question).await
     }
 
+    /// Whether the incarnation `id` answers at `address`, and is not this `process`.
+    pub async fn finds_another(&self, id: NodeId, address: &str, process: u64) -> bool {
+        let found = self.identify_at(address, PROBE_TIMEOUT).await;
+        found.is_ok_and(|found| found.incarnation == id && found.process != process)
+    }
+
     /// Asks the member `target` at `address` whether this node is a copy. Returns the reason if so.
     ///
     /// # Errors

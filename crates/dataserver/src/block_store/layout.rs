@@ -24,13 +24,14 @@ pub(super) enum Kind {
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
 /// What a data directory has.
-pub(super) const ENTRIES: [&str; 10] = [
+pub(super) const ENTRIES: [&str; 11] = [
     "lock",
     "id",
     "cluster",
     "address",
     minfs_daemon::copies::MARK,
     "metaservers",
+    "served",
     super::disk::PROBE,
     "blocks",
     "packs",

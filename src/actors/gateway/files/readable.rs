@@ -14,6 +14,7 @@ use prost::Message;
 use super::reads::block;
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::copies::check_position;
 use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
@@ -153,6 +154,7 @@ pub(super) async fn locate_patched(
         return Err(Refusal::permission_denied(format!("no valid ticket to read block {id}")).into());
     }
     backend.neighbours.raft_node.await_read(call).await?;
+    check_position(backend, call).await?;
     let office = settings.tickets.clone();
     let scan = backend.scanner.scan(call, move |view| {
         let Some(used) = view.run_of(id)?.filter(|used| used.storage() == Storage::Patched) else {

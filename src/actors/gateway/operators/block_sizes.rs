@@ -6,6 +6,7 @@ use minfs_proto::ids::BlockId;
 
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
+use crate::actors::gateway::copies::check_position;
 use crate::actors::gateway::status::Failure;
 use crate::domain::command::Refusal;
 use crate::domain::tables::ReadTables;
@@ -27,6 +28,7 @@ pub(super) async fn block_sizes(
         let why = format!("a request can have {MAX_BLOCK_SIZES} blocks, has {count}");
         return Err(Refusal::invalid_argument(why).into());
     }
+    check_position(backend, call).await?;
     let mut sizes = read(backend, &request.block_ids).await?;
     if call.is_linearizable() && sizes.iter().any(|size| size.state() == State::Open) {
         backend.neighbours.raft_node.await_read(call).await?;
