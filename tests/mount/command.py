@@ -330,13 +330,13 @@ def an_ordinary_account_writes_in_the_mount_of_its_server(a, b):
         exec 3<said; read -r pid <&3; trap 'kill "$pid"; wait' EXIT
         grep -q "MinFS is ready" <&3
         export MINFS_SERVER=$(sed -n 's/.*grpc_addr: "\\(.*\\)".*/\\1/p' data/config.yaml)
-        user sh -ec 'echo put >note; ./minfs mkdir /docs; ./minfs put note /docs/note; ./minfs put note /foreign
+        user sh -ec 'echo put >note; ./minfs mkdir /box; ./minfs put note /box/note; ./minfs put note /foreign
             ./minfs chown 7:7 /foreign
-            cd mount; echo more >>docs/note; cp docs/note copy; chmod 600 docs/note; mv copy docs' >/dev/null
-        user stat -c %U:%G mount mount/docs/note
+            cd mount; echo more >>box/note; cp box/note copy; chmod 600 box/note; mv copy box' >/dev/null
+        user stat -c %U:%G mount mount/box/note
         user sh -c 'echo more >>mount/foreign' 2>/dev/null || echo "not its own"
         ls mount 2>/dev/null || echo "not for others"
-        ./minfs cat /docs/copy
+        ./minfs cat /box/copy
     """
     said = with_helpers(script).splitlines()
     assert said == ["nobody:nogroup", "nobody:nogroup", "not its own", "not for others", "put", "more"], said
