@@ -144,10 +144,15 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
     {
         command.caller.subject = Subject::Anyone;
     }
-    if let Op::Session(group) = &mut command.op
-        && format < WITH_CREATION_TIMES
-    {
-        group.expected.clear();
+    if format < WITH_CREATION_TIMES {
+        if let Op::Session(group) = &mut command.op {
+            group.expected.clear();
+        }
+        for op in command.op.client_ops_mut() {
+            if let ClientOp::Write(write) = op {
+                write.clears_setuid = false;
+            }
+        }
     }
     if format < WITH_CRC32C {
         for op in command.op.client_ops_mut() {
@@ -167,6 +172,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
         ClientOp::Mount(MountOp::CreateUnnamed { .. } | MountOp::RenameWhiteout { .. }) => {
             WITH_CREATION_TIMES
         }
+        ClientOp::Write(write) if write.clears_setuid => WITH_CREATION_TIMES,
         ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
         ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
         ClientOp::Create {

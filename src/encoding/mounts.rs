@@ -32,6 +32,7 @@ pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest
             inode: it.inode.map(|inode| inode.0),
             replaced: it.replaced.map(|inode| inode.0),
             has_attributes: it.has_attributes,
+            mode: it.mode,
         }),
         operation: Some(operation_to_proto(op)),
         time: Some(time_to_proto(*time)),
@@ -83,10 +84,11 @@ fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expect
         inode,
         replaced,
         has_attributes,
+        mode,
     } = expected;
     let fits = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
-        Some(P::Delete(_)) => replaced.is_none() && has_attributes.is_none(),
-        Some(P::Rename(_) | P::RenameWhiteout(_)) => has_attributes.is_none(),
+        Some(P::Delete(_)) => replaced.is_none() && (has_attributes, mode) == (None, None),
+        Some(P::Rename(_) | P::RenameWhiteout(_)) => (has_attributes, mode) == (None, None),
         Some(P::SetInode(_)) => (is_directory, inode, replaced) == (None, None, None),
         _ => false,
     };
@@ -96,6 +98,7 @@ fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expect
             inode: inode.map(InodeId),
             replaced: replaced.map(InodeId),
             has_attributes,
+            mode,
         }),
         false => Err(invalid("`expected` does not fit the operation of its step")),
     }
@@ -305,6 +308,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         extend_to: write.extend_to,
         amends: write.amends,
         compacts: write.compacts,
+        clears_setuid: write.clears_setuid,
         expected: write.expected.iter().map(expected).collect(),
         plan: write.plan.as_ref().map(plan_to_proto),
     }
@@ -358,6 +362,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         extend_to: write.extend_to,
         amends: write.amends,
         compacts: write.compacts,
+        clears_setuid: write.clears_setuid,
         expected: expected.map(|block| (block.offset, BlockId(block.id))).collect(),
         plan: write.plan.map(plan_from_proto),
     };

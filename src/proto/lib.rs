@@ -29,6 +29,7 @@ pub mod home;
 pub mod ids;
 pub mod limits;
 pub mod metadata;
+pub mod modes;
 pub mod object_keys;
 pub mod old_servers;
 pub mod path;

@@ -1,12 +1,14 @@
 """The condition of a call holds when the call takes effect, whatever another mount has done since the kernel checked it."""
 
 import contextlib
+import functools
 import os
+import struct
 import threading
 import time
 from errno import EIO
 
-from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, as_user, check, main, need_root, rename, together
+from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, as_user, check, main, need_root, opened, rename, together
 
 ROUNDS = 8
 USER, OTHER = 1001, 1002
@@ -99,6 +101,29 @@ def only_one_mount_creates_an_extended_attribute(a, b):
     (a / "f").touch()
     together(lambda: create(a / "f", b"a"), lambda: create(b / "f", b"b"))
     assert sorted(won) == [(name, os.getxattr(b / "f", name)) for name in names], won
+
+
+@check
+def a_mode_that_follows_from_the_old_one_undoes_no_chmod(a, b):
+    plain_acl = struct.pack("<I" + "HHi" * 3, 2, 1, 6, -1, 4, 0, -1, 32, 0, -1)
+    changes = [lambda path: os.chown(path, USER, USER), lambda path: os.setxattr(path, "system.posix_acl_access", plain_acl)]
+    need_root()
+    for n, change in enumerate(changes * ROUNDS):
+        ours, theirs = a / str(n), b / str(n)
+        ours.touch()
+        ours.chmod(0o4755)
+        together(functools.partial(change, ours), functools.partial(theirs.chmod, 0o600))
+        assert theirs.stat().st_mode & 0o7777 == 0o600
+
+
+@check
+def a_write_clears_a_setuid_bit_that_the_mount_has_not_seen(a, b):
+    for flags in (os.O_WRONLY, os.O_RDWR):
+        with opened(a / "tool", flags | os.O_CREAT) as file:
+            (b / "tool").chmod(0o4755)
+            with as_user(USER):
+                os.write(file, b"changed")
+        assert {(door / "tool").stat().st_mode & 0o7777 for door in (a, b)} == {0o755}
 
 
 main(*FOR_ALL_USERS)

@@ -210,11 +210,12 @@ def a_file_handle_outlives_the_inode_of_the_kernel(a, b):
         handles = {name: handle_of(mount.path / name) for name in ("x/y/f", "x/y", "deleted")}
         # A remount makes the kernel forget all inodes that are not in use.
         run("mount", "--internal-only", "-o", "remount", mount.path)
-        (b / "x").rename(b / "moved")
+        (b / "far").mkdir()
+        (b / "x").rename(b / "far/moved")
         (b / "deleted").unlink()
         assert by_handle("x/y/f", lambda file: os.read(file, 100)) == b"content"
         assert by_handle("x/y", os.listdir) == ["f"]
-        assert by_handle("x/y", lambda file: os.readlink(f"/proc/self/fd/{file}")) == str(mount.path / "moved/y")
+        assert by_handle("x/y", lambda file: os.readlink(f"/proc/self/fd/{file}")) == str(mount.path / "far/moved/y")
         until("the handle of a deleted file is stale", is_stale)
 
 

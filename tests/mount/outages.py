@@ -18,7 +18,7 @@ PROMISED_SECONDS = 10
 SMALL = [100, 4 * KIB, 16 * KIB]
 
 
-def copy_during(fault, mount, b, groups, at_last=lambda: None):
+def copy_during(fault, mount, b, groups, at_last=lambda: None, longest_wait=PROMISED_SECONDS):
     """Copies a directory for each group of sizes into `d`, in this order. `at_last` runs before the fault ends."""
     sources, waits, is_over = [files_of(sizes) for sizes in groups], [], threading.Event()
     fill(mount.path / "d")
@@ -51,7 +51,7 @@ def copy_during(fault, mount, b, groups, at_last=lambda: None):
     lost = [name for source in sources for name in differences(source, b / "d" / source.name)]
     assert not lost, f"{len(lost)} closed files are lost"
     assert session_of(mount.path)["id"] == session
-    assert max(waits) < PROMISED_SECONDS + BUSY, waits
+    assert max(waits) < longest_wait + BUSY, waits
     return f"{len(waits)} listings, longest wait {max(waits):.1f} s"
 
 
@@ -86,6 +86,25 @@ def a_slow_uplink_loses_no_closed_file(a, b):
 
     with another_machine() as there, Mount(remote(a), before=there) as mount:
         return copy_during(slow(), mount, b, [SMALL * 50, [300 * KIB] * 100, SMALL * 50, [5 * MIB]])
+
+
+@check
+def an_uplink_that_slows_down_loses_no_closed_file(a, b):
+    @contextlib.contextmanager
+    def slowing():
+        def slow_down():
+            until("cp is at full speed", lambda: sum(len(names) for _, _, names in os.walk(mount.path / "d")) > 400)
+            run(*there, "tc", "qdisc", "add", "dev", "uplink", "root", "tbf", "rate", "1mbit", "burst", "32k", "latency", "50ms")
+
+        slower = threading.Thread(target=slow_down)
+        slower.start()
+        yield
+        slower.join()
+        run(*there, "tc", "qdisc", "del", "dev", "uplink", "root")
+
+    with another_machine() as there, Mount(remote(a), before=there) as mount:
+        # A full queue of 2 MiB takes 17 s then.
+        return copy_during(slowing(), mount, b, [[12 * KIB] * 2000], longest_wait=30)
 
 
 @check

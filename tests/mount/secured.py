@@ -119,6 +119,33 @@ def a_renewed_token_keeps_the_session_and_its_locks(a, b):
             assert session_of(mount.path)["id"] == session
 
 
+@check
+def a_token_that_comes_late_costs_no_session(a, b):
+    tokens = local()
+    minfs("user", "grant", "anna", "write", remote(a))
+    minfs("user", "token", "anna", "--to", tokens / "valid")
+    minfs("token", "narrow", "--for", "1ms", "--to", tokens / "expired", env=os.environ | {"MINFS_TOKEN_FILE": str(tokens / "valid")})
+
+    def show(name):
+        (tokens / "next").write_bytes((tokens / name).read_bytes())
+        (tokens / "next").rename(tokens / "used")
+
+    def may_change():
+        with contextlib.suppress(PermissionError):
+            os.utime(held)
+            return True
+
+    show("valid")
+    options = ["--no-write-leases", "--security-dir", CERTIFICATES / "guest", "--token-file", tokens / "used"]
+    with Mount(*options, remote(a)) as mount, opened(mount.path / "f") as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        show("expired")
+        until("it is refused", lambda: not may_change())
+        show("valid")
+        until("it has the new token", may_change)
+        assert stores(held, b"new")
+
+
 def facts(root):
     """What a copy of this tree must have, too."""
     found = {}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// No further step returns early while so many wait, or so many bytes, or one waits for so long. So a recall ends soon.
 pub(crate) const MAX_STEPS: usize = 4096;
-const MAX_BYTES: usize = 8 << 20;
+const MAX_BYTES: usize = 2 << 20;
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
 /// Beyond so many bytes, only as many wait as were committed in the last [`PACE`]. So that holds on a slow link, too.

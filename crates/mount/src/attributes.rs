@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{FileAttr, FileType, INodeNo};
-use minfs_client::files::time_of;
+use minfs_client::files::{Patch, time_of};
 use minfs_client::names::unescape;
+use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Special, Time};
 use minfs_client::{Kind, Moment, Node};
 
-pub(crate) const SETUID: u32 = 0o4000;
 pub(crate) const SETGID: u32 = 0o2000;
 
 /// Programs choose their buffers by it. It is the kernel's usual read-ahead.
@@ -38,6 +38,14 @@ pub(crate) fn local_time(time: Time) -> SystemTime {
 /// Gives `node` the times of a write.
 pub(crate) fn set_written(node: &mut Node, time: Time) {
     (node.mtime_ms, node.mtime_ns, node.ctime) = (time.ms, time.ns, Some(time));
+}
+
+/// Gives `node` the times and the mode that `patch` gives it.
+pub(crate) fn set_patched(node: &mut Node, patch: &Patch) {
+    set_written(node, patch.time);
+    if patch.write.clears_setuid {
+        node.mode = without_setuid(node.mode);
+    }
 }
 
 /// Call it before the mtime is set. Without an atime of its own, a node shows that.

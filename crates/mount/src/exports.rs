@@ -1,18 +1,22 @@
 //! Finds an inode by its number, for the file handles of NFS and of `open_by_handle_at`.
 //!
-//! The cluster has no table of all inodes. So the mount remembers where it has seen those that the kernel has forgotten.
+//! The cluster finds a directory by its inode, but no file. So the mount remembers where it has seen those that the kernel has forgotten.
 //!
-//! Invariant: a number that this mount has not given out leads nowhere. So a guessed handle cannot leave the mounted directory.
+//! Invariant: a number leads only to what this mount has given out, or to a directory below its root. So a guessed handle cannot leave that.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use fuser::{Errno, FileAttr, INodeNo};
+use minfs_client::Kind;
+use minfs_client::proto::ids::ID_LIMIT;
+use minfs_client::proto::limits::MAX_DEPTH;
 
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::inodes::{Place, ROOT};
+use crate::inodes::{Address, Place, ROOT};
+use crate::long_names::local_name;
 
 /// So many forgotten inodes are remembered at least, and twice as many at most.
 const REMEMBERED: usize = 100_000;
@@ -41,27 +45,48 @@ impl Fs {
     /// The lookup of `.` in an inode, or of `..` if `wants_parent`.
     pub(crate) async fn lookup_by_number(
         self: &Arc<Self>,
-        mut number: u64,
+        number: u64,
         wants_parent: bool,
     ) -> Result<FileAttr> {
-        let place_of = |number| self.inodes().last_place(number).ok_or(Errno::ESTALE);
-        if wants_parent && number != ROOT {
-            number = place_of(number)?.parent;
+        let (root, asked) = (self.present(ROOT).map_err(|_| Errno::ESTALE)?, Instant::now());
+        let directory = |inode| Address::of_directory(root.tree, inode);
+        let place = self.inodes().last_place(number).filter(|_| !wants_parent);
+        if let Some(place) = place {
+            let parent = self.present(place.parent).map_err(|_| Errno::ESTALE)?;
+            let target = parent.child(&place.name);
+            match self
+                .fetch(&Address {
+                    target,
+                    ..directory(number)
+                })
+                .await?
+            {
+                node if node.links == Some(0) => return Err(Errno::ESTALE),
+                node if node.kind() != Kind::Directory => {
+                    return self.found(&parent, place, &node, asked).await;
+                }
+                _ => (),
+            }
         }
-        if number == ROOT {
-            let attr = self.getattr(ROOT, None).await?;
-            return Ok(FileAttr {
+        // Another client may have moved it, so the servers tell the way.
+        let (mut way, mut inode) = (Vec::new(), self.inode_of(number));
+        while inode != root.inode {
+            if !(1..ID_LIMIT).contains(&inode) || way.len() > MAX_DEPTH as usize {
+                return Err(Errno::ESTALE);
+            }
+            let node = self.fetch(&directory(inode)).await?;
+            inode = node.parent;
+            way.push(node);
+        }
+        match way.get(usize::from(wants_parent)) {
+            Some(node) => {
+                let place = Place::new(self.number_of(node.parent), &local_name(node));
+                self.found(&directory(node.parent), place, node, asked).await
+            }
+            None => Ok(FileAttr {
                 ino: INodeNo(ROOT),
-                ..attr
-            });
-        }
-        let place = place_of(number)?;
-        let parent = self.present(place.parent).map_err(|_| Errno::ESTALE)?;
-        let (mut address, asked) = (parent.clone(), Instant::now());
-        (address.inode, address.target) = (number, parent.child(&place.name));
-        match self.fetch(&address).await? {
-            node if node.links == Some(0) => Err(Errno::ESTALE),
-            node => self.found(&parent, place, &node, asked).await,
+                ..self.getattr(ROOT, None).await?
+            }),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! A loss counts for its file and for each directory above it. Each descriptor keeps a time of [`Losses::now`].
 //!
 //! Invariant: a loss fails one `fsync` of each descriptor that is opened before an `fsync` of the same inode has reported it.
+//! An `fsync` by another account than the file's owner counts only for that account.
 //! `write` and `close` report a loss, too, but that does not count: shells ignore `close`.
 
 use std::collections::HashMap;
@@ -18,12 +19,24 @@ pub(crate) const ANY: u64 = 0;
 /// With so many inodes, the older half is forgotten. Each loss renews the directories above it, so the root keeps the newest.
 const MAX_INODES: usize = 1 << 18;
 
-#[derive(Clone, Copy)]
+/// An account, if it is known.
+pub(crate) type Uid = Option<u32>;
+
+#[derive(Clone)]
 struct Loss {
     errno: Errno,
     at: u64,
-    /// When the first `fsync` of this inode reported it.
-    seen: Option<u64>,
+    /// Of the file that has lost the writes.
+    owner: Uid,
+    /// When the first `fsync` of this inode by each account reported it.
+    seen: Vec<(Uid, u64)>,
+}
+
+impl Loss {
+    fn seen_by(&self, uid: Uid) -> Option<u64> {
+        let seen = self.seen.iter().find(|(by, _)| [uid, self.owner].contains(by));
+        seen.map(|(_, at)| *at)
+    }
 }
 
 /// By the kernel's numbers.
@@ -40,12 +53,12 @@ impl Losses {
         self.clock
     }
 
-    pub(crate) fn record(&mut self, number: u64, above: Vec<u64>, errno: Errno) {
-        self.mark([number].iter().chain(&above), errno);
+    pub(crate) fn record(&mut self, number: u64, above: Vec<u64>, (errno, owner): (Errno, Uid)) {
+        self.mark([number].iter().chain(&above), (errno, owner));
         self.unreported.insert(number, above);
     }
 
-    fn mark<'n>(&mut self, numbers: impl IntoIterator<Item = &'n u64>, errno: Errno) {
+    fn mark<'n>(&mut self, numbers: impl IntoIterator<Item = &'n u64>, (errno, owner): (Errno, Uid)) {
         if self.last.len() >= MAX_INODES {
             let mut times = Vec::from_iter(self.last.values().map(|loss| loss.at));
             let (_, &mut middle, _) = times.select_nth_unstable(MAX_INODES / 2);
@@ -53,19 +66,26 @@ impl Losses {
             self.unreported.retain(|number, _| self.last.contains_key(number));
         }
         self.clock += 1;
-        let (at, seen) = (self.clock, None);
-        self.last.extend(
-            numbers
-                .into_iter()
-                .map(|number| (*number, Loss { errno, at, seen })),
-        );
+        let (at, seen) = (self.clock, Vec::new());
+        let loss = Loss {
+            errno,
+            at,
+            owner,
+            seen,
+        };
+        self.last
+            .extend(numbers.into_iter().map(|number| (*number, loss.clone())));
     }
 
     /// An inode is below other directories now. `new` gives those that were not above it.
     fn moved(&mut self, number: u64, new: impl FnOnce() -> Vec<u64>) {
-        if let Some(loss) = self.last.get(&number).copied().filter(|loss| loss.seen.is_none()) {
+        if let Some(loss) = self
+            .last
+            .get(&number)
+            .filter(|loss| loss.seen_by(loss.owner).is_none())
+        {
             let new = new();
-            self.mark(&new, loss.errno);
+            self.mark(&new, (loss.errno, loss.owner));
             self.unreported
                 .entry(number)
                 .and_modify(|above| above.extend(new));
@@ -81,20 +101,20 @@ impl Losses {
     }
 
     /// An `fsync` by a descriptor that was opened, or synced last, at `time`.
-    pub(crate) fn sync(&mut self, number: u64, time: u64) -> Option<Errno> {
+    pub(crate) fn sync(&mut self, number: u64, uid: Uid, time: u64) -> Option<Errno> {
         let loss = self.last.get_mut(&number)?;
-        if loss.seen.is_none() {
+        if loss.seen_by(uid).is_none() {
             self.clock += 1;
-            loss.seen = Some(self.clock);
+            loss.seen.push((uid, self.clock));
             self.unreported
                 .retain(|lost, above| *lost != number && !above.contains(&number));
         }
-        (loss.seen > Some(time)).then_some(loss.errno)
+        (loss.seen_by(uid) > Some(time)).then_some(loss.errno)
     }
 
     /// Whether an `fsync` must report the loss of a queue, whatever it syncs.
     pub(crate) fn sync_any(&mut self) -> bool {
-        self.sync(ANY, self.clock).is_some()
+        self.sync(ANY, None, self.clock).is_some()
     }
 
     /// The number of files and directories whose loss no `fsync` has reported.
@@ -104,8 +124,19 @@ impl Losses {
 }
 
 impl Fs {
+    /// Records that an inode has lost writes or changes. `also`: where else that counts.
+    pub(crate) fn lose(&self, losses: &mut Losses, number: u64, errno: Errno, also: Option<u64>) {
+        let owner = self
+            .inodes()
+            .get(number)
+            .map(|inode| self.owners.shown(inode.attr).uid);
+        let mut above = self.above(number);
+        above.extend(also);
+        losses.record(number, above, (errno, owner));
+    }
+
     /// The directories above an inode, as far as they are known, and the root.
-    pub(crate) fn above(&self, number: u64) -> Vec<u64> {
+    fn above(&self, number: u64) -> Vec<u64> {
         let parents = self.places_up_from(number).into_iter().map(|place| place.parent);
         parents.filter(|it| *it != ROOT).chain([ROOT]).collect()
     }
@@ -128,16 +159,17 @@ mod tests {
     const FILE: u64 = 10;
     const DIRECTORY: u64 = 5;
     const OTHER: u64 = 6;
+    const OWNER: Uid = Some(1000);
     const LOST: Option<Errno> = Some(Errno::EDQUOT);
 
     fn after_a_loss() -> Losses {
         let mut losses = Losses::default();
-        losses.record(FILE, vec![DIRECTORY, ROOT], Errno::EDQUOT);
+        losses.record(FILE, vec![DIRECTORY, ROOT], (Errno::EDQUOT, OWNER));
         losses
     }
 
     fn open_and_sync(losses: &mut Losses, number: u64) -> Option<Errno> {
-        losses.sync(number, losses.now())
+        losses.sync(number, OWNER, losses.now())
     }
 
     #[test]
@@ -165,12 +197,20 @@ mod tests {
         let opened = losses.now();
         assert_eq!(
             [
-                losses.sync(FILE, opened),
-                losses.sync(FILE, opened),
-                losses.sync(FILE, 0)
+                losses.sync(FILE, OWNER, opened),
+                losses.sync(FILE, OWNER, opened),
+                losses.sync(FILE, OWNER, 0)
             ],
             [LOST; 3]
         );
+    }
+
+    #[test]
+    fn another_account_cannot_take_it_from_the_owner() {
+        let mut losses = after_a_loss();
+        let heard =
+            [Some(7), Some(7), OWNER, OWNER, Some(8)].map(|uid| losses.sync(DIRECTORY, uid, losses.now()));
+        assert_eq!(heard, [LOST, None, LOST, None, None]);
     }
 
     #[test]
@@ -199,7 +239,7 @@ mod tests {
     #[test]
     fn the_first_fsync_after_a_lost_queue_fails_and_hides_nothing_from_others() {
         let mut losses = Losses::default();
-        losses.record(FILE, vec![ROOT, ANY], Errno::EIO);
+        losses.record(FILE, vec![ROOT, ANY], (Errno::EIO, OWNER));
         assert!(losses.sync_any() && !losses.sync_any());
         assert_eq!(open_and_sync(&mut losses, FILE), Some(Errno::EIO));
     }
@@ -207,7 +247,7 @@ mod tests {
     #[test]
     fn the_root_outlasts_any_number_of_losses() {
         let mut losses = Losses::default();
-        (0..MAX_INODES as u64 + 9).for_each(|n| losses.record(FILE + n, vec![ROOT], Errno::EDQUOT));
+        (0..MAX_INODES as u64 + 9).for_each(|n| losses.record(FILE + n, vec![ROOT], (Errno::EDQUOT, OWNER)));
         assert!(losses.last.len() <= MAX_INODES && losses.unreported() > 0);
         assert_eq!(open_and_sync(&mut losses, ROOT), LOST);
     }

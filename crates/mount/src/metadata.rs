@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileAttr, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
+use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Expected, SetInode};
-use minfs_client::{AttributeChange, Operation};
+use minfs_client::{AttributeChange, Node, Operation};
 
 use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
@@ -17,14 +18,13 @@ use crate::inodes::What;
 use crate::leases::Effect;
 
 /// What `setattr` changes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Changes {
     pub(crate) attributes: AttributeChange,
     pub(crate) size: Option<u64>,
     pub(crate) atime: Option<TimeOrNow>,
     pub(crate) mtime: Option<TimeOrNow>,
-    /// Whether the extended attributes that it names must exist, or must not.
-    pub(crate) has_attributes: Option<bool>,
+    pub(crate) expected: Expected,
 }
 
 impl Fs {
@@ -78,12 +78,58 @@ impl Fs {
                 (changes.atime, changes.mtime),
                 (None, None | Some(TimeOrNow::Now))
             );
-        if !only_truncates {
+        let AttributeChange { mode, uid, gid, .. } = changes.attributes;
+        let seen = self.inodes().get(number).map(|inode| u32::from(inode.attr.perm));
+        // The kernel adds this mode to a `chown` or a truncation.
+        if (uid.or(gid).is_some() || size.is_some())
+            && mode.is_some()
+            && mode == seen.map(without_setuid)
+            && mode != seen
+        {
+            let change = |node: &Node| {
+                let mut changes = changes.clone();
+                changes.attributes.mode = Some(without_setuid(node.mode));
+                Some(changes)
+            };
+            self.set_inode_from(pid, number, change).await?;
+        } else if !only_truncates {
             self.set_inode(pid, number, changes).await?;
         }
         match truncated.as_ref().zip(size) {
             Some((file, size)) => file.show_truncated(self, pid, size).await,
             None => self.getattr(number, None).await,
+        }
+    }
+
+    /// The attributes as they are now. What is part of `.past` has none.
+    pub(crate) async fn node(&self, number: u64) -> Result<Node> {
+        if let Some(file) = self.open_file(number) {
+            file.refresh(self, Duration::ZERO).await?;
+            return Ok(file.node());
+        }
+        match self.what(number) {
+            What::Real(address) => self.stat(&address).await,
+            What::Past(_) | What::Link(_) => Ok(Node::default()),
+        }
+    }
+
+    /// Carries out a change that follows from the present mode, if there is one. So it undoes no `chmod` of another client.
+    pub(crate) async fn set_inode_from(
+        self: &Arc<Self>,
+        pid: u32,
+        number: u64,
+        change: impl Fn(&Node) -> Option<Changes>,
+    ) -> Result<()> {
+        loop {
+            let node = self.node(number).await?;
+            let Some(mut changes) = change(&node) else {
+                return Ok(());
+            };
+            changes.expected.mode = Some(node.mode);
+            match self.set_inode(pid, number, changes).await {
+                Err(Errno::ENODATA) => self.leases.forget(number),
+                done => return done,
+            }
         }
     }
 
@@ -107,12 +153,8 @@ impl Fs {
             .get(number)
             .map(|inode| self.inode_of(inode.place.parent));
         let effect = Effect::Set(address.inode, parent, set.clone().into());
-        let expected = Expected {
-            has_attributes: changes.has_attributes,
-            ..Expected::default()
-        };
         let changed = self
-            .change(pid, (Operation::SetInode(set), expected), time, effect)
+            .change(pid, (Operation::SetInode(set), changes.expected), time, effect)
             .await;
         changed.map_err(gone)?;
         match self.open_file(number) {

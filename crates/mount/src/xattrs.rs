@@ -2,7 +2,6 @@
 
 use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use fuser::{Errno, XattrFlags};
 use minfs_client::Node;
@@ -12,7 +11,6 @@ use crate::acl::{ACCESS, Acl, DEFAULT};
 use crate::attributes::SETGID;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::inodes::What;
 use crate::metadata::Changes;
 
 /// The kernel asks for it before each write through its pages, to remove it.
@@ -60,18 +58,6 @@ fn value_of(node: &Node, name: &str) -> Option<Vec<u8>> {
 }
 
 impl Fs {
-    /// The attributes as they are now. What is part of `.past` has none.
-    async fn node(&self, number: u64) -> Result<Node> {
-        if let Some(file) = self.open_file(number) {
-            file.refresh(self, Duration::ZERO).await?;
-            return Ok(file.node());
-        }
-        match self.what(number) {
-            What::Real(address) => self.stat(&address).await,
-            What::Past(_) | What::Link(_) => Ok(Node::default()),
-        }
-    }
-
     pub(crate) async fn getxattr(&self, number: u64, name: &str) -> Result<Vec<u8>> {
         if !is_shown(name) {
             return Err(Errno::EOPNOTSUPP);
@@ -123,7 +109,7 @@ impl Fs {
             match self.node(number).await?.extended.contains_key(&name) {
                 true if flags.contains(XattrFlags::XATTR_CREATE) => return Err(Errno::EEXIST),
                 false if must_exist => return Err(Errno::ENODATA),
-                true | false => changes.has_attributes = Some(must_exist),
+                true | false => changes.expected.has_attributes = Some(must_exist),
             }
         }
         match value {
@@ -139,21 +125,30 @@ impl Fs {
         by: Setter,
         number: u64,
         name: String,
-        mut acl: Option<Acl>,
+        acl: Option<Acl>,
     ) -> Result<()> {
-        let (node, mut changes) = (self.node(number).await?, Changes::default());
-        if let Some(mode) = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode) {
+        let mode = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode);
+        let stored = acl.filter(|acl| name == DEFAULT || acl.is_extended());
+        let change = |node: &Node| {
+            let mut changes = Changes::default();
             let loses_setgid = node.mode & SETGID != 0 && !by.may_keep_setgid(node.gid);
             changes.attributes.mode =
-                Some(node.mode & !0o777 & !if loses_setgid { SETGID } else { 0 } | mode);
-            acl = acl.filter(Acl::is_extended);
-        }
-        match acl {
-            Some(acl) => drop(changes.attributes.set_extended.insert(name, acl.to_bytes())),
-            None if node.extended.contains_key(&name) => changes.attributes.remove_extended.push(name),
-            None if changes.attributes.mode.is_none() => return Ok(()),
-            None => (),
-        }
-        self.set_inode(by.pid, number, changes).await
+                mode.map(|mode| node.mode & !0o777 & !if loses_setgid { SETGID } else { 0 } | mode);
+            match &stored {
+                Some(acl) => drop(
+                    changes
+                        .attributes
+                        .set_extended
+                        .insert(name.clone(), acl.to_bytes()),
+                ),
+                None if node.extended.contains_key(&name) => {
+                    changes.attributes.remove_extended.push(name.clone())
+                }
+                None if mode.is_none() => return None,
+                None => (),
+            }
+            Some(changes)
+        };
+        self.set_inode_from(by.pid, number, change).await
     }
 }

@@ -77,7 +77,7 @@ impl Token {
         self
     }
 
-    /// The text to send. For a token from a file, it is that of the last token of the same user that the file has had. From the
+    /// The text to send. For a token from a file, it is that of the last token of the same user and limits that the file has had. From the
     /// first call on, the file is read twice a second.
     pub fn latest(&self) -> String {
         self.file

@@ -46,6 +46,8 @@ pub struct Expected {
     pub replaced: Option<InodeId>,
     /// Whether the extended attributes exist that are set or removed.
     pub has_attributes: Option<bool>,
+    /// The mode from which a new one was computed.
+    pub mode: Option<u32>,
 }
 
 /// A change of a session, or of a file that is named by its inode.
@@ -162,6 +164,8 @@ pub struct Write {
     pub amends: bool,
     /// The ranges have the bytes that the file has there.
     pub compacts: bool,
+    /// The writer has no privileges, so the file loses its own.
+    pub clears_setuid: bool,
     /// The block that the file must have at each of these offsets.
     pub expected: Vec<(u64, BlockId)>,
     /// For the ranges with content. The leader fills it in.

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
+use minfs_proto::modes::without_setuid;
 use minfs_proto::object_keys::ATTRIBUTES;
 use minfs_proto::refusals;
 use serde_json::value::RawValue;
@@ -180,6 +181,9 @@ fn write_or_refuse<T: Tables>(
     let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
     if revision != Revision::Rewrite && patched.pieces != old.pieces() {
         forget_checksums(&mut entry);
+    }
+    if write.clears_setuid {
+        entry.attributes.mode = without_setuid(entry.attributes.mode);
     }
     entry.size = size;
     entry.set_content(std::mem::take(&mut patched.pieces), patched.is_uneven);

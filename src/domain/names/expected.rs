@@ -26,6 +26,12 @@ pub(crate) fn check<T: ReadTables>(
             let Ok(found) = resolve(tables, cause.to_write(), file, Stamp::PRESENT)? else {
                 return Ok(Ok(()));
             };
+            if expected
+                .mode
+                .is_some_and(|mode| mode != found.entry.attributes.mode)
+            {
+                return Ok(Err(refusals::other_mode(&file.target).into()));
+            }
             let (has, path) = (&found.entry.attributes.extended, &file.target);
             return Ok(attributes.extended.keys().try_for_each(|name| {
                 match (expected.has_attributes, has.contains_key(name)) {

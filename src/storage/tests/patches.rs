@@ -125,6 +125,7 @@ impl Mount {
             extend_to: 0,
             amends: true,
             compacts: false,
+            clears_setuid: false,
             expected: Vec::new(),
             plan: self.plan(),
         }

@@ -22,21 +22,19 @@ use crate::files::{Files, Patch, Staged};
 use crate::retry::OperationKind;
 use crate::{Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 
-/// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields.
+/// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields. Renewals wait
+/// behind a request, also when the link has just become slow.
 const MAX_BYTES: usize = 120 << 10;
 
 /// Requests begin small. They grow while they take less than this, and shrink otherwise: a slow link must carry each in time.
 const QUICK: Duration = Duration::from_millis(500);
 const MIN_BYTES: usize = MAX_BYTES / 32;
 
-/// What has returned waits so long for a new token. The servers keep a silent session no longer.
+/// A session waits so long for a new token. The servers keep a silent session no longer.
 const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// The client has found a new token in its file after this time.
 const REREAD_WITHIN: Duration = Duration::from_secs(1);
-
-/// Content has few fields, so it counts with this share. A request may have 1 MiB.
-const CONTENT_SHARE: usize = 6;
 
 /// Steps that nobody waits for are collected for so long.
 const LINGER: Duration = Duration::from_millis(40);
@@ -79,11 +77,10 @@ impl Waiting {
     /// The step, and what it takes of [`MAX_BYTES`].
     fn step(&self, has_returned: bool) -> (Step, usize) {
         let mut operation = self.operation.clone();
-        let plain = operation.encoded_len();
         if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
             staged.add_to(write);
         }
-        let bytes = 64 + plain + (operation.encoded_len() - plain) / CONTENT_SHARE;
+        let bytes = 64 + operation.encoded_len();
         let operation = Some(v1::Operation {
             operation: Some(operation),
         });
@@ -234,6 +231,12 @@ impl State {
         };
         let (results, error) = match answer {
             Ok(results) => (results, None),
+            Err(Error::Denied(why))
+                if attempts.load(Ordering::Relaxed) == 1
+                    && self.is_renewed(token.as_deref(), &why, true).await =>
+            {
+                return;
+            }
             Err(error) => match self.fence(number).await {
                 Ok(results) => (results, Some(error)),
                 Err(end) => {
@@ -327,7 +330,7 @@ impl State {
         loop {
             let token = self.token();
             match self.send(number, Vec::new(), &AtomicU32::new(0)).await {
-                Err(Error::Denied(why)) if self.is_renewed(token.as_deref(), &why).await => continue,
+                Err(Error::Denied(why)) if self.is_renewed(token.as_deref(), &why, false).await => continue,
                 Err(error) if !error.is_user_mistake() => {
                     log::warn!("session {} waits for the MetaServers: {error}", self.id);
                 }
@@ -341,19 +344,40 @@ impl State {
         self.client.options().token.as_ref().map(|token| token.latest())
     }
 
-    /// Waits for another token than `refused`, which was refused because of `why`. Returns whether there is one.
-    async fn is_renewed(&self, refused: Option<&str>, why: &str) -> bool {
-        let has_returned = locked(&self.queue).steps().any(|(_, has_returned)| has_returned);
-        let within = match has_returned && why.contains("has expired") {
-            true => RENEWED_WITHIN,
-            false => REREAD_WITHIN,
+    /// Waits for another token than `refused`, which was refused because of `why`. Returns whether there is one. `is_idle`: no
+    /// step can have happened, so the callers who wait get the refusal meanwhile.
+    async fn is_renewed(&self, refused: Option<&str>, why: &str, is_idle: bool) -> bool {
+        let began = Instant::now();
+        let within = if why.contains("has expired") {
+            RENEWED_WITHIN
+        } else {
+            REREAD_WITHIN
         };
-        let renewed = async {
-            while self.token().as_deref() == refused {
-                sleep(INTERVAL / 10).await;
+        while refused.is_some() && began.elapsed() < within {
+            if self.token().as_deref() != refused {
+                return true;
             }
-        };
-        refused.is_some() && timeout(within, renewed).await.is_ok()
+            if is_idle && began.elapsed() >= REREAD_WITHIN {
+                self.refuse_awaited(why);
+            }
+            sleep(INTERVAL / 10).await;
+        }
+        false
+    }
+
+    /// What gives something up stays in the queue: nobody would ask for it again.
+    fn refuse_awaited(&self, why: &str) {
+        for (waiting, _) in locked(&self.queue).steps() {
+            let gives_up = match &waiting.operation {
+                Operation::Lock(lock) => lock.mode() == v1::LockMode::Unlock,
+                other => matches!(other, Operation::Unpin(_)),
+            };
+            if !gives_up && let Some(answer) = waiting.answer.take() {
+                let _ = answer.send(Err(Error::Denied(why.to_owned())));
+                // A step whose caller has gone is withdrawn.
+                waiting.answer = Some(oneshot::channel().0);
+            }
+        }
     }
 
     async fn send(

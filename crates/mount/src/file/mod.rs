@@ -38,7 +38,7 @@ use self::read::{ReadAhead, View};
 pub(crate) use self::show::Occasion;
 pub(crate) use self::small::SmallFiles;
 use self::write::Pending;
-pub(crate) use self::write::{MAX_BUFFERED, Placement};
+pub(crate) use self::write::{Admitted, MAX_BUFFERED, Placement};
 use crate::attributes::{attr_of, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
@@ -404,7 +404,7 @@ impl Fs {
             // An `fsync` must find either the queue or its loss.
             let (mut losses, lost) = (self.losses(), self.leases.end());
             for number in lost.iter().map(|inode| self.number_of(*inode)) {
-                losses.record(number, [self.above(number), vec![ANY]].concat(), Errno::EIO);
+                self.lose(&mut losses, number, Errno::EIO, Some(ANY));
             }
             lost
         };

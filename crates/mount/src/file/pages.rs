@@ -95,12 +95,14 @@ impl KernelView {
     }
 
     /// A read for its pages, which has arrived at `asked`, ends early at `end`. Returns whether it may be answered so. If not, one
-    /// that comes after [`RETRY`] finds the file quiet.
-    pub fn cut(&mut self, end: u64, asked: Instant, now: Instant) -> bool {
+    /// that comes after [`RETRY`] finds the file quiet. `is_exact`: the file ends there, and not before the read.
+    pub fn cut(&mut self, end: u64, is_exact: bool, asked: Instant, now: Instant) -> bool {
         if end >= self.ceiling {
             return true;
         }
-        let is_safe = self.lower(end, asked, now);
+        // A size in between would void the next short read. Where programs ask for attributes, an answer does it in one step.
+        let is_asked = self.answered.is_some_and(|at| now < at + 50 * SETTLE);
+        let is_safe = (is_exact || !is_asked) && self.lower(end, asked, now);
         match is_safe {
             true => self.disturb(now),
             false => self.settles_at = Some(now + RETRY + SETTLE),
@@ -237,7 +239,7 @@ mod tests {
                     }
                     Event::Read if kernel.page.is_none() && kernel.size > 0 => {
                         view.fill();
-                        prop_assert!(view.cut(file.1, now, now));
+                        prop_assert!(view.cut(file.1, true, now, now));
                         (kernel.page, kernel.size) = (Some(file), kernel.size.min(file.1));
                     }
                     Event::Read => (),
@@ -285,12 +287,13 @@ mod tests {
         view.outdate();
         // The first answer may come into effect after the second one has been asked for.
         assert!(!view.show(2, Some(now), now) && !view.has(2));
-        assert!(!view.cut(2, now, now) && view.cut(9, now, now));
+        assert!(!view.cut(2, true, now, now) && view.cut(9, true, now, now));
         assert!(view.needs_last_byte(4, false) && !view.needs_last_byte(4, true));
         view.resizing += 1;
-        assert!(!view.cut(2, now + SETTLE, now + SETTLE));
+        assert!(!view.cut(2, true, now + SETTLE, now + SETTLE));
         view.resizing -= 1;
-        assert!(view.cut(2, now + SETTLE, now + SETTLE) && view.cut(2, now, now));
+        assert!(!view.cut(4, false, now + SETTLE, now + SETTLE));
+        assert!(view.cut(2, true, now + SETTLE, now + SETTLE) && view.cut(2, true, now, now));
         assert_eq!(
             [now + SETTLE, now + 2 * SETTLE].map(|at| view.settles_at(at)),
             [Some(now + 2 * SETTLE), None]

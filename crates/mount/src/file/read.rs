@@ -226,6 +226,7 @@ impl File {
 
     /// The first offset from `offset` on that is in a hole, or in none. The end of the file is a hole.
     pub(crate) async fn seek(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, wants_hole: bool) -> Result<u64> {
+        self.write_mapped_pages(fs).await;
         self.flush(fs).await;
         self.refresh(fs, Duration::ZERO).await?;
         loop {
@@ -324,16 +325,12 @@ impl OpenFile {
             let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
             let is_safe = {
                 let mut state = file.state();
+                let size = state.pending.size_after(state.node.size);
                 // It has grown meanwhile, and the kernel may know that.
-                if end
-                    < wanted
-                        .end
-                        .min(state.kernel.size)
-                        .min(state.pending.size_after(state.node.size))
-                {
+                if end < wanted.end.min(state.kernel.size).min(size) {
                     continue;
                 }
-                end == wanted.end || state.kernel.cut(end, asked, Instant::now())
+                end == wanted.end || state.kernel.cut(end, end <= size, asked, Instant::now())
             };
             if is_safe {
                 let held = file.state().kernel.holds_cut(end, pid, Instant::now());

@@ -16,17 +16,19 @@ use fuser::{Errno, FileAttr};
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
 use minfs_client::files::{Patch, Staged};
 use minfs_client::proto::blocks::MAX_INLINE_BYTES;
+use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Time, Write, Written};
-use minfs_client::{AttributeChange, Session};
+use minfs_client::{AttributeChange, Node, Session};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ranges::{Dirty, within};
 use super::small::SMALL;
 use super::{File, OpenFile, State};
-use crate::attributes::{SETGID, SETUID, local_time, now, set_written};
+use crate::attributes::{local_time, now, set_patched};
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
 use crate::leases::Changing;
+use crate::losses::Uid;
 use crate::metadata::Changes;
 use crate::xattrs::CAPABILITY;
 
@@ -91,6 +93,8 @@ struct Batch {
 pub(crate) struct Admitted {
     session: Session,
     room: OwnedSemaphorePermit,
+    /// The writer has no privileges. Another client may have given the file some just now.
+    pub(crate) clears_setuid: bool,
 }
 
 impl Pending {
@@ -194,7 +198,7 @@ impl State {
         }
         self.as_of = is_only_change.then_some(sent);
         (self.node.version, self.node.size) = (written.version, written.size);
-        set_written(&mut self.node, patch.time);
+        set_patched(&mut self.node, patch);
     }
 }
 
@@ -247,6 +251,7 @@ impl File {
                 }
                 none => none.insert(Batch::new(admitted.session.clone(), room, appends.then_some(at))),
             };
+            batch.admitted.clears_setuid |= admitted.clears_setuid;
             batch.dirty.write(at, piece, block_size);
             (batch.weight, batch.time) = (batch.weight + piece.len(), now());
             (at, data) = (at + piece.len() as u64, rest);
@@ -355,7 +360,7 @@ impl File {
         let Some(batch) = state.pending.collecting.take() else {
             return;
         };
-        let (patch, Admitted { session, room }) = batch.into_patch();
+        let (patch, Admitted { session, room, .. }) = batch.into_patch();
         drop(self.enqueue(fs, state, (session, patch), Some(room)));
     }
 
@@ -448,47 +453,41 @@ impl File {
                     fs.metrics.lost_writes.inc();
                     state.pending.collecting = None;
                     state.pending.failures += 1;
-                    fs.losses().record(self.number, fs.above(self.number), errno);
+                    fs.lose(&mut fs.losses(), self.number, errno, None);
                 }
             }
         }
         written.map(drop)
     }
 
-    /// The change that removes what gives a program privileges. The kernel leaves that to the file system for direct writes.
-    /// `clears_mode`: the writer may not keep the setuid and setgid bits.
-    pub(crate) fn privileges(&self, clears_mode: bool) -> Option<AttributeChange> {
-        let node = &self.state().node;
-        let bits = match node.mode & 0o010 {
-            0 => SETUID,
-            _ => SETUID | SETGID,
-        };
-        let change = AttributeChange {
-            mode: (clears_mode && node.mode & bits != 0).then_some(node.mode & !bits),
-            remove_extended: Vec::from_iter(
-                node.extended
-                    .contains_key(CAPABILITY)
-                    .then(|| CAPABILITY.to_owned()),
-            ),
-            ..AttributeChange::default()
-        };
-        (change != AttributeChange::default()).then_some(change)
+    /// Whether a direct write must first remove what gives a program privileges. The kernel leaves that to the file system.
+    /// `clears_setuid`: the writer has none itself.
+    pub(crate) fn has_privileges(&self, clears_setuid: bool) -> bool {
+        without_privileges(&self.state().node, clears_setuid).is_some()
     }
 
-    /// Carries that out.
-    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_mode: bool) -> Result<()> {
-        // An old mode would undo another client's `chmod`.
-        self.refresh(fs, Duration::ZERO).await?;
-        if let Some(attributes) = self.privileges(clears_mode) {
-            let changes = Changes {
-                attributes,
-                ..Changes::default()
-            };
-            fs.set_inode(pid, self.number, changes).await?;
-            fs.notices.drop_attributes(self.number);
-        }
+    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_setuid: bool) -> Result<()> {
+        fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
+            .await?;
+        fs.notices.drop_attributes(self.number);
         Ok(())
     }
+}
+
+fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
+    let attributes = AttributeChange {
+        mode: Some(without_setuid(node.mode)).filter(|mode| clears_setuid && *mode != node.mode),
+        remove_extended: Vec::from_iter(
+            node.extended
+                .contains_key(CAPABILITY)
+                .then(|| CAPABILITY.to_owned()),
+        ),
+        ..AttributeChange::default()
+    };
+    (attributes != AttributeChange::default()).then(|| Changes {
+        attributes,
+        ..Changes::default()
+    })
 }
 
 impl Batch {
@@ -497,7 +496,11 @@ impl Batch {
             dirty: Dirty::default(),
             appends_at,
             is_cut: None,
-            admitted: Admitted { session, room },
+            admitted: Admitted {
+                session,
+                room,
+                clears_setuid: false,
+            },
             weight: 0,
             began: Instant::now(),
             time: Time::default(),
@@ -506,6 +509,10 @@ impl Batch {
 
     fn into_patch(self) -> (Patch, Admitted) {
         let patch = Patch {
+            write: Write {
+                clears_setuid: self.admitted.clears_setuid,
+                ..Write::default()
+            },
             content: self
                 .dirty
                 .0
@@ -557,15 +564,19 @@ impl OpenFile {
         };
         self.fail_with(lost)?;
         self.note_writer(pid);
-        Ok(Admitted { session, room })
+        Ok(Admitted {
+            session,
+            room,
+            clears_setuid: false,
+        })
     }
 
-    pub(crate) async fn sync(&self, fs: &Arc<Fs>) -> Result<()> {
+    pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
         self.file.flush(fs).await;
         let is_drained = fs.leases.drained().await;
         let (own, any) = {
             let mut losses = fs.losses();
-            let own = losses.sync(self.file.number, self.told_fsync.load(Ordering::Relaxed));
+            let own = losses.sync(self.file.number, uid, self.told_fsync.load(Ordering::Relaxed));
             let any = losses.sync_any();
             self.told_fsync.store(losses.now(), Ordering::Relaxed);
             self.told_write.store(losses.now(), Ordering::Relaxed);
@@ -610,12 +621,12 @@ impl Fs {
     }
 
     /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
-    pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64) -> Result<()> {
+    pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
         let open = self.listings.get(handle)?;
         self.flush_all().await;
         let is_drained = self.leases.drained().await;
         let mut losses = self.losses();
-        let own = losses.sync(number, open.synced.load(Ordering::Relaxed));
+        let own = losses.sync(number, uid, open.synced.load(Ordering::Relaxed));
         let is_whole = !losses.sync_any() && is_drained;
         open.synced.store(losses.now(), Ordering::Relaxed);
         own.or((!is_whole).then_some(Errno::EIO)).map_or(Ok(()), Err)

@@ -193,7 +193,7 @@ impl Filesystem for Requests {
             size,
             atime,
             mtime,
-            has_attributes: None,
+            ..Changes::default()
         };
         let work = |call: Call| async move {
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
@@ -411,7 +411,8 @@ impl Filesystem for Requests {
     }
 
     fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let work = |Call { fs, .. }| async move { fs.open_files.get(fh.0)?.sync(&fs).await };
+        let uid = req.uid();
+        let work = |Call { fs, .. }| async move { fs.open_files.get(fh.0)?.sync(&fs, uid).await };
         self.serve(("fsync", req), reply, work, done);
     }
 
@@ -435,7 +436,8 @@ impl Filesystem for Requests {
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let work = |call: Call| async move { call.fs.sync_directory(ino.0, fh.0).await };
+        let uid = req.uid();
+        let work = |call: Call| async move { call.fs.sync_directory(ino.0, fh.0, uid).await };
         self.serve(("fsyncdir", req), reply, work, done);
     }
 

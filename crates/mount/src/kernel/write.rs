@@ -6,7 +6,7 @@ use fuser::{FileHandle, ReplyWrite, Request, WriteFlags};
 use futures::FutureExt;
 use rustix::fs::OFlags;
 
-use crate::file::{Placement, has};
+use crate::file::{Admitted, Placement, has};
 use crate::requests::{Call, Requests};
 
 /// The smallest and the largest page of any kernel.
@@ -53,19 +53,27 @@ impl Requests {
         let (placement, range) = (write.placement(), write.offset..write.offset + length as u64);
         // After a write through its pages, the kernel sends an `fsync` itself.
         let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
-        let clears_mode = write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+        let clears_setuid = match is_direct {
+            true => write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            false => !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && req.uid() != Some(0),
+        };
+        let by = move |mut admitted: Admitted| {
+            admitted.clears_setuid = clears_setuid;
+            admitted
+        };
+        let uid = req.uid();
         let open = match self.fs.open_files.get(write.handle.0) {
             Ok(open) => open,
             Err(errno) => return reply.error(errno),
         };
-        let is_privileged = is_direct && open.file.privileges(clears_mode).is_some();
+        let is_privileged = is_direct && open.file.has_privileges(clears_setuid);
         let _runtime = self.runtime.enter();
         let resizing = open.file.begin_write().now_or_never().filter(|_| !is_privileged);
         let admitted = resizing
             .as_ref()
             .map(|_| open.admit(&self.fs, req.pid(), length).now_or_never());
         let buffered = admitted.flatten().map(|admitted| {
-            open.file.buffer(&self.fs, admitted?, placement, write.data)?;
+            open.file.buffer(&self.fs, by(admitted?), placement, write.data)?;
             Ok::<_, fuser::Errno>(open.file.meets_pages(&range, placement, is_direct))
         });
         if buffered == Some(Ok(None)) && !syncs {
@@ -81,10 +89,10 @@ impl Requests {
                 Some(buffered) => buffered?,
                 None => {
                     if is_privileged {
-                        open.file.drop_privileges(&fs, pid, clears_mode).await?;
+                        open.file.drop_privileges(&fs, pid, clears_setuid).await?;
                     }
                     open.file
-                        .buffer(&fs, open.admit(&fs, pid, length).await?, placement, &data)?;
+                        .buffer(&fs, by(open.admit(&fs, pid, length).await?), placement, &data)?;
                     open.file.meets_pages(&range, placement, is_direct)
                 }
             };
@@ -92,7 +100,7 @@ impl Requests {
                 fs.notices.drop_range(open.file.number, from..range.end).await;
             }
             if syncs {
-                open.sync(&fs).await?;
+                open.sync(&fs, uid).await?;
             }
             open.file.note_written(range.end);
             Ok(())

@@ -17,7 +17,7 @@ use minfs_leases::{Mode, RESERVED_INODES};
 use super::cache::{Tick, Writing};
 use super::effect::{Effect, plain_handle};
 use super::{Leases, PATIENCE, State, operation};
-use crate::attributes::{keep_atime, set_written};
+use crate::attributes::{keep_atime, set_patched};
 use crate::errno::Result;
 use crate::fs::Fs;
 
@@ -165,7 +165,7 @@ impl Changing {
         let node = state.cache.node_mut(inode)?;
         let has_no_holes = node.holes == 0 && end_without_gap(node.size, patch) == Some(written.size);
         keep_atime(node);
-        set_written(node, patch.time);
+        set_patched(node, patch);
         node.size = written.size;
         let replaced = std::mem::replace(&mut node.version, written.version);
         // Only the servers can count them.
@@ -304,7 +304,7 @@ impl Leases {
         let node = state.cache.node_mut(inode)?;
         let (files, mut patch) = patch()?;
         keep_atime(node);
-        set_written(node, patch.time);
+        set_patched(node, &patch);
         (node.size, node.version) = (
             patch.content.iter().map(|(_, data)| data.len() as u64).sum(),
             version,

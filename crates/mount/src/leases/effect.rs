@@ -159,6 +159,9 @@ impl Effect {
 
     /// Whether the cache shows what is `expected`. Otherwise the servers decide.
     pub(super) fn meets(&self, cache: &Cache, expected: Expected) -> bool {
+        if let (Effect::Set(inode, ..), Some(mode)) = (self, expected.mode) {
+            return cache.node(*inode).is_some_and(|(_, node)| node.mode == mode);
+        }
         let names = self.names();
         let [first, second] = [0, 1].map(|n| names.get(n).and_then(|name| name.entry(cache)?));
         first.is_none_or(|it| {

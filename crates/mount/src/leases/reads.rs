@@ -40,6 +40,11 @@ impl Leases {
             .cloned()
     }
 
+    /// The servers have said that the cached attributes are wrong.
+    pub(crate) fn forget(&self, inode: u64) {
+        self.state().cache.take_node(inode);
+    }
+
     /// The present version of a file, if that is cached.
     pub(crate) fn version(&self, inode: u64) -> Option<u64> {
         Some(self.state().node(inode)?.version)

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use fuser::MountOption;
@@ -128,7 +128,16 @@ impl Existing {
             MountOption::NoAtime => MountFlags::NOATIME,
             _ => MountFlags::empty(),
         });
-        let changed = mount_remount(&self.directory, flags.collect(), "");
+        let (flags, began) = (flags.collect(), Instant::now());
+        let changed = loop {
+            match mount_remount(&self.directory, flags, "") {
+                // The kernel keeps a deleted file until the mount has heard of its last `close`.
+                Err(Errno::BUSY) if began.elapsed() < Duration::from_secs(1) => {
+                    std::thread::sleep(Duration::from_millis(10))
+                }
+                changed => break changed,
+            }
+        };
         changed.map_err(|errno| refused(&self.directory, errno.into()))?;
         let stored = options.read_only.then(|| self.store().recv().ok());
         Ok(stored.flatten().unwrap_or(Stored::Yes))

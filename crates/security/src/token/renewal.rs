@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError, Weak};
 use std::time::Duration;
 
-use super::Token;
+use super::{Token, TokenLimit};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -13,6 +13,7 @@ pub(super) struct TokenFile {
     /// Absolute, but its links are followed at each read.
     path: PathBuf,
     user: String,
+    limits: Vec<TokenLimit>,
     latest: Mutex<String>,
     following: Once,
 }
@@ -23,6 +24,7 @@ impl TokenFile {
         Some(Arc::new(Self {
             path: std::path::absolute(path).ok().filter(|path| path.is_file())?,
             user: token.user.clone(),
+            limits: lasting_limits(token),
             latest: Mutex::new(token.to_string()),
             following: Once::new(),
         }))
@@ -49,6 +51,12 @@ impl TokenFile {
                 token.user, self.user
             ));
         }
+        // A mount's session belongs to them. It would end, and lose its queue.
+        if lasting_limits(&token) != self.limits {
+            return Err(format!(
+                "{path} has a token with other limits, which needs a restart"
+            ));
+        }
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if *latest != text {
             log::info!("{path} has a new token");
@@ -56,6 +64,14 @@ impl TokenFile {
         }
         Ok(())
     }
+}
+
+fn lasting_limits(token: &Token) -> Vec<TokenLimit> {
+    let limits = token
+        .limits
+        .iter()
+        .filter(|it| !matches!(it, TokenLimit::Until(_)));
+    limits.cloned().collect()
 }
 
 fn follow(file: &Weak<TokenFile>) {
@@ -72,10 +88,9 @@ fn follow(file: &Weak<TokenFile>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TokenLimit;
 
     #[test]
-    fn only_a_whole_token_of_the_same_user_replaces_the_old_one() {
+    fn only_a_whole_token_of_the_same_user_and_limits_replaces_the_old_one() {
         let of = |user: &str, key: &str| Token::new(user, key, "secret").to_string();
         let (old, new, other) = (of("anna", "K1"), of("anna", "K2"), of("bert", "K3"));
         let path = tempfile::NamedTempFile::new().unwrap();
@@ -83,7 +98,7 @@ mod tests {
         let token = Token::from_file(path.path()).unwrap();
         let narrowed = token.clone().narrow(TokenLimit::ReadOnly);
         let file = token.file.clone().unwrap();
-        for text in ["", &new[..new.len() - 2], other.as_str()] {
+        for text in ["", &new[..new.len() - 2], other.as_str(), &narrowed.to_string()] {
             std::fs::write(&path, text).unwrap();
             assert!(file.read_again().is_err(), "{text}");
             assert_eq!(token.latest(), old);

@@ -508,6 +508,7 @@ pub(super) fn node(
             if let Some(record) = record {
                 node.size = record.totals.bytes;
                 node.files = record.totals.files;
+                node.parent = record.parent.0;
                 node.version_bytes = record.versions.bytes;
                 node.version_files = record.versions.files;
                 (node.mtime_ms, node.mtime_ns) = (record.mtime_ms, record.mtime_ns);

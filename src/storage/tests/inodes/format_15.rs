@@ -99,7 +99,22 @@ fn a_step_is_refused_unless_what_it_expects_holds() {
         (of(&g), replace("/new"), Some(Reason::StaleHandle)),
         (over(InodeId::NONE), replace("/g"), Some(Reason::StaleHandle)),
         (has(true), set(), Some(Reason::ConditionFailed)),
-        (has(false), set(), None),
+        (
+            Expected {
+                mode: Some(0o600),
+                ..any
+            },
+            set(),
+            Some(Reason::ConditionFailed),
+        ),
+        (
+            Expected {
+                mode: Some(0o644),
+                ..has(false)
+            },
+            set(),
+            None,
+        ),
         (has(false), set(), Some(Reason::AlreadyExists)),
         (has(true), set(), None),
         (over(g.inode), replace("/g"), None),
@@ -331,7 +346,7 @@ fn the_new_fields_and_commands_do_not_change() {
         is_directory: Some(false),
         inode: Some(InodeId(8)),
         replaced: Some(InodeId::NONE),
-        has_attributes: None,
+        ..Expected::default()
     };
     let create = mount(MountOp::CreateUnnamed {
         target: from.clone(),

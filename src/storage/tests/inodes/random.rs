@@ -125,6 +125,7 @@ impl Model {
                     extend_to: 0,
                     amends: !number.is_multiple_of(3),
                     compacts: false,
+                    clears_setuid: false,
                     expected: Vec::new(),
                     plan: Some(AllocationPlan {
                         block_size: 8,

@@ -94,6 +94,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         extend_to: 9,
         amends: true,
         compacts: true,
+        clears_setuid: false,
         expected: vec![(1, BlockId(2))],
         plan: plan.clone(),
     };

@@ -234,6 +234,7 @@ impl World {
                 extend_to: 0,
                 amends: self.random.random_bool(0.7),
                 compacts: false,
+                clears_setuid: false,
                 expected: Vec::new(),
                 plan: Some(AllocationPlan {
                     block_size: 8,
