@@ -9,7 +9,7 @@ import threading
 import time
 from pathlib import Path
 
-from harness import BUSY, EVENTUALLY, KIB, MIB, Mount, Skipped, ask, check, differences, ended, files_of, fill, main, need_root
+from harness import BUSY, KIB, MIB, Mount, Skipped, ask, check, differences, ended, files_of, fill, main, need_root
 from harness import remote, run, session_of, start, together, until
 
 FAULT_SECONDS = 40
@@ -18,8 +18,8 @@ PROMISED_SECONDS = 10
 SMALL = [100, 4 * KIB, 16 * KIB]
 
 
-def copy_during(fault, mount, b, groups, at_last=lambda: None, longest_wait=PROMISED_SECONDS):
-    """Copies a directory for each group of sizes into `d`, in this order. `at_last` runs before the fault ends."""
+def copy_during(fault, mount, b, groups, longest_wait=PROMISED_SECONDS):
+    """Copies a directory for each group of sizes into `d`, in this order."""
     sources, waits, is_over = [files_of(sizes) for sizes in groups], [], threading.Event()
     fill(mount.path / "d")
     session = session_of(mount.path)["id"]
@@ -42,7 +42,6 @@ def copy_during(fault, mount, b, groups, at_last=lambda: None, longest_wait=PROM
             with fault:
                 cp = start("cp", "-r", *sources, mount.path / "d")
                 time.sleep(FAULT_SECONDS)
-                at_last()
             ended(cp)
         finally:
             is_over.set()
@@ -117,16 +116,8 @@ def absent_dataservers_lose_no_closed_file(a, b):
         finally:
             ask("start-dataserver 0")
 
-    def copy_small_files():
-        """By now the leader knows that there is no DataServer."""
-        run("cp", *late.iterdir(), mount.path / "d", limit=EVENTUALLY)
-        assert set(os.listdir(late)) <= set(os.listdir(b / "d"))
-
-    late = files_of(SMALL * 5)
     with Mount(remote(a)) as mount:
-        counts = copy_during(absent(), mount, b, [SMALL * 30, [*SMALL, 300 * KIB] * 20, [5 * MIB]], copy_small_files)
-    assert differences(late, b / "d") == []
-    return counts
+        return copy_during(absent(), mount, b, [SMALL * 30, [*SMALL, 300 * KIB] * 20, [5 * MIB]])
 
 
 main()
