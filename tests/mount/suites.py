@@ -81,13 +81,21 @@ def pjdfstest(a, b):
     helpers = local()
     (helpers / "mount.fuse.minfs").symlink_to(PROGRAM)
     script = 'mount -t overlay overlay -o "lowerdir=$0:$(realpath /sbin)" /sbin; exec "$@"'
-    command = [EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local()]
-    process = start("unshare", "--mount", "sh", "-ec", script, helpers, *command, env=os.environ | {"NO_COLOR": "1"})
-    said, _ = process.communicate(timeout=LONG)
-    assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
-    # The mount guide names these, with the reasons. No other test may be left out.
-    assert " 1 skipped, 397 passed" in said, said
-    return re.search("Summary: (.*)", said)[1]
+
+    def summary(settings, *patterns):
+        command = [EXERCISERS / "pjdfstest", "-c", settings, "-p", a, "-s", local(), *patterns]
+        process = start("unshare", "--mount", "sh", "-ec", script, helpers, *command, env=os.environ | {"NO_COLOR": "1"})
+        said, _ = process.communicate(timeout=LONG)
+        assert process.returncode == 0, "\n".join(line for line in said.splitlines() if not line.endswith(" ok"))
+        return re.search("Summary: (.*)", said)[1]
+
+    # One of its other tests leaves a file open, and then no file system can become read-only.
+    without_remounts = local() / "settings.toml"
+    without_remounts.write_text(settings.read_text().replace("allow_remount = true", ""))
+    others, read_only = summary(without_remounts), summary(settings, "erofs")
+    # The mount guide names the one that is left out, with the reason.
+    assert " 14 skipped, 384 passed" in others and " 0 skipped, 13 passed" in read_only, (others, read_only)
+    return f"{others}; with remounts: {read_only}"
 
 
 def exercise(a, b, operations):
