@@ -204,6 +204,51 @@ async fn a_damaged_or_stopped_replica_is_neither_counted_nor_kept() {
 }
 
 #[tokio::test]
+async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
+    let _turn = shared_turn();
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}").await;
+    let servers = cluster.servers();
+    let no_checks = ["--rescan-interval", "1h", "--scrub-rate", "0"];
+    (0..2).for_each(|n| start(&mut data, n, HOSTS[n], &no_checks));
+    data.alive(&client, 2).await;
+    // Too large for a pack.
+    let (local, stored) = (cluster.dir().join("local"), content(1, 300 << 10));
+    std::fs::write(&local, &stored).unwrap();
+    for (path, is_removed) in [("/rotten", false), ("/removed", true)] {
+        put(&servers, &local, path);
+        says(&client, "Survives the loss of any 1 host").await;
+        let (_, file) = data.blocks(0).pop_last().unwrap();
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes[5000] ^= 1;
+        match is_removed {
+            true => std::fs::remove_file(&file).unwrap(),
+            false => std::fs::write(&file, bytes).unwrap(),
+        }
+        let lower = || {
+            ended(
+                minfs(&servers, &["replicas", "--set", "1", path])
+                    .spawn()
+                    .unwrap(),
+                "replicas",
+            )
+        };
+        let refused = lower();
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(6), "{said}");
+        assert!(said.contains("cannot be read on 127.0.0.41"), "{said}");
+        let info = client.replication_info(path).await.unwrap();
+        assert_eq!(info.files[0].expected_replicas, 2);
+
+        until("the leader knows", EVENTUALLY, async || {
+            lower().status.success().then_some(())
+        })
+        .await;
+        assert_eq!(got(&servers, path), stored);
+        done(&servers, &["rm", path]);
+    }
+}
+
+#[tokio::test]
 async fn a_single_server_notices_that_its_backups_are_gone() {
     let _turn = shared_turn();
     let place = tempfile::tempdir().unwrap();

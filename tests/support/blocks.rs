@@ -117,9 +117,11 @@ impl DataServers {
             .append(true)
             .open(&server.log)
             .unwrap();
+        let rescan = (!arguments.contains(&"--rescan-interval")).then_some(["--rescan-interval", "1s"]);
         let child = Command::new(&self.binary)
             .args(["--port", &server.port.number.to_string()])
-            .args(["--metaserver", &self.metaservers, "--rescan-interval", "1s"])
+            .args(["--metaserver", &self.metaservers])
+            .args(rescan.into_iter().flatten())
             .args(arguments)
             .arg("--data-dir")
             .arg(&server.data)

@@ -217,6 +217,7 @@ impl LeaderView {
             contacts.withdrawn.remove(&server);
         });
         self.blank.remove(&server);
+        self.orders.heard(server, heartbeat.at);
         let first = !self.reports.contains_key(&server);
         let last = self.reports.entry(server).or_default();
         last.at_ms = heartbeat.at_ms;

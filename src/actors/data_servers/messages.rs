@@ -1,5 +1,6 @@
 //! The messages of the DataServer registry.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -293,6 +294,8 @@ pub struct RepairReplicas {
     pub repairs: Vec<Repair>,
     /// Surplus replicas.
     pub surplus: Vec<Removal>,
+    /// For each block of `surplus`, the DataServers whose replicas stay. The removal waits for their next reports.
+    pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
 }
 
 /// The orders of a pass of garbage collection. They replace those of the last pass that were not sent yet.

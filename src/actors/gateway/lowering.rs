@@ -1,6 +1,7 @@
 //! Prepares a lower replication factor. `files` and `operators` call it before they propose one.
 //!
 //! Apply keeps the first replicas of a record, and only the leader knows which ones can be read. So it puts these first.
+//! It knows them by reports. `minfs replicas --set` reads them before it asks.
 //!
 //! Invariant: a lower factor leaves a readable block readable.
 

@@ -293,6 +293,7 @@ impl SchedulerActor {
                 copies,
                 moves,
                 surplus,
+                keepers,
                 relocations,
                 servers: _,
                 counts: _,
@@ -320,6 +321,7 @@ impl SchedulerActor {
                 generation,
                 repairs: repairs.chain(relocations).collect(),
                 surplus: surplus.collect(),
+                keepers,
             };
             super::send_orders(repair, orders).await;
             let moved = move_replicas(&proposer, &cancel, moves).await;

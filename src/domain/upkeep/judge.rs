@@ -6,10 +6,13 @@
 //! - Readers ask only the DataServers of the record. So a replica counts only if the record names it and its DataServer runs.
 //! - A replica may be removed only while the record names enough others, and each of them is reported good.
 
+use std::cmp::Reverse;
+
 use minfs_proto::ids::ServerId;
 
 use super::replica_map::{BlockView, ReplicaMap, ReportedServer};
 use crate::domain::blocks::extents::stored_runs;
+use crate::domain::blocks::failure_domains::spread;
 use crate::domain::blocks::pieces::runs_of;
 use crate::domain::state::{Entry, ServerStatus, Storage};
 use crate::domain::tables::ReadTables;
@@ -192,15 +195,21 @@ impl<'j> Judgement<'j> {
         (self.needs_replica && left < all).then_some(left)
     }
 
-    /// The order that the record needs before it is cut to so many replicas, so that no source goes in place of a useless replica.
-    /// `None`: it has that order.
+    /// The order that the record needs before it is cut to so many replicas: sources first, in different zones and hosts, and
+    /// reported ones before others. `None`: it has that order.
     pub fn order_to_keep(self, replicas: usize) -> Option<Vec<ServerId>> {
-        let is_source = |(_, state): &(ServerId, ReplicaState)| state.is_source();
-        let kept = self.recorded().take(replicas).filter(is_source).count();
-        (kept < self.sources().count().min(replicas)).then(|| {
-            let others = self.recorded().filter(|replica| !is_source(replica));
-            self.sources().chain(others.map(|(server, _)| server)).collect()
-        })
+        let (mut rest, mut order) = (Vec::from_iter(self.recorded()), Vec::new());
+        while let Some(best) = (0..rest.len()).min_by_key(|&at| {
+            let (server, state) = rest[at];
+            let places = self.replica_map.places(order.iter().copied().chain([server]));
+            Reverse((state.is_source(), spread(places), state == ReplicaState::Good))
+        }) {
+            order.push(rest.remove(best).0);
+        }
+        let kept = replicas.min(order.len());
+        let stays = |server| self.view.expected[..kept].contains(server);
+        let has_order = order[..kept].iter().all(stays);
+        (!has_order).then_some(order)
     }
 
     /// The replicas to make, the most urgent first. Each names the DataServer that it replaces; `None`: the record has too few.

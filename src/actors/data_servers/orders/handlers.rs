@@ -70,12 +70,14 @@ impl Handler<RepairReplicas> for DataServersActor {
             generation,
             repairs,
             mut surplus,
+            keepers,
         } = plan;
         if generation != self.generation && !surplus.is_empty() {
             log::debug!("fsck: {} removals are left to the next pass", surplus.len());
             surplus.clear();
         }
         self.change_orders(term, |orders, live, now| {
+            orders.await_keepers(&surplus, &keepers, now);
             orders.repair(repairs, surplus, live, now)
         });
     }

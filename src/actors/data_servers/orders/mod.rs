@@ -14,7 +14,8 @@
 //! - A removal goes out only if the last plan for this replica says so, and the last report of the DataServer shows the
 //!   block. If one plan wants a block copied to a DataServer and another one wants it removed there, the later plan
 //!   counts. Within one plan, the copy counts.
-//! - Surplus replicas are removed only if no replica was lost since they were found.
+//! - Surplus replicas are removed only if no replica was lost since they were found, and only after the DataServers of the
+//!   replicas that stay have reported again.
 
 mod handlers;
 mod pace;
@@ -95,6 +96,10 @@ pub struct Orders {
     copying: BTreeMap<(ServerId, BlockId), Copying>,
     relocations: Pace,
     surplus: Removals,
+    /// For each surplus replica, the DataServers whose replicas stay, and since when.
+    keepers: BTreeMap<Removal, (Vec<ServerId>, Instant)>,
+    /// When the last report of each DataServer arrived.
+    heard: BTreeMap<ServerId, Instant>,
     garbage: Removals,
 }
 
@@ -108,6 +113,8 @@ impl Orders {
             copying: BTreeMap::new(),
             relocations: Pace::new(relocation_rate),
             surplus: Removals::default(),
+            keepers: BTreeMap::new(),
+            heard: BTreeMap::new(),
             garbage: Removals::default(),
         }
     }
@@ -136,6 +143,28 @@ impl Orders {
             .collect();
         self.cancel_copies(&surplus);
         self.surplus.replace(surplus);
+    }
+
+    /// Makes each removal of `surplus` wait for a report of the `keepers` of its block. A plan that repeats it does not restart the wait.
+    pub fn await_keepers(
+        &mut self,
+        surplus: &[Removal],
+        keepers: &BTreeMap<BlockId, Vec<ServerId>>,
+        now: Instant,
+    ) {
+        let mut last = std::mem::take(&mut self.keepers);
+        for removal in surplus {
+            if let Some(servers) = keepers.get(&removal.block) {
+                let same = last.remove(removal).filter(|(known, _)| known == servers);
+                self.keepers
+                    .insert(*removal, same.unwrap_or_else(|| (servers.clone(), now)));
+            }
+        }
+    }
+
+    /// A report of a DataServer has arrived, changed or not.
+    pub fn heard(&mut self, server: ServerId, at: Instant) {
+        self.heard.insert(server, at);
     }
 
     /// Replaces the orders of the last pass of garbage collection.
@@ -208,6 +237,7 @@ impl Orders {
     /// then. The next plan decides.
     pub fn drop_surplus(&mut self) {
         self.surplus = Removals::default();
+        self.keepers.clear();
     }
 
     /// Whether there may be orders for a DataServer.
@@ -223,11 +253,20 @@ impl Orders {
             return Vec::new();
         };
         self.expire(now);
+        let waits = |block| {
+            self.keepers
+                .get(&Removal { server, block })
+                .is_some_and(|(keepers, since)| {
+                    keepers
+                        .iter()
+                        .any(|keeper| self.heard.get(keeper).is_none_or(|at| at <= since))
+                })
+        };
         let mut removals = self
             .surplus
-            .hand_out(server, receiver, removals::MAX_PER_ANSWER, now);
+            .hand_out(server, receiver, removals::MAX_PER_ANSWER, now, waits);
         let room = removals::MAX_PER_ANSWER - removals.len();
-        removals.extend(self.garbage.hand_out(server, receiver, room, now));
+        removals.extend(self.garbage.hand_out(server, receiver, room, now, |_| false));
         let once: BTreeSet<BlockId> = removals.into_iter().collect();
         let mut commands: Vec<_> = once.into_iter().map(DataServerCommand::Delete).collect();
         commands.extend(self.copies_to(server, live, now));

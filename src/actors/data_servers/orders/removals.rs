@@ -64,13 +64,14 @@ impl Removals {
         self.0.get(&server).is_some_and(|orders| !orders.is_empty())
     }
 
-    /// The blocks that a DataServer must delete now, at most `limit`.
+    /// The blocks that a DataServer must delete now, at most `limit`. A block that `waits` stays for later.
     pub fn hand_out(
         &mut self,
         server: ServerId,
         receiver: &LiveServer,
         limit: usize,
         now: Instant,
+        waits: impl Fn(BlockId) -> bool,
     ) -> Vec<BlockId> {
         let mut handed_out = Vec::new();
         let Some(orders) = self.0.get_mut(&server) else {
@@ -83,7 +84,7 @@ impl Removals {
             if !receiver.has_even_damaged(block) {
                 return false;
             }
-            if order.not_before.is_none_or(|due| due <= now) {
+            if order.not_before.is_none_or(|due| due <= now) && !waits(block) {
                 handed_out.push(block);
                 *order = Order {
                     sent: true,

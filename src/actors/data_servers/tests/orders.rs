@@ -34,6 +34,7 @@ impl Harness {
             generation: self.actor.send(GetDataServerReports).await.unwrap().generation,
             repairs: blocks.iter().map(repair).collect(),
             surplus,
+            ..RepairReplicas::default()
         };
         self.actor.send(plan).await.unwrap();
     }
@@ -123,6 +124,27 @@ async fn a_plan_from_before_a_loss_removes_no_surplus() {
     assert_eq!(harness.orders_for(1, &[8]).await, []);
     harness.fsck(1, &[], vec![removal(1, 8)]).await;
     assert_eq!(harness.orders_for(1, &[8]).await, [delete(8)]);
+}
+
+#[actix::test]
+async fn a_surplus_replica_stays_until_the_others_are_reported_again() {
+    let harness = leader_with_reports().await;
+    for n in [2, 3] {
+        harness.orders_for(n, &[8]).await;
+    }
+    let plan = RepairReplicas {
+        term: 1,
+        generation: harness.generation().await,
+        surplus: vec![removal(1, 8)],
+        keepers: [(BlockId(8), vec![ServerId(2), ServerId(3)])].into(),
+        ..RepairReplicas::default()
+    };
+    for n in [2, 3] {
+        harness.actor.send(plan.clone()).await.unwrap();
+        assert_eq!(harness.orders_for(1, &[7, 8]).await, [], "{n} is silent");
+        harness.orders_for(n, &[8]).await;
+    }
+    assert_eq!(harness.orders_for(1, &[7, 8]).await, [delete(8)]);
 }
 
 #[actix::test]

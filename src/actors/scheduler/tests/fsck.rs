@@ -25,7 +25,7 @@ fn repair(to: u32) -> RepairReplicas {
             bytes: 4,
             is_relocation: false,
         }],
-        surplus: vec![],
+        ..RepairReplicas::default()
     }
 }
 
@@ -172,7 +172,15 @@ async fn a_record_changes_when_the_copy_is_reported() {
         server: ServerId(2),
         block: BlockId(1),
     }];
-    assert_eq!(harness.repairs().await, [RepairReplicas { surplus, ..nothing }]);
+    let keepers = [(BlockId(1), ids(&[1, 3]))].into();
+    assert_eq!(
+        harness.repairs().await,
+        [RepairReplicas {
+            surplus,
+            keepers,
+            ..nothing
+        }]
+    );
 }
 
 #[actix::test]

@@ -114,6 +114,8 @@ pub struct FsckPlan {
     pub moves: Vec<Move>,
     /// The replicas to remove. Every expected DataServer reports a good replica of their blocks.
     pub surplus: Vec<Replica>,
+    /// For each block of `surplus`, the DataServers whose replicas stay.
+    pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
     /// The moves of replicas that still wait for their copies.
     pub relocations: Relocations,
     /// Each DataServer, in the order of the replica map.
@@ -314,13 +316,11 @@ impl RunCheck<'_> {
             self.fill_gaps(block, gaps);
         } else if block.is_settled() && !self.relocate(&view) {
             let room = self.settings.max_surplus - self.plan.surplus.len();
-            let replica = |server| Replica {
-                server,
-                block: view.block,
-            };
-            self.plan
-                .surplus
-                .extend(block.removable().take(room).map(replica));
+            for server in block.removable().take(room) {
+                let block = view.block;
+                self.plan.surplus.push(Replica { server, block });
+                self.plan.keepers.insert(block, view.expected.to_vec());
+            }
         }
     }
 

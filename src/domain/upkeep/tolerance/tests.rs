@@ -6,7 +6,7 @@ use minfs_proto::ids::BlockId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::blocks::failure_domains::FailureDomains;
+use crate::domain::blocks::failure_domains::{FailureDomains, spread};
 use crate::domain::state::{UsedRun, WriteState};
 use crate::domain::upkeep::balance::Relocations;
 use crate::domain::upkeep::fsck::{Fsck, FsckSettings};
@@ -186,6 +186,18 @@ proptest! {
             }
             lowered.run.servers.truncate(replicas);
             prop_assert_eq!(world.reads(&lowered, |_| false), world.reads(file, |_| false));
+        }
+    }
+
+    #[test]
+    fn a_lower_factor_keeps_different_zones_and_hosts(world in world()) {
+        for file in &world.files {
+            let (kept, all) = world.judged(file, |map, block| {
+                let order = block.order_to_keep(2).unwrap_or_else(|| block.view.expected.to_vec());
+                let kept = block.sources().filter(|server| order.iter().take(2).any(|it| it == server));
+                (spread(map.places(kept)), spread(map.places(block.sources())))
+            });
+            prop_assert_eq!((kept.zones, kept.hosts), (all.zones.min(2), all.hosts.min(2)));
         }
     }
 

@@ -19,7 +19,7 @@ use crate::shared::output::{Output, name_of, printable};
 use crate::shared::progress::Progress;
 
 /// The files that are read at once.
-const FILES_AT_ONCE: usize = 8;
+pub(crate) const FILES_AT_ONCE: usize = 8;
 
 /// A read counts for at least this many bytes, because a small one costs a disk a seek.
 const MIN_READ_BYTES: u64 = 16 << 10;
@@ -146,7 +146,7 @@ async fn await_reports(client: &Client, addresses: &BTreeSet<String>) -> Result<
 }
 
 /// Where and when a file can be read.
-fn place_of(file: &FileProblem) -> (Target, Moment) {
+pub(crate) fn place_of(file: &FileProblem) -> (Target, Moment) {
     match &file.kept {
         None => (file.path.as_str().into(), Moment::PRESENT),
         Some(kept) => {

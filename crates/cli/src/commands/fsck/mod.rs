@@ -1,6 +1,6 @@
 //! `fsck`: the problems of files and DataServers, and what to do about them.
 
-mod deep;
+pub(super) mod deep;
 
 use std::time::{Duration, Instant};
 
@@ -116,7 +116,7 @@ async fn fault_tolerance(client: &Client, patience: Duration) -> Result<Option<F
 // --- Text ---
 
 /// The path of a file, and what keeps it if it is not of the present.
-fn label(file: &FileReport) -> String {
+pub(super) fn label(file: &FileReport) -> String {
     match (&file.snapshot, &file.version) {
         (Some(snapshot), _) => format!("{} (in snapshot {snapshot})", file.path),
         (None, Some(version)) => format!("{} (version {version})", file.path),

@@ -28,6 +28,8 @@ pub struct Verified {
     pub damaged_replicas: Vec<(u64, String)>,
     /// The number of replicas that are missing, or on DataServers that do not answer.
     pub unread_replicas: u64,
+    /// These replicas: the block's id, and the address.
+    pub unread: Vec<(u64, String)>,
 }
 
 /// Verifies files. It does not wait again for a DataServer that has not answered, unless no other has the block.
@@ -106,6 +108,7 @@ impl Verifier {
         if length != size {
             return Err(file.damaged(&format!("{length} bytes instead of {size}")));
         }
+        found.unread_replicas = found.unread.len() as u64;
         found.has_checksum = verified(file, hash)?.verified;
         Ok(found)
     }
@@ -160,10 +163,12 @@ impl Verifier {
             match read {
                 Ok(data) => replicas.push((addr, data)),
                 Err(ReadFailure::Corrupt(_)) => found.damaged_replicas.push((block.id, addr.clone())),
-                Err(ReadFailure::NotFound | ReadFailure::Expired(_)) => found.unread_replicas += 1,
+                Err(ReadFailure::NotFound | ReadFailure::Expired(_)) => {
+                    found.unread.push((block.id, addr.clone()))
+                }
                 Err(ReadFailure::Unavailable(_)) => {
                     self.unavailable().insert(addr.clone());
-                    found.unread_replicas += 1;
+                    found.unread.push((block.id, addr.clone()));
                 }
             }
         }

@@ -1,5 +1,7 @@
 //! `replicas`: how many DataServers have the blocks of each file, and which ones; and how many there should be.
 
+mod lowering;
+
 use std::ops::ControlFlow;
 
 use clap::Args;
@@ -42,13 +44,7 @@ impl Replicas {
         if let (Some(path), Some(replicas)) = (path, self.set) {
             return set(client, out, path, replicas).await;
         }
-        let info = match client.replication_info(path.unwrap_or_default()).await {
-            // The servers answer for one file or for all files, but not for a directory.
-            Err(error) if error.reason() == Some(Reason::IsADirectory) => {
-                below(client, path.unwrap_or_default()).await?
-            }
-            info => info?,
-        };
+        let info = info(client, path.unwrap_or_default()).await?;
         let blocks = blocks || path.is_some() && info.files.len() == 1;
         if out.json() {
             out.document(&json!({
@@ -91,12 +87,17 @@ impl Replicas {
 
 /// Changes how many replicas a file, or each file below a directory, should have.
 async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Result<Exit, Failure> {
+    let kind = client.stat(path).await?.kind();
+    // The servers refuse a factor of 0.
+    if replicas > 0 {
+        lowering::verify(client, out, path, replicas).await?;
+    }
     let mut batch = Batch::new(client, out, "changed");
     let set = |path: &str| {
         let target = Some(target(path)?);
         Ok::<_, Failure>(Operation::SetReplicas(SetReplicas { target, replicas }))
     };
-    if client.stat(path).await?.kind() == Kind::Directory {
+    if kind == Kind::Directory {
         let mut tree = Tree::below(client, path);
         while let Some((directory, nodes)) = tree.next().await? {
             for file in nodes.iter().filter(|node| node.kind() == Kind::File) {
@@ -122,6 +123,15 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
         done => done?,
     }
     batch.finish(out).await
+}
+
+/// Requests a file, or every file below a directory.
+async fn info(client: &Client, path: &str) -> Result<GetReplicationInfoResponse, Error> {
+    match client.replication_info(path).await {
+        // The servers answer for one file or for all files, but not for a directory.
+        Err(error) if error.reason() == Some(Reason::IsADirectory) => below(client, path).await,
+        info => info,
+    }
 }
 
 /// Requests every file below a directory.

@@ -1,0 +1,110 @@
+//! Reads the files whose factor `replicas --set` lowers, before it changes any.
+//!
+//! The leader chooses the replicas that stay by block reports. These are some seconds old, and do not show unnoticed damage.
+//!
+//! Invariant: each replica that the leader may prefer was read, or the command is refused.
+
+use futures::{StreamExt, stream};
+use minfs_client::files::{Files, TransferError, TransferOptions, Verifier};
+use minfs_client::view::{CheckPages, FileReport};
+use minfs_client::{Client, Error};
+use minfs_proto::admin::{BlockProblem, CheckFilesRequest, FileProblem};
+use minfs_proto::dfs::{BlockReplicationInfo, ReplicationStatus};
+
+use crate::commands::fsck::deep::{FILES_AT_ONCE, place_of};
+use crate::commands::fsck::label;
+use crate::shared::failure::Failure;
+use crate::shared::output::{Output, printable};
+use crate::shared::progress::Progress;
+
+/// Reads all replicas of the files at or below `path` that have a factor above `replicas`.
+pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: u32) -> Result<(), Failure> {
+    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default()));
+    let progress = Progress::new(out);
+    let read = async |size: u64, _: u64| progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
+    let mut pages = CheckPages::new(CheckFilesRequest {
+        path: path.to_owned(),
+        max_problems: u32::MAX,
+        describe_all: true,
+        ..CheckFilesRequest::default()
+    });
+    let (mut refusal, mut is_last) = (None, false);
+    while !is_last {
+        let (files, servers) = match pages.next(client).await {
+            Ok(Some((page, _))) => (page.problems, client.upkeep().await?.data_servers),
+            Ok(None) => break,
+            // Only an administrator of the root may check files. Others see the present ones.
+            Err(
+                Error::Denied(_)
+                | Error::Server {
+                    code: tonic::Code::Unimplemented,
+                    ..
+                },
+            ) => {
+                is_last = true;
+                let files = super::info(client, path).await?.files;
+                (files.into_iter().map(described).collect(), Vec::new())
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let is_dead = |addr: &String| servers.iter().any(|it| it.addr == *addr && !it.alive);
+        let lowered = files.iter().filter(|file| file.expected_replicas > replicas);
+        let verified = lowered.map(async |file| {
+            let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
+            progress.expect(u64::try_from(file.size).unwrap_or(0));
+            progress.name(&printable(&name));
+            let verified = verifier.verify(target, at, &name, &read).await;
+            (file, name, verified)
+        });
+        let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
+        // It goes on after a problem: each read shows a DataServer a replica to repair.
+        while let Some((file, name, verified)) = verified.next().await {
+            let why = match verified {
+                Ok(found) => {
+                    let mut bad = found.damaged_replicas.iter().chain(&found.unread);
+                    let bad = bad.find(|(block, addr)| !is_dead(addr) && !is_known(file, *block, addr));
+                    bad.map(|(block, addr)| format!("{name}: block {block} cannot be read on {addr}"))
+                }
+                Err(TransferError::Damaged(why) | TransferError::DataServers(why)) => Some(why),
+                // It was deleted or replaced meanwhile.
+                Err(TransferError::Changed(_) | TransferError::Meta(Error::NotFound(_))) => None,
+                Err(error) => return Err(error.into()),
+            };
+            refusal = refusal.or(why);
+        }
+    }
+    progress.finish(0);
+    match refusal {
+        Some(why) => Err(Failure::NotMoved(format!(
+            "{why}; no factor was changed: try again when `minfs fsck` shows the problem or the repair is done"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Whether the leader knows that this replica is not good, and has a good one.
+fn is_known(file: &FileProblem, block: u64, addr: &String) -> bool {
+    let mut blocks = file.blocks.iter();
+    blocks.any(|it| it.block_id == block && it.missing.contains(addr) && !it.live.is_empty())
+}
+
+fn described(file: ReplicationStatus) -> FileProblem {
+    let block = |mut block: BlockReplicationInfo| {
+        block
+            .expected_locations
+            .retain(|addr| !block.locations.contains(addr));
+        BlockProblem {
+            block_id: block.block_id,
+            live: block.locations,
+            missing: block.expected_locations,
+            ..BlockProblem::default()
+        }
+    };
+    FileProblem {
+        path: file.path,
+        size: file.size,
+        expected_replicas: file.expected_replicas,
+        blocks: file.blocks.into_iter().map(block).collect(),
+        ..FileProblem::default()
+    }
+}
