@@ -1,6 +1,6 @@
 //! Regular files that are open: what is known of their version, and what the kernel may have of it.
 //!
-//! - `write`: buffers writes, and commits them in order
+//! - `write`: buffers writes, and commits them in order. `sync`: waits for that. `privileges`: what a write takes away
 //! - `edit`: truncates, punches holes, shares blocks
 //! - `read`: reads with read-ahead, and finds holes. `small`: fetches small files together. `known`: bytes in memory
 //! - `pages`: what the kernel may have. `show`: tells it of other clients' writes
@@ -14,10 +14,12 @@ mod edit;
 mod known;
 mod locks;
 mod pages;
+mod privileges;
 mod ranges;
 mod read;
 mod show;
 mod small;
+mod sync;
 mod write;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

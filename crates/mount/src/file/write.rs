@@ -5,7 +5,7 @@
 //!
 //! Invariant: when a batch fails, all that were written behind it fail, too. So the file has a prefix of its writes.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,12 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr};
-use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use futures::future::{BoxFuture, FutureExt, Shared};
+use minfs_client::Session;
 use minfs_client::files::{Patch, Staged};
 use minfs_client::proto::blocks::MAX_INLINE_BYTES;
-use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Time, Write, Written};
-use minfs_client::{AttributeChange, Node, Session};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ranges::{Dirty, within};
@@ -28,9 +27,6 @@ use crate::attributes::{local_time, now, set_patched};
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
 use crate::leases::Changing;
-use crate::losses::Uid;
-use crate::metadata::Changes;
-use crate::xattrs::CAPABILITY;
 
 /// The most bytes of all files that are written and not committed.
 pub(crate) const MAX_BUFFERED: usize = 96 << 20;
@@ -459,35 +455,6 @@ impl File {
         }
         written.map(drop)
     }
-
-    /// Whether a direct write must first remove what gives a program privileges. The kernel leaves that to the file system.
-    /// `clears_setuid`: the writer has none itself.
-    pub(crate) fn has_privileges(&self, clears_setuid: bool) -> bool {
-        without_privileges(&self.state().node, clears_setuid).is_some()
-    }
-
-    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_setuid: bool) -> Result<()> {
-        fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
-            .await?;
-        fs.notices.drop_attributes(self.number);
-        Ok(())
-    }
-}
-
-fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
-    let attributes = AttributeChange {
-        mode: Some(without_setuid(node.mode)).filter(|mode| clears_setuid && *mode != node.mode),
-        remove_extended: Vec::from_iter(
-            node.extended
-                .contains_key(CAPABILITY)
-                .then(|| CAPABILITY.to_owned()),
-        ),
-        ..AttributeChange::default()
-    };
-    (attributes != AttributeChange::default()).then(|| Changes {
-        attributes,
-        ..Changes::default()
-    })
 }
 
 impl Batch {
@@ -540,14 +507,6 @@ impl Batch {
 }
 
 impl OpenFile {
-    /// The result of a call that reports `lost`. After the end of a session, all later calls of a writer fail, too.
-    pub(super) fn fail_with(&self, lost: Option<Errno>) -> Result<()> {
-        if lost == Some(Errno::EIO) && self.has_written() {
-            self.is_lost.store(true, Ordering::Relaxed);
-        }
-        self.check().and(lost.map_or(Ok(()), Err))
-    }
-
     /// Waits until `length` bytes may be buffered. Reports a failure early, so that a program does not write on in vain.
     pub(crate) async fn admit(&self, fs: &Arc<Fs>, pid: u32, length: usize) -> Result<Admitted> {
         let session = fs.sessions.of(pid).await?;
@@ -570,21 +529,6 @@ impl OpenFile {
             clears_setuid: false,
         })
     }
-
-    pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
-        self.file.flush(fs).await;
-        let is_drained = fs.leases.drained().await;
-        let (own, any) = {
-            let mut losses = fs.losses();
-            let own = losses.sync(self.file.number, uid, self.told_fsync.load(Ordering::Relaxed));
-            let any = losses.sync_any();
-            self.told_fsync.store(losses.now(), Ordering::Relaxed);
-            self.told_write.store(losses.now(), Ordering::Relaxed);
-            (own, any)
-        };
-        self.fail_with(own)?;
-        (is_drained && !any).then_some(()).ok_or(Errno::EIO)
-    }
 }
 
 impl Fs {
@@ -604,31 +548,5 @@ impl Fs {
         if let Some(file) = number.and_then(|number| self.open_file(number)) {
             file.hand_over(self).await;
         }
-    }
-
-    /// Waits until the buffered writes of all files are committed or lost.
-    pub(crate) async fn flush_all(self: &Arc<Self>) {
-        join_all(self.all_files().iter().map(|file| file.flush(self))).await;
-    }
-
-    /// The same for all that is closed or has returned. `umount` and `sync -f` send a mount nothing, but they look at its root first.
-    pub(crate) async fn store_closed(self: &Arc<Self>) {
-        let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
-        let mut closed = self.all_files();
-        closed.retain(|file| !open.contains(&file.number));
-        join_all(closed.iter().map(|file| file.flush(self))).await;
-        self.leases.drained().await;
-    }
-
-    /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
-    pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
-        let open = self.listings.get(handle)?;
-        self.flush_all().await;
-        let is_drained = self.leases.drained().await;
-        let mut losses = self.losses();
-        let own = losses.sync(number, uid, open.synced.load(Ordering::Relaxed));
-        let is_whole = !losses.sync_any() && is_drained;
-        open.synced.store(losses.now(), Ordering::Relaxed);
-        own.or((!is_whole).then_some(Errno::EIO)).map_or(Ok(()), Err)
     }
 }

@@ -1,0 +1,42 @@
+//! Takes setuid, setgid and capabilities from a file that is written directly. For other writes the kernel does that.
+
+use std::sync::Arc;
+
+use minfs_client::proto::modes::without_setuid;
+use minfs_client::{AttributeChange, Node};
+
+use super::File;
+use crate::errno::Result;
+use crate::fs::Fs;
+use crate::metadata::Changes;
+use crate::xattrs::CAPABILITY;
+
+impl File {
+    /// Whether there is something to take. `clears_setuid`: the writer has none itself.
+    pub(crate) fn has_privileges(&self, clears_setuid: bool) -> bool {
+        without_privileges(&self.state().node, clears_setuid).is_some()
+    }
+
+    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_setuid: bool) -> Result<()> {
+        fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
+            .await?;
+        fs.notices.drop_attributes(self.number);
+        Ok(())
+    }
+}
+
+fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
+    let attributes = AttributeChange {
+        mode: Some(without_setuid(node.mode)).filter(|mode| clears_setuid && *mode != node.mode),
+        remove_extended: Vec::from_iter(
+            node.extended
+                .contains_key(CAPABILITY)
+                .then(|| CAPABILITY.to_owned()),
+        ),
+        ..AttributeChange::default()
+    };
+    (attributes != AttributeChange::default()).then(|| Changes {
+        attributes,
+        ..Changes::default()
+    })
+}

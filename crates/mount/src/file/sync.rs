@@ -1,0 +1,66 @@
+//! Waits until writes are stored, and reports those that are lost. [`Losses`](crate::losses::Losses) has the rules.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use fuser::Errno;
+use futures::future::join_all;
+
+use super::OpenFile;
+use crate::errno::Result;
+use crate::fs::Fs;
+use crate::losses::Uid;
+
+impl OpenFile {
+    /// The result of a call that reports `lost`. After the end of a session, all later calls of a writer fail, too.
+    pub(super) fn fail_with(&self, lost: Option<Errno>) -> Result<()> {
+        if lost == Some(Errno::EIO) && self.has_written() {
+            self.is_lost.store(true, Ordering::Relaxed);
+        }
+        self.check().and(lost.map_or(Ok(()), Err))
+    }
+
+    pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
+        self.file.flush(fs).await;
+        let is_drained = fs.leases.drained().await;
+        let (own, any) = {
+            let mut losses = fs.losses();
+            let own = losses.sync(self.file.number, uid, self.told_fsync.load(Ordering::Relaxed));
+            let any = losses.sync_any();
+            self.told_fsync.store(losses.now(), Ordering::Relaxed);
+            self.told_write.store(losses.now(), Ordering::Relaxed);
+            (own, any)
+        };
+        self.fail_with(own)?;
+        (is_drained && !any).then_some(()).ok_or(Errno::EIO)
+    }
+}
+
+impl Fs {
+    /// Waits until the buffered writes of all files are committed or lost.
+    pub(crate) async fn flush_all(self: &Arc<Self>) {
+        join_all(self.all_files().iter().map(|file| file.flush(self))).await;
+    }
+
+    /// The same for all that is closed or has returned. `umount` and `sync -f` send a mount nothing, but they look at its root first.
+    pub(crate) async fn store_closed(self: &Arc<Self>) {
+        let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
+        let mut closed = self.all_files();
+        closed.retain(|file| !open.contains(&file.number));
+        join_all(closed.iter().map(|file| file.flush(self))).await;
+        self.leases.drained().await;
+    }
+
+    /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
+    pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
+        let open = self.listings.get(handle)?;
+        self.flush_all().await;
+        let is_drained = self.leases.drained().await;
+        let mut losses = self.losses();
+        let own = losses.sync(number, uid, open.synced.load(Ordering::Relaxed));
+        let is_whole = !losses.sync_any() && is_drained;
+        open.synced.store(losses.now(), Ordering::Relaxed);
+        own.or((!is_whole).then_some(Errno::EIO)).map_or(Ok(()), Err)
+    }
+}
