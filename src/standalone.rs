@@ -263,6 +263,7 @@ async fn start_data_server(dir: &Directory, servers: &Servers<'_>) -> Result<Dat
     servers.wait_for_meta_server().await?;
     dir.check_blocks(&servers.state)?;
     servers.check_keys()?;
+    servers.accept_older_state(dir).await?;
     let meta_server = &servers.settings.peer.grpc_addr;
     let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), vec![meta_server.clone()]);
     let port = ports::of_data_server(meta_server);

@@ -110,7 +110,7 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Refuses a recovery that is not needed: with this node, a majority of the voters has its data.
+    /// Refuses a recovery that is not needed: this node and others are a majority of the voters, and have their data.
     async fn check_majority(&self, tls: &Tls) -> io::Result<()> {
         let me = self.identity.incarnation();
         let mut alive = Vec::new();
@@ -125,16 +125,14 @@ impl Remains {
                 alive.push(node.to_string());
             }
         }
-        if (alive.len() + 1) * 2 <= self.voters.len() {
+        // The only voter needs a new epoch if its directory is older than what the DataServers have served.
+        if alive.is_empty() || (alive.len() + 1) * 2 <= self.voters.len() {
             return Ok(());
         }
-        let why = match alive.as_slice() {
-            [] => "this node is the only voter: start it".to_owned(),
-            alive => format!(
-                "{} answers and has its data. With this node that is a majority: start this node, and nothing is lost",
-                alive.join(" and ")
-            ),
-        };
+        let why = format!(
+            "{} answers and has its data. With this node that is a majority: start this node, and nothing is lost",
+            alive.join(" and ")
+        );
         Err(io::Error::new(io::ErrorKind::InvalidInput, why))
     }
 
@@ -221,6 +219,13 @@ impl fmt::Display for Remains {
             )?;
         }
         writeln!(f, ".\n")?;
+        if others.is_empty() {
+            return write!(
+                f,
+                "{name} is the only MetaServer. It needs a recovery only if this directory is an old copy, and no newer one is \
+                 left. Every later change is missing. The blocks of such files stay on the DataServers."
+            );
+        }
         writeln!(
             f,
             "May be missing: everything that {others} acknowledged after that without {name}. Nobody can tell how much it is. \

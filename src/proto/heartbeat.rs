@@ -310,8 +310,8 @@ fn check(mut bytes: &[u8]) -> Result<(), DecodeError> {
 
 /// Why a MetaServer refuses a call with [`SERVED`](crate::metadata::SERVED).
 pub const LACKS_SERVED_STATE: &str = "this DataServer has served a state of the cluster that the MetaServer lacks, and does not obey it. \
-    Two copies of the MetaServers' data directories were started: keep those that the DataServers report to, and remove the others \
-    (docs/guides/copies.md)";
+    The MetaServer runs on an old data directory. If newer ones exist, stop it and use those. If none exists, stop it, run \
+    `metaserver recover`, and start it (docs/guides/copies.md)";
 
 /// The first word of an [`original_service`], and the metadata key with which an original answers.
 pub const ORIGINAL: &str = "minfs.original";
@@ -329,9 +329,18 @@ pub fn id_conflict(id: &str, holder: &str, refused: &str) -> String {
     )
 }
 
-/// The address of the DataServer that has `id`, if `refusal` has an [`id_conflict`].
+/// The same while nothing shows that a DataServer still runs at `holder`.
+pub fn id_awaited(id: &str, holder: &str, refused: &str) -> String {
+    format!(
+        "DataServer {id} was last at {holder} and now reports from {refused}: it waits until the former address has timed out"
+    )
+}
+
+/// The address of the DataServer that has `id`, if `refusal` has an [`id_conflict`] or an [`id_awaited`].
 pub fn holder_of_id<'r>(id: &str, refusal: &'r str) -> Option<&'r str> {
-    let (_, addresses) = refusal.split_once(&format!("two DataServers claim the id {id}, at "))?;
+    let (_, addresses) = refusal
+        .split_once(&format!("two DataServers claim the id {id}, at "))
+        .or_else(|| refusal.split_once(&format!("DataServer {id} was last at ")))?;
     addresses.split(' ').next()
 }
 

@@ -26,6 +26,7 @@ const SECRET: &str = "security/secrets.key";
 const IDENTITY: &str = "meta/raft/identity";
 const DATA_SERVER_ID: &str = "blocks/id";
 const OWNING_CLUSTER: &str = "blocks/cluster";
+const SERVED: &str = "blocks/served";
 const LOG: &str = "minfs.log";
 const LIST: &str = "parts";
 
@@ -103,6 +104,17 @@ impl Directory {
     /// The cluster that the blocks belong to. Empty: none yet.
     pub fn cluster_of_blocks(&self) -> io::Result<String> {
         self.read(OWNING_CLUSTER)
+    }
+
+    /// The last position of the state that the DataServer has served. Empty: none.
+    pub fn served(&self) -> io::Result<String> {
+        self.read(SERVED)
+    }
+
+    /// Lets the DataServer follow a state that lacks that position.
+    pub fn forget_served(&self) -> io::Result<()> {
+        let path = self.path.join(SERVED);
+        fs::remove_file(&path).map_err(|error| durable::with_path(&path, &error))
     }
 
     /// The id of the DataServer. Empty: it has none yet.

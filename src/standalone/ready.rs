@@ -14,9 +14,10 @@ use tokio::time::sleep;
 
 use super::directory::Directory;
 use super::{Result, say};
-use crate::actors::gateway::owner_of;
+use crate::actors::gateway::{lacks_position, owner_of};
 use crate::actors::proposer::Proposer;
 use crate::config::NodeSettings;
+use crate::domain::blocks::epoch;
 use crate::domain::command::UpkeepOp;
 use crate::domain::state::{Key, User};
 use crate::domain::tables::ReadTables;
@@ -103,6 +104,34 @@ impl Servers<'_> {
             Ok(Some(lacks.to_owned()))
         };
         self.wait(lacks).await
+    }
+
+    /// Lets the DataServer follow a state that is older than its blocks, if it can have no other MetaServer. The numbers jump
+    /// first, so the newer blocks are neither overwritten nor deleted.
+    pub async fn accept_older_state(&self, dir: &Directory) -> Result<()> {
+        let (status, served) = (self.status().await?, dir.served()?);
+        let is_older = self
+            .state
+            .read(|view| lacks_position(view, &status.cluster_id, &served))?;
+        if !is_older || status.members.len() > 1 {
+            return Ok(());
+        }
+        let counters = || self.state.read(|view| view.counters());
+        let before = counters()?;
+        let skip = epoch::skip(&before, rand::random()).ok_or("no block and inode numbers are left")?;
+        // The state shows the outcome.
+        let _ = self.proposer.propose(UpkeepOp::BeginEpoch { skip }).await;
+        let path = dir.path.display();
+        if counters()?.next_block < before.next_block + skip {
+            return Err(format!(
+                "meta in {path} is older than blocks: run `metaserver recover --data-dir {path}/meta`"
+            )
+            .into());
+        }
+        say(&format!(
+            "warning: meta in {path} is older than blocks, so the last changes are missing. Run `minfs fsck`"
+        ));
+        Ok(dir.forget_served()?)
     }
 
     /// Warns if the secret does not decrypt the keys of users. The operator may have replaced one that was lost.

@@ -158,14 +158,7 @@ async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
     data.start(0);
     logged(&data, 1, "Remove this copy", 1).await;
     logged(&data, 0, &format!("{}: remove that copy", data.addr(1)), 1).await;
-    let shown = done(&cluster.servers(), &["cluster"]);
-    assert!(
-        shown.contains(&format!(
-            "the one at {} is refused; remove that one",
-            data.addr(1)
-        )),
-        "{shown}"
-    );
+    until_named_as_copy(&cluster, &data.addr(1)).await;
 
     // Release 0.4.0 stores no address. Then the leader names the original.
     let ready = async || {
@@ -221,12 +214,86 @@ async fn a_data_server_clone_that_finds_itself_at_the_address_of_its_original_st
     data.start(0);
     until_logged(&data, 1, "Remove this copy").await;
     until_logged(&data, 0, "127.0.0.1: remove that copy").await;
+    until_named_as_copy(&cluster, "127.0.0.1").await;
+    assert!(!data.data_dir(0).join("copy").exists());
+}
+
+async fn until_named_as_copy(cluster: &Cluster, addr: &str) {
+    let line = format!("the one at {addr} is refused; remove that one, but keep its disk");
+    until(&line, EVENTUALLY, async || {
+        done(&cluster.servers(), &["cluster"])
+            .contains(&line)
+            .then_some(())
+    })
+    .await;
+}
+
+/// Waits until DataServer `n` has stored another position than `before`.
+async fn until_served(data: &DataServers, n: usize, before: &str) -> String {
+    until("a position is stored", EVENTUALLY, async || {
+        let served = fs::read_to_string(data.data_dir(n).join("served"));
+        served.ok().filter(|served| served != before)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_old_directory_does_not_replace_a_moved_data_server_that_restarts() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 3,
+        ..Setup::default()
+    })
+    .await;
+    let client = cluster.any_client().await;
+    let mut data = DataServers::new(cluster.servers(), 2);
+    let often = ["--heartbeat-interval", "200ms"];
+    data.start_with(0, &often);
+    data.alive(&client, 1).await;
+    until_served(&data, 0, "").await;
+    data.terminate(0).await;
+    let old = until_served(&data, 0, "").await;
+    copy_directory(data.data_dir(0), data.data_dir(1));
+    // Without this file, the move does not wait.
+    fs::remove_file(data.data_dir(1).join("address")).unwrap();
+    data.start_with(1, &often);
+    until_served(&data, 1, &old).await;
+    data.terminate(1).await;
+
+    data.start_with(0, &often);
+    until_logged(&data, 0, "it waits until").await;
     let shown = done(&cluster.servers(), &["cluster"]);
     assert!(
-        shown.contains("the one at 127.0.0.1 is refused; remove that one"),
+        shown.contains("it waits until") && !shown.contains("remove"),
         "{shown}"
     );
-    assert!(!data.data_dir(0).join("copy").exists());
+    data.start_with(1, &often);
+    until_logged(&data, 0, "Remove this copy, but keep its disk").await;
+    until_named_as_copy(&cluster, &data.addr(0)).await;
+    assert!(!data.data_dir(1).join("copy").exists());
+}
+
+#[tokio::test]
+async fn data_servers_follow_an_old_directory_of_the_only_meta_server_after_a_recovery() {
+    let _turn = shared_turn();
+    let mut cluster = stopped(1).await;
+    let (dir, old) = (cluster.data_dir(0).to_owned(), cluster.copy());
+    cluster.start(0);
+    let client = cluster.any_client().await;
+    client.create("/later", FileType::File).await.unwrap();
+    let mut data = DataServers::new(cluster.servers(), 1);
+    data.start_with(0, &["--heartbeat-interval", "200ms"]);
+    until_served(&data, 0, "").await;
+    cluster.kill(0);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(old.data_dir(0), &dir).unwrap();
+    cluster.start(0);
+    cluster.logged(0, "run `metaserver recover`").await;
+    cluster.kill(0);
+    let recovered = crate::recovery::metaserver(&["recover", "--data-dir", dir.to_str().unwrap()], "yes\n");
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.start(0);
+    data.alive(&cluster.any_client().await, 1).await;
 }
 
 async fn until_logged(data: &DataServers, n: usize, text: &str) {
@@ -245,11 +312,7 @@ async fn after_a_move_of_all_meta_servers_the_old_directories_stop_or_are_not_ob
     moved.all_know(0).await;
     let mut data = DataServers::new(format!("{},{}", old.servers(), moved.servers()), 1);
     data.start(0);
-    let file = data.data_dir(0).join("served");
-    let served = until("a position is stored", EVENTUALLY, async || {
-        fs::read_to_string(&file).ok()
-    })
-    .await;
+    let served = until_served(&data, 0, "").await;
     data.kill(0);
     let why = names(&old, 0);
     refused(&mut old, 0, "config.yaml", &why).await;

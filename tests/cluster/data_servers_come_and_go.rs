@@ -184,8 +184,11 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
         data.log(3).contains(&conflict).then_some(())
     })
     .await;
-    let shown = done(&servers, &["cluster"]);
-    assert!(shown.contains("CONFLICT") && shown.contains(&conflict), "{shown}");
+    until("the leader shows the conflict", EVENTUALLY, async || {
+        let shown = done(&servers, &["cluster"]);
+        (shown.contains("CONFLICT") && shown.contains(&conflict)).then_some(())
+    })
+    .await;
     let leader = cluster.leader().await;
     assert!(cluster.log(leader).contains(&conflict));
     let known = client.cluster_info().await.unwrap().data_server;

@@ -75,6 +75,48 @@ fn succeeds(command: &mut Command) -> bool {
 }
 
 #[test]
+fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
+    let _turn = turn();
+    let dir = tempfile::tempdir().unwrap();
+    let (data, old) = (dir.path().join("data"), dir.path().join("old"));
+    let server = Standalone::start(&data, &[]);
+    put_files(&server);
+    stop(server);
+    copy(&data.join("meta"), &old);
+    let served = || fs::read_to_string(data.join("blocks/served")).ok();
+    let before = served();
+    let server = Standalone::start(&data, &[]);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(until("a later position is stored", EVENTUALLY, async || {
+        (served() != before).then_some(())
+    }));
+    stop(server);
+    fs::remove_dir_all(data.join("meta")).unwrap();
+    fs::rename(&old, data.join("meta")).unwrap();
+    // The same entries may follow again. This position is beyond them.
+    let mut later: Vec<_> = served().unwrap().split(' ').map(str::to_owned).collect();
+    later[2].push_str("00");
+    fs::write(data.join("blocks/served"), later.join(" ")).unwrap();
+
+    let server = Standalone::start(&data, &[]);
+    assert_files(&server.server);
+    let local = dir.path().join("new");
+    fs::write(&local, content(2, SIZES[0])).unwrap();
+    put(&server.server, &local, "/new");
+    let found = Command::new("find")
+        .arg(data.join("blocks/blocks"))
+        .args(["-name", "?????????????*.dat"])
+        .output();
+    assert!(
+        !found.unwrap().stdout.is_empty(),
+        "no block has a number of a new epoch"
+    );
+}
+
+#[test]
 fn a_missing_part_is_named_and_is_not_made_again() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();

@@ -15,6 +15,9 @@ use crate::durable;
 /// The file that marks a copy. It has the reason.
 pub const MARK: &str = "copy";
 
+/// Follows each advice to remove a copy. The directory that came second may be the newer one.
+pub const KEEP_DISK: &str = "but keep its disk until `minfs fsck` names no missing file";
+
 /// How long a server may take to accept a connection, and then to say who it is.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -36,7 +39,7 @@ pub fn check_unmarked(dir: &Path) -> io::Result<()> {
 
 fn refusal(dir: &Path, why: &str) -> io::Error {
     io::Error::other(format!(
-        "this is a copy of another server's data directory: {why}. Remove this copy, and keep the other server. If that one is \
+        "this is a copy of another server's data directory: {why}. Remove this copy, {KEEP_DISK}. If the other server is \
          gone for good, docs/guides/copies.md says when you may delete {}",
         dir.join(MARK).display()
     ))

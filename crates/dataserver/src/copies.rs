@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use minfs_daemon::copies::{self, Probe};
+use minfs_daemon::copies::{self, KEEP_DISK, Probe};
 use minfs_daemon::durable;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
@@ -138,7 +138,7 @@ impl CopyCheck {
         }
         if self.log.is_due() {
             log::warn!(
-                "a copy of this DataServer was started with the address {:.300}: remove that copy, and keep this one",
+                "a copy of this DataServer was started with the address {:.300}: remove that copy, {KEEP_DISK}",
                 addr.escape_debug().to_string()
             );
         }

@@ -2,7 +2,7 @@
 //!
 //! **One id, one address.** Two live DataServers with the same id (a copied data directory) or the same address are
 //! never merged. The registered one stays. The heartbeats of the other are refused, and [`Conflicts`] keeps the reason
-//! for operators. A DataServer that has left makes room for its successor.
+//! for operators. A DataServer that has left makes room for its successor, but not for an older directory: it may only restart.
 //!
 //! **Blocks of another cluster.** A DataServer may have blocks, and no proof that they belong to this cluster. This
 //! happens when the MetaServers have lost their data. Such a DataServer gets no new blocks until an operator admits
@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{Context, Handler, ResponseActFuture};
-use minfs_proto::heartbeat::id_conflict;
+use minfs_daemon::copies::KEEP_DISK;
+use minfs_proto::heartbeat::{id_awaited, id_conflict};
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 
 use super::DataServersActor;
@@ -31,38 +32,91 @@ const MAX_CONFLICTS: usize = 64;
 /// Block numbers from here on are never reached in practice. A foreign block with such a number need not be skipped.
 const SKIPPED_BELOW: u64 = ID_LIMIT / 2;
 
-/// Conflicts between two DataServers with the same id or address, and when the last heartbeat was refused for each.
+/// The id and the address of a DataServer.
+type Claim = (String, String);
+
+/// What is known of a registered DataServer and another one with its id or address.
+#[derive(Debug)]
+struct Conflict {
+    /// When the other one was last heard.
+    seen: Instant,
+    /// Whether a heartbeat of the other one was refused. Otherwise it has only signed off.
+    waits: bool,
+    /// Whether the registered one has reported since. Until then, the other one may be the same DataServer after a move.
+    is_proven: bool,
+}
+
+/// The conflicts, by the registered DataServer and the other one.
 #[derive(Debug, Default)]
-pub struct Conflicts(BTreeMap<String, Instant>);
+pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>);
 
 impl Conflicts {
-    /// Records a refused heartbeat. Logs the conflict if it is new.
-    pub fn report(&mut self, conflict: &str, now: Instant, lasts: Duration) {
+    /// Records that `other` was heard in the place of `known`, and whether it `waits` for that place. Returns why it is refused.
+    pub fn report(
+        &mut self,
+        known: &DataServer,
+        other: Claim,
+        waits: bool,
+        now: Instant,
+        lasts: Duration,
+    ) -> String {
         self.0
-            .retain(|_, seen| now.saturating_duration_since(*seen) < lasts);
-        if let Some(seen) = self.0.get_mut(conflict) {
-            *seen = now;
-        } else if self.0.len() < MAX_CONFLICTS {
-            log::error!("{conflict}");
-            self.0.insert(conflict.to_owned(), now);
+            .retain(|_, conflict| now.saturating_duration_since(conflict.seen) < lasts);
+        let claims = ((known.id.clone(), known.addr.clone()), other);
+        let before = self.0.remove(&claims);
+        let is_proven = before.as_ref().is_some_and(|before| before.is_proven);
+        let why = describe(&claims, is_proven);
+        if self.0.len() < MAX_CONFLICTS {
+            if waits && before.is_none() {
+                log::warn!("{why}");
+            }
+            self.0.insert(
+                claims,
+                Conflict {
+                    seen: now,
+                    waits,
+                    is_proven,
+                },
+            );
         }
+        why
     }
 
-    /// The conflicts whose last refused heartbeat is younger than `lasts`.
+    /// Records an accepted heartbeat. It ends the conflicts in which its sender waited, and proves those in which it is registered.
+    pub fn accepted(&mut self, id: &str, addr: &str) {
+        let is_sender = |claim: &Claim| claim.0 == id && claim.1 == addr;
+        self.0.retain(|claims, conflict| {
+            if is_sender(&claims.0) && !std::mem::replace(&mut conflict.is_proven, true) {
+                log::error!("{}", describe(claims, true));
+            }
+            !is_sender(&claims.1)
+        });
+    }
+
+    /// The conflicts whose other DataServer was heard within `lasts`.
     pub fn current(&self, now: Instant, lasts: Duration) -> Vec<String> {
-        let current = |(_, seen): &(&String, &Instant)| now.saturating_duration_since(**seen) < lasts;
         self.0
             .iter()
-            .filter(current)
-            .map(|(conflict, _)| conflict.clone())
+            .filter(|(_, conflict)| conflict.waits || conflict.is_proven)
+            .filter(|(_, conflict)| now.saturating_duration_since(conflict.seen) < lasts)
+            .map(|(claims, conflict)| describe(claims, conflict.is_proven))
             .collect()
     }
 }
 
-/// The conflict with a second DataServer at `addr` that has the id of `known`.
-pub fn same_id(known: &DataServer, addr: &str) -> String {
-    id_conflict(&known.id, &known.addr, addr)
-        + "; remove that one, or give it an empty data directory and an unused id"
+fn describe(((known, holder), (id, addr)): &(Claim, Claim), is_proven: bool) -> String {
+    match (known == id, is_proven) {
+        (true, true) => format!("{}; remove that one, {KEEP_DISK}", id_conflict(id, holder, addr)),
+        (true, false) => id_awaited(id, holder, addr),
+        (false, true) => format!(
+            "two DataServers claim the address {addr}, {known} and {id}: {id} is refused; give it an address of its own"
+        ),
+        (false, false) => {
+            format!(
+                "DataServer {id} reports from {addr}, where {known} was last: it waits until {known} has timed out"
+            )
+        }
+    }
 }
 
 /// Refuses a heartbeat if another live DataServer has the same id or the same address.
@@ -79,21 +133,17 @@ pub fn check_unique(
         // A DataServer that advertises no host has a different address for each MetaServer. So the record may have
         // the address that the last leader saw.
         let moved_with_the_leader = received.addr_is_derived && matches!(last, LastHeartbeat::NoneSince(_));
-        timeouts.alive(known.status, last, now) && !view.has_left(known.server) && !moved_with_the_leader
+        let makes_room = view.has_left(known.server) && !(received.is_outdated && known.id == *id);
+        timeouts.alive(known.status, last, now) && !makes_room && !moved_with_the_leader
     };
     let rival = servers
         .iter()
         .find(|known| (known.id == *id) != (known.addr == *addr) && is_present(known));
     let Some(known) = rival else { return Ok(()) };
-    let conflict = if known.id == *id {
-        same_id(known, addr)
-    } else {
-        format!(
-            "two DataServers claim the address {addr}, {} and {id}: {id} is refused; give it an address of its own",
-            known.id
-        )
-    };
-    view.conflicts.report(&conflict, now, timeouts.heartbeat_timeout);
+    let other = (id.clone(), addr.clone());
+    let conflict = view
+        .conflicts
+        .report(known, other, true, now, timeouts.heartbeat_timeout);
     Err(Refusal::about_servers(conflict))
 }
 

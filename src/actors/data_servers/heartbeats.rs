@@ -96,6 +96,9 @@ impl DataServersActor {
             return Ok(Ok(ALL_OWN));
         };
         let unique = admission::check_unique(received, &servers, view, timeouts, heartbeat.at);
+        if unique.is_ok() {
+            view.conflicts.accepted(&received.id, &received.addr);
+        }
         Ok(unique.map(|()| admission::own_from(received, heartbeat, &servers, numbers_end)))
     }
 }
@@ -113,6 +116,9 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         let heartbeat = Heartbeat::take(&mut received, Instant::now());
         let record = self.record_of(&received.id, &received.addr);
         if let Ok(Record::Current(server)) = record {
+            if let Some(view) = &mut self.view {
+                view.conflicts.accepted(&received.id, &received.addr);
+            }
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
             self.record_assembles(server, received.assembles, ctx);
             let mut answer = self.answer(server, Some(heartbeat));

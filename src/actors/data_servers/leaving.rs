@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use actix::{Context, Handler};
 
+use super::DataServersActor;
 use super::messages::{DataServerAnnounced, DataServerLeft, DataServerWithdrawn};
-use super::{DataServersActor, admission};
 
 impl Handler<DataServerAnnounced> for DataServersActor {
     type Result = ();
@@ -50,9 +50,9 @@ impl Handler<DataServerLeft> for DataServersActor {
             return;
         };
         if let Some(addr) = addr.filter(|addr| *addr != known.addr) {
-            let conflict = admission::same_id(&known, &addr);
+            let lasts = self.settings.heartbeat_timeout;
             view.conflicts
-                .report(&conflict, Instant::now(), self.settings.heartbeat_timeout);
+                .report(&known, (id, addr), false, Instant::now(), lasts);
         } else if view.left(known.server, connection) {
             let why = connection.map_or("stops", |_| "has closed its connection");
             log::info!(

@@ -53,6 +53,8 @@ pub struct HeartbeatReceived {
     pub deadline: Instant,
     /// Whether it advertises no host. Then `addr` has the host that the heartbeat came from.
     pub addr_is_derived: bool,
+    /// Whether its directory is older than one that has reported with this id.
+    pub is_outdated: bool,
     /// The zone that it names; empty: none.
     pub zone: String,
     /// Whether it says that it assembles patched blocks.

@@ -24,23 +24,81 @@ use crate::storage::{Progress, StorageError};
 /// From this format on, each release that can lead checks positions.
 const FORMAT_OF_POSITIONS: u32 = 15;
 
+/// A [`position`].
+struct Position<'p> {
+    cluster: &'p str,
+    membership: u64,
+    applied: u64,
+    hash: &'p str,
+}
+
+impl Position<'_> {
+    fn parse(text: &str) -> Option<Position<'_>> {
+        let mut words = text.splitn(4, ' ');
+        Some(Position {
+            cluster: words.next()?,
+            membership: words.next()?.parse().ok()?,
+            applied: words.next()?.parse().ok()?,
+            hash: words.next()?,
+        })
+    }
+
+    /// Whether the state has had this position.
+    fn is_in(&self, view: &StateView<'_>) -> Result<bool, StorageError> {
+        let (membership, applied) = indexes(&view.progress()?);
+        // A move changes the membership. That shows also when the hash is not kept any more.
+        let is_same = self.hash == "-" || hash_at(view, self.applied)?.is_none_or(|own| own == self.hash);
+        Ok(membership >= self.membership && applied >= self.applied && is_same)
+    }
+}
+
+/// Whether `served` is a position of `cluster` that the state never had.
+pub(crate) fn lacks_position(
+    view: &StateView<'_>,
+    cluster: &str,
+    served: &str,
+) -> Result<bool, StorageError> {
+    let served = Position::parse(served).filter(|served| served.cluster == cluster);
+    served.map_or(Ok(false), |served| Ok(!served.is_in(view)?))
+}
+
+/// The sender of the last accepted heartbeat of a DataServer.
+struct Sender {
+    /// 0: unknown.
+    process: u64,
+    addr: String,
+    /// The log index of the first position that it got at this address.
+    since: u64,
+}
+
 /// What the checks remember.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The process of the last accepted heartbeat, by the id of the DataServer.
-    processes: Mutex<HashMap<String, u64>>,
+    /// By the id of the DataServer.
+    senders: Mutex<HashMap<String, Sender>>,
     log: LogThrottle,
 }
 
 impl Copies {
-    fn processes(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+    fn senders(&self) -> MutexGuard<'_, HashMap<String, Sender>> {
         // Nothing panics while it is held.
-        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next heartbeats of this process need no question to its address.
-    pub fn accepted(&self, id: String, process: u64) {
-        self.processes().insert(id, process);
+    /// Records a heartbeat that is answered with `position`. The next ones of this process need no question to its address.
+    pub fn accepted(&self, id: String, process: u64, addr: String, position: &str) {
+        let mut senders = self.senders();
+        let since = match senders.get(&id) {
+            Some(before) if before.addr == addr && before.since > 0 => before.since,
+            Some(_) | None => Position::parse(position).map_or(0, |position| position.applied),
+        };
+        senders.insert(id, Sender { process, addr, since });
+    }
+
+    /// Whether a directory that has `served` is older than the one that has last reported as `id`.
+    pub fn is_outdated(&self, id: &str, cluster: &str, served: &str) -> bool {
+        let since = self.senders().get(id).map_or(0, |sender| sender.since);
+        Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < since)
     }
 }
 
@@ -53,7 +111,7 @@ pub(super) async fn check_original(
     addr: &str,
 ) -> Result<(), Failure> {
     let (id, process) = (&request.data_server_id, request.process);
-    if process == 0 || backend.copies.processes().get(id) == Some(&process) {
+    if process == 0 || backend.copies.senders().get(id).map(|sender| sender.process) == Some(process) {
         return Ok(());
     }
     let (Some(sender), Ok(endpoint)) = (call.client_ip(), minfs_proto::channel::endpoint(addr)) else {
@@ -111,19 +169,11 @@ pub(super) fn position(backend: &Backend, cluster: &str) -> Result<String, Stora
 /// Refuses a DataServer that has served a [`position`] of this epoch which this node's state never had. The status lets it try
 /// other MetaServers.
 pub(super) async fn check_position(backend: &Backend, call: &Call) -> Result<(), Failure> {
-    let [cluster, membership, applied, hash] = call.served().splitn(4, ' ').collect::<Vec<_>>()[..] else {
+    let Some(served) = Position::parse(call.served()) else {
         return Ok(());
     };
-    let (Ok(membership), Ok(applied)) = (membership.parse::<u64>(), applied.parse::<u64>()) else {
-        return Ok(());
-    };
-    let has_it = |view: &StateView<'_>| {
-        let own = indexes(&view.progress()?);
-        // A move changes the membership. That shows also when the hash is not kept any more.
-        let is_same = hash == "-" || hash_at(view, applied)?.is_none_or(|own| own == hash);
-        Ok(own.0 >= membership && own.1 >= applied && is_same)
-    };
-    if cluster != backend.cluster_id(call).await || backend.scanner.state.read(has_it)? {
+    let has_it = |view: &StateView<'_>| served.is_in(view);
+    if served.cluster != backend.cluster_id(call).await || backend.scanner.state.read(has_it)? {
         return Ok(());
     }
     // This node may only be behind its leader.

@@ -76,7 +76,7 @@ pub(super) async fn receive(
     if of_this_cluster {
         copies::check_original(backend, call, &request, &addr).await?;
     }
-    let id = request.data_server_id.clone();
+    let (id, sender) = (request.data_server_id.clone(), addr.clone());
     let heartbeat = HeartbeatReceived {
         id: request.data_server_id,
         blocks: request.block_ids_report,
@@ -88,6 +88,7 @@ pub(super) async fn receive(
         assembles: request.assembles,
         deadline: call.deadline.for_actors(),
         addr_is_derived: addr != request.data_server_addr,
+        is_outdated: backend.copies.is_outdated(&id, &cluster_id, call.served()),
         of_this_cluster,
         connection: request.connection,
         disk_failure: (!request.disk_failure.is_empty()).then(|| {
@@ -105,9 +106,9 @@ pub(super) async fn receive(
     response.unregistered = request.blank;
     response.position = copies::position(backend, &response.cluster_id)?;
     add_tickets(backend, &id, &mut response)?;
-    if of_this_cluster && !request.blank {
-        backend.copies.accepted(id, request.process);
-    }
+    let is_checked = of_this_cluster && !request.blank;
+    let process = if is_checked { request.process } else { 0 };
+    backend.copies.accepted(id, process, sender, &response.position);
     Ok(response)
 }
 

@@ -130,6 +130,11 @@ impl Leadership {
             metadata::FORWARDED,
             name.unwrap_or(MetadataValue::from_static("peer")),
         );
+        if !call.served().is_empty()
+            && let Ok(served) = MetadataValue::try_from(call.served())
+        {
+            headers.insert(metadata::SERVED, served);
+        }
         let client = call.client_ip().map(|ip| MetadataValue::try_from(ip.to_string()));
         if let Some(Ok(client)) = client {
             headers.insert(metadata::PEER, client);

@@ -69,6 +69,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::copies::lacks_position;
 pub(crate) use self::guard::owner_of;
 use backend::Backend;
 pub(crate) use locator::Locator;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::join_all;
-use minfs_daemon::copies::{self, PROBE_TIMEOUT, Probe};
+use minfs_daemon::copies::{self, KEEP_DISK, PROBE_TIMEOUT, Probe};
 use minfs_daemon::durable;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
@@ -238,7 +238,7 @@ impl CopyCheck {
             if log.is_due() {
                 log::error!(
                     "{} also runs at {raft_addr}, and both data directories were used since one was copied: keep the MetaServers \
-                     that the DataServers report to, and remove the others (docs/guides/copies.md)",
+                     that the DataServers report to, and remove each other one, {KEEP_DISK} (docs/guides/copies.md)",
                     self.me.id
                 );
             }
@@ -295,7 +295,8 @@ impl CopyCheck {
             let is_alias = matches!(self.peers.locate(*id, new).await, Probe::Answered(Some(same)) if same == old);
             (!is_alias && old != *new).then(|| format!(
                 "raft.peers gives this node and {name} new addresses, but {name} still runs at {old}. If this is a copy of that \
-                 cluster, remove the copy at {} (docs/guides/copies.md). To move only this node, change only its own entry",
+                 cluster, remove the copy at {}, {KEEP_DISK} (docs/guides/copies.md). To move only this node, change only its \
+                 own entry",
                 self.me.raft_addr
             ))
         });

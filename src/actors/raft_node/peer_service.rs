@@ -7,6 +7,7 @@ use actix::{MailboxError, Recipient};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
+use minfs_daemon::copies::KEEP_DISK;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
 use minfs_proto::grpc_timeout;
@@ -112,7 +113,10 @@ impl PeerServer {
         let why = objection(&self.raft, &peers, &self.me, id, caller).await?;
         if self.copy_log.is_due() {
             let on = sender.map(|sender| format!(" on {}", sender.ip().to_canonical()));
-            log::warn!("{why}. It is refused: remove that copy{}", on.unwrap_or_default());
+            log::warn!(
+                "{why}. It is refused: remove that copy{}, {KEEP_DISK}",
+                on.unwrap_or_default()
+            );
         }
         Some(why)
     }

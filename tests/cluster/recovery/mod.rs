@@ -14,7 +14,7 @@ use crate::support::blocks::{DataServers, content};
 use crate::support::minfs::put;
 
 /// Runs a command of `metaserver` and types an answer.
-fn metaserver(arguments: &[&str], answer: &str) -> Output {
+pub fn metaserver(arguments: &[&str], answer: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metaserver"));
     let piped = command
         .args(arguments)

@@ -33,22 +33,26 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     harness.becomes(1, Role::Leader).await;
     harness.receive(at("a:1", 1, vec![])).await.unwrap();
     harness.proposed().await;
-    for _ in 0..2 {
-        // The second one does not sign the first one off.
-        let stops = DataServerLeft {
-            id: "ds-1".to_owned(),
-            addr: Some("b:1".to_owned()),
-            connection: None,
-        };
-        harness.actor.send(stops).await.unwrap();
-        let why = refused(harness.receive(at("b:1", 1, vec![])).await);
-        assert!(
-            why.starts_with("two DataServers claim the id ds-1, at a:1 and at b:1"),
-            "{why}"
-        );
-        harness.receive(at("a:1", 1, vec![])).await.unwrap();
-        assert_eq!(harness.conflicts().await, [why]);
-    }
+    // The second one does not sign the first one off.
+    let stops = DataServerLeft {
+        id: "ds-1".to_owned(),
+        addr: Some("b:1".to_owned()),
+        connection: None,
+    };
+    harness.actor.send(stops).await.unwrap();
+    assert!(harness.conflicts().await.is_empty());
+    let why = refused(harness.receive(at("b:1", 1, vec![])).await);
+    assert!(why.contains("it waits") && !why.contains("remove"), "{why}");
+    assert_eq!(harness.conflicts().await, [why]);
+    // Only a later heartbeat of the first one proves that there are two.
+    harness.receive(at("a:1", 1, vec![])).await.unwrap();
+    let why = refused(harness.receive(at("b:1", 1, vec![])).await);
+    assert!(
+        why.starts_with("two DataServers claim the id ds-1, at a:1 and at b:1")
+            && why.contains("keep its disk"),
+        "{why}"
+    );
+    assert_eq!(harness.conflicts().await, [why]);
     assert_eq!(harness.proposed().await, []);
     assert_eq!(harness.state.servers()[0].addr, "a:1");
 
@@ -61,12 +65,16 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     harness.actor.send(gone).await.unwrap();
     harness.receive(at("b:1", 1, vec![])).await.unwrap();
     assert_eq!(harness.state.servers()[0].addr, "b:1");
+    assert!(harness.conflicts().await.is_empty());
 }
 
 #[actix::test]
 async fn the_second_live_server_with_the_same_address_is_refused() {
     let harness = Harness::new();
     harness.becomes(1, Role::Leader).await;
+    harness.receive(at("a:1", 1, vec![])).await.unwrap();
+    let why = refused(harness.receive(at("a:1", 2, vec![])).await);
+    assert!(why.contains("it waits"), "{why}");
     harness.receive(at("a:1", 1, vec![])).await.unwrap();
     let why = refused(harness.receive(at("a:1", 2, vec![])).await);
     assert!(

@@ -162,6 +162,7 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         total_capacity: 1 << 41,
         deadline: Instant::now() + Duration::from_secs(60),
         addr_is_derived: false,
+        is_outdated: false,
         of_this_cluster: true,
         disk_failure: None,
         blank: false,

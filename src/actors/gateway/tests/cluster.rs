@@ -159,6 +159,7 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         total_capacity: 4,
         deadline: beats[0].deadline,
         addr_is_derived: true,
+        is_outdated: false,
         of_this_cluster: false,
         disk_failure: None,
         blank: false,
