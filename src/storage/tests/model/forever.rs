@@ -143,7 +143,7 @@ impl Model {
             let shown = Entry {
                 since: entry.since,
                 origin: entry.origin,
-                ..node.entry()
+                ..node.entry_beside(entry)
             };
             (shown == *entry).then(|| (**node).clone())
         });

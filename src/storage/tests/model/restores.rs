@@ -58,7 +58,7 @@ impl Model {
         };
         let way = self.way(&self.present.tree, to, false, None).unwrap();
         let node = get(&new.tree, &way).unwrap();
-        node.entry() == *entry
+        node.entry_beside(entry) == *entry
     }
 
     /// Adds the versions of `names` below `directory` in the trees before the one with this number, newest first.

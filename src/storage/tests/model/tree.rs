@@ -100,6 +100,13 @@ impl Node {
         }
     }
 
+    /// [`Self::entry`] with the creation time of `real`. The model has none.
+    pub fn entry_beside(&self, real: &Entry) -> Entry {
+        let mut entry = self.entry();
+        entry.attributes.created = real.attributes.created;
+        entry
+    }
+
     /// The same as the state has it, without open writes and without an origin.
     pub fn entry(&self) -> Entry {
         Entry {
