@@ -921,7 +921,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
             "1: string dataServer_id, 2: string dataServer_addr, 3: uint64 block_count, \
              4: uint64 free_space, 5: repeated uint64 block_ids_report, 6: uint64 total_capacity, \
              7: repeated uint64 corrupt_block_ids, 8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone, \
-             12: string disk_failure, 13: bool blank, 14: bool assembles",
+             12: string disk_failure, 13: bool blank, 14: bool assembles, 15: uint64 process",
         ),
         (
             "Command",
@@ -931,7 +931,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         (
             "HeartbeatResponse",
             "1: repeated Command commands, 2: string cluster_id, 3: string rewrite_path, \
-             4: repeated TicketKey ticket_keys, 5: repeated string old_locations, 6: bool unregistered",
+             4: repeated TicketKey ticket_keys, 5: repeated string old_locations, 6: bool unregistered, 7: string position",
         ),
         ("GetReplicationInfoRequest", "1: string path"),
         (
