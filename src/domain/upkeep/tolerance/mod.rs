@@ -226,6 +226,7 @@ impl Site {
     }
 
     /// One of several zones that the majority depends on. Only the MetaServers count whose hosts are wholly in it.
+    /// With two zones, one always has the majority, and no operator can change that.
     fn zone_of_majority(&self) -> Option<&str> {
         let zones = self.domains(Level::Zone, |_| true);
         let is_needed = |zone: &&str| {
@@ -238,7 +239,7 @@ impl Site {
                 .count()
                 > self.spare_voters()
         };
-        zones.iter().copied().find(is_needed).filter(|_| zones.len() > 1)
+        zones.iter().copied().find(is_needed).filter(|_| zones.len() > 2)
     }
 
     /// How many domains the files can lose. Without any block, the answer is for the next one.
