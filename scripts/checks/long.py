@@ -54,6 +54,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         return Part(about, Step(f"scripts/test-install.sh {way}"), tools=tools, root=True)
 
     cluster, units = "--test cluster", "--lib --release" if full else "--lib"
+    cargo_install = "python3 -u tests/install/cargo.py"
     has_former = bool(os.environ.get("MINFS_FORMER_PROGRAMS"))
     return {
         "upgrade": Part(
@@ -119,7 +120,8 @@ def all_parts(full: bool) -> dict[str, Part]:
         "install-package": install("the Debian package", "package", "package"),
         "install-image": install("the container image and the compose files", "image", "image compose"),
         "install-helm": install("the Helm chart", "helm", "helm"),
-        "install-cargo": install("cargo install; two release builds", "cargo", "build"),
+        "install-cargo": Part("cargo install --locked; a release build", Step(f"{cargo_install} --locked"), root=True),
+        "install-newest": Part("cargo install with the newest dependencies", Step(f"{cargo_install} ''"), root=True),
         "s3-clients": Part("the S3 clients of the manual; it builds two", Step("scripts/s3-compatibility.sh"), tools="s3-clients"),
         "planted-bugs": Part(
             "the fault suite must find known bugs; it builds debug servers that have them",

@@ -148,13 +148,11 @@ async fn a_follower_with_a_full_disk_keeps_running_and_catches_up() {
     assert!(stands >= had);
     // No byte is free. The node still runs and names the leader.
     disks[full].fill(0);
+    cluster
+        .until_status(full, "has measured that", |status| status.free_space >> 10 == 0)
+        .await;
     load.goes_on_through(&healthy, 20).await;
-    let status = cluster.answers(full).await;
-    assert_eq!(
-        (status.free_space >> 10, status.last_log_index),
-        (0, Some(stands)),
-        "{status:?}"
-    );
+    assert_eq!(cluster.answers(full).await.last_log_index, Some(stands));
 
     disks[full].free();
     let done = load.stop().await;

@@ -197,20 +197,18 @@ async fn restored_cluster(backup: &str) -> Tree {
     cluster.start(0);
     let _data = DataServers::started(&cluster, 2).await;
     let (operator, repair) = (Operator::of(&cluster.servers()), ["backup", "repair", backup]);
-    let fsck_ends_with = async |code| {
-        let ended = operator.command(&["fsck"]).output().unwrap();
-        (ended.status.code() == Some(code)).then_some(())
-    };
+    let fsck = || operator.command(&["fsck"]).output().unwrap();
     // fsck does not report a block as missing in the first seconds after its write.
     until("fsck misses the blocks", EVENTUALLY, async || {
-        fsck_ends_with(1).await
+        let said = fsck().stdout;
+        (String::from_utf8_lossy(&said).contains("minfs backup repair")).then_some(())
     })
     .await;
     operator.says(1, "minfs backup repair", &["fsck"]);
     kill_within(Duration::from_millis(500), operator.command(&repair));
     timed("repair", || operator.ends(0, &repair));
     operator.says(0, "has lost none", &repair);
-    let is_healthy = async || fsck_ends_with(0).await;
+    let is_healthy = async || fsck().status.success().then_some(());
     until("all files have two replicas", EVENTUALLY, is_healthy).await;
     operator.tree("/")
 }
