@@ -38,6 +38,22 @@ class SingleServer(Case):
         expect(first.locator("h1")).to_have_text("Sign in")
         self.assertEqual(first.goto(f"{self.servers.url}files").status, 401)
 
+    def test_two_consoles_on_one_host_keep_their_sign_ins(self):
+        other = servers.Standalone()
+        self.addCleanup(other.process.kill)
+        self.page.goto(other.said["console"])
+        self.press("Sign out")
+        expect(self.page.locator("h1")).to_have_text("Sign in")
+        self.assertEqual(self.open("/").status, 200)
+        for headers, name in [
+            ({"X-Forwarded-Host": "example.com:8443"}, "minfs_session_8443"),
+            ({"X-Forwarded-Host": "example.com", "X-Forwarded-Port": "9443"}, "minfs_session_9443"),
+            ({"X-Forwarded-Host": "[::1]"}, "minfs_session"),
+        ]:
+            form = dict(zip(["key", "secret"], self.servers.key, strict=True))
+            answer = self.new_page().request.post(f"{self.servers.url}login", form=form, headers=headers, max_redirects=0)
+            self.assertEqual(answer.headers["set-cookie"].partition("=")[0], name)
+
     def test_another_origin_changes_nothing(self):
         self.servers.fill(self.dir, {"a": "a"})
         action = f"{self.servers.url}delete?path={self.dir}&item=a"
@@ -164,7 +180,8 @@ class SecuredCluster(Case):
         wanted = {"user": "bert", "operation": "delete", "path": f"{self.dir}/own/a", "outcome": "done"}
         until("the audit log names the user", lambda: any(wanted.items() <= line.items() for line in self.servers.audit_log()))
 
-        # Another console knows the sign-in, too.
+        # Another console behind the same proxy knows the sign-in, too.
+        self.page.set_extra_http_headers({"X-Forwarded-Host": urlsplit(self.servers.url).netloc})
         self.page.goto(f"{self.servers.start_console()}keys")
         self.press("New key")
         second = [self.page.locator(selector).text_content() for selector in ["#access-key", "#secret"]]

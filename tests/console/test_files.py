@@ -104,6 +104,12 @@ class Files(Case):
         self.expect_names(names[10:20])
         self.page.reload()
         self.expect_names(names[10:20])
+        accented = ["Ma\u0308rz-1", "M\u00e4rz-2"]
+        self.servers.minfs("touch", *(f"{self.dir}/{name}" for name in accented))
+        for typed in ["ma%CC%88rz", "M%C3%84RZ"]:
+            self.open(self.dir, more=f"&filter={typed}")
+            self.expect_names(accented)
+        self.servers.minfs("rm", *(f"{self.dir}/{name}" for name in accented))
         self.assertEqual(self.open(f"{self.dir}/missing").status, 404)
         self.expect_text(".problem", "Check the name")
         self.press("Open the folder above")
@@ -156,6 +162,30 @@ class Files(Case):
         self.assertEqual(self.page.evaluate(load, f"preview?path={self.dir}/a.js"), "refused")
         part = self.page.request.get(f"{self.servers.url}download?path={self.dir}/a.js", headers={"Range": "bytes=2-4"})
         self.assertEqual((part.status, part.body()), (206, b"ert"))
+
+    def test_a_download_goes_on_only_with_its_version(self):
+        def get(headers, name="a"):
+            return self.page.request.get(f"{self.servers.url}download?path={self.dir}/{name}", headers={"Range": "bytes=1-"} | headers)
+
+        self.servers.fill(self.dir, {"a": "old"})
+        old, past = get({}).headers["etag"], "Sun, 06 Nov 1994 08:49:37 GMT"
+        self.servers.put(f"{self.dir}/a", "new")
+        tag, date = (get({}).headers[name] for name in ["etag", "last-modified"])
+        for headers, status in [
+            ({"If-Match": old}, 412),
+            ({"If-Match": f"W/{tag}"}, 412),
+            ({"If-Match": old, "Range": "bytes=9-"}, 412),
+            ({"If-Match": old, "If-Unmodified-Since": date}, 412),
+            ({"If-Match": f"{old}, {tag}"}, 206),
+            ({"If-Match": "*", "If-Unmodified-Since": past}, 206),
+            ({"If-Unmodified-Since": past}, 412),
+            ({"If-Unmodified-Since": date}, 206),
+            ({"If-Unmodified-Since": "no date"}, 206),
+            ({"If-Range": old}, 200),
+        ]:
+            self.assertEqual(get(headers).status, status, headers)
+        of_archive = [{"If-Match": tag}, {"If-Match": "*"}, {"If-Unmodified-Since": past}]
+        self.assertEqual([get(headers, "").status for headers in of_archive], [412, 200, 200])
 
     def test_a_folder_is_made_public_and_private_again(self):
         self.servers.fill(self.dir, {"open/a": "public", "b": "private"})

@@ -5,7 +5,9 @@ use std::fmt;
 
 use askama::filters::HtmlSafe;
 use chrono::{DateTime, Utc};
+use encoding_rs::{UTF_8, WINDOWS_1252};
 use minfs_client::Moment;
+use unicode_normalization::UnicodeNormalization;
 
 /// A size such as `1.5 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
@@ -48,6 +50,14 @@ pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     name.chars().map(escape).collect()
 }
 
+/// A name as a filter compares it: in lower case, and with its accents composed.
+pub(crate) fn folded(name: &str) -> String {
+    match name.is_ascii() {
+        true => name.to_ascii_lowercase(),
+        false => name.to_lowercase().nfc().collect(),
+    }
+}
+
 /// A word for a shell.
 pub(crate) fn quoted(word: &str) -> String {
     match word
@@ -61,21 +71,14 @@ pub(crate) fn quoted(word: &str) -> String {
 
 /// The content of a file as text. `None`: it is binary.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => match str::from_utf8(rest) {
-            // A preview may end within a character. Other errors mean a single-byte encoding.
-            Err(error) if error.error_len().is_some() => rest.iter().copied().map(char::from).collect(),
-            _ => String::from_utf8_lossy(rest).into_owned(),
-        },
-    };
+    // A log may have a bad byte, and a preview may end within a character. So the majority of what is not ASCII decides.
+    let bad = bytes.utf8_chunks().filter(|chunk| !chunk.invalid().is_empty());
+    let valid = bytes.utf8_chunks().flat_map(|chunk| chunk.valid().chars());
+    let is_utf8 = valid.filter(|c| !c.is_ascii()).count() >= bad.count();
+    // A byte order mark overrides the encoding.
+    let (text, ..) = if is_utf8 { UTF_8 } else { WINDOWS_1252 }.decode(bytes);
     let is_binary = |c: char| c.is_ascii_control() && !"\t\n\r\x0c\x1b\x08".contains(c);
-    (!text.contains(is_binary)).then_some(text)
+    (!text.contains(is_binary)).then(|| text.into_owned())
 }
 
 /// A time in Unix milliseconds. It is shown in UTC, and the page's script turns it into the browser's zone.
@@ -154,5 +157,23 @@ mod tests {
             assert_eq!(decode(saved).as_deref(), Some("café!"), "{saved:?}");
         }
         assert_eq!(decode(b"\x7fELF\0"), None);
+    }
+
+    #[test]
+    fn only_text_that_is_mostly_not_utf8_is_windows_1252() {
+        for (saved, text) in [
+            (&b"12,50 \x80 \x93net\x94"[..], "12,50 € “net”"),
+            (b"caf\xe9", "café"),
+            (b"\xdf\xab K\xf6ln \x80", "ß« Köln €"),
+            (b"K\xc3\xb6ln \xff", "Köln \u{fffd}"),
+            (b"K\xc3\xb6ln \xe2\x82", "Köln \u{fffd}"),
+        ] {
+            assert_eq!(decode(saved).as_deref(), Some(text));
+        }
+    }
+
+    #[test]
+    fn a_filter_ignores_case_and_how_accents_are_stored() {
+        assert_eq!(["MA\u{308}RZ", "M\u{e4}rz"].map(folded), ["m\u{e4}rz"; 2]);
     }
 }

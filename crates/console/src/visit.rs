@@ -19,8 +19,6 @@ use crate::response::{self, Response, Viewer};
 use crate::signature::{Purpose, Session, Signer};
 use crate::text::{Time, shown};
 
-pub(crate) const COOKIE: &str = "minfs_session";
-
 /// The other end of a connection.
 pub(crate) struct Peer {
     pub connection: Arc<Connection>,
@@ -109,17 +107,23 @@ impl Request {
         key
     }
 
+    /// Browsers send a cookie to each port of a host, so its name has the port that the browser uses.
+    pub(crate) fn cookie_name(&self) -> String {
+        let mut ports = self
+            .host()
+            .rsplit(':')
+            .take(1)
+            .chain([self.header("x-forwarded-port")]);
+        let port = ports.find_map(|port| port.parse::<u16>().ok());
+        port.map_or("minfs_session".to_owned(), |port| format!("minfs_session_{port}"))
+    }
+
     fn cookie(&self) -> Option<&str> {
+        let start = self.cookie_name() + "=";
         let lines = self.headers.get_all(header::COOKIE).into_iter();
         // Other programs on this host may have cookies that are not ASCII.
         let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        cookies.find_map(|cookie| {
-            str::from_utf8(cookie)
-                .ok()?
-                .trim()
-                .strip_prefix(COOKIE)?
-                .strip_prefix('=')
-        })
+        cookies.find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&start))
     }
 
     /// Who is signed in. `None`: nobody, or the sign-in has ended.

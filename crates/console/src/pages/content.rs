@@ -4,10 +4,12 @@
 //! name and never by its attributes. All else is bytes to save.
 
 use std::ops::Range;
+use std::time::SystemTime;
 
 use futures::TryStreamExt;
 use http::{StatusCode, header};
-use minfs_client::files::Files;
+use minfs_client::Moment;
+use minfs_client::files::{Files, time_of};
 use minfs_client::names::unescape;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -35,25 +37,18 @@ pub(crate) enum Media {
 impl Media {
     /// What browsers can show, and its content type.
     pub(crate) fn of(name: &str) -> Option<(Media, &'static str)> {
-        Some(match name.rsplit_once('.')?.1.to_ascii_lowercase().as_str() {
-            "avif" => (Media::Image, "image/avif"),
-            "bmp" => (Media::Image, "image/bmp"),
-            "gif" => (Media::Image, "image/gif"),
-            "ico" => (Media::Image, "image/x-icon"),
-            "jpeg" | "jpg" => (Media::Image, "image/jpeg"),
-            "png" => (Media::Image, "image/png"),
-            "svg" => (Media::Image, "image/svg+xml"),
-            "webp" => (Media::Image, "image/webp"),
-            "aac" => (Media::Audio, "audio/aac"),
-            "flac" => (Media::Audio, "audio/flac"),
+        let extension = name.rsplit_once('.')?.1.to_ascii_lowercase();
+        let usual = mime_guess::from_ext(&extension).first_raw();
+        Some(match extension.as_str() {
+            "avif" | "bmp" | "gif" | "ico" | "jpeg" | "jpg" | "png" | "svg" | "webp" => {
+                (Media::Image, usual?)
+            }
+            "aac" | "flac" | "mp3" | "oga" | "ogg" | "opus" | "wav" => (Media::Audio, usual?),
             "m4a" => (Media::Audio, "audio/mp4"),
-            "mp3" => (Media::Audio, "audio/mpeg"),
-            "oga" | "ogg" | "opus" => (Media::Audio, "audio/ogg"),
-            "wav" => (Media::Audio, "audio/wav"),
             "m4v" | "mov" | "mp4" => (Media::Video, "video/mp4"),
             "mkv" | "webm" => (Media::Video, "video/webm"),
-            "ogv" => (Media::Video, "video/ogg"),
-            "pdf" => (Media::Pdf, "application/pdf"),
+            "ogv" => (Media::Video, usual?),
+            "pdf" => (Media::Pdf, usual?),
             _ => return None,
         })
     }
@@ -92,6 +87,9 @@ pub(crate) async fn attachment(request: &Request, files: &Files, place: &Place) 
     if !is_folder(&place.stat(files.client()).await?) {
         return file(request, files, place).await;
     }
+    if is_another(request, "*", None) {
+        return Ok(response::empty(StatusCode::PRECONDITION_FAILED));
+    }
     let top = if place.path.is_root() {
         "minfs"
     } else {
@@ -103,13 +101,31 @@ pub(crate) async fn attachment(request: &Request, files: &Files, place: &Place) 
     Ok(response)
 }
 
+/// Whether the request asks for another version than this one (RFC 9110, section 13.2.2). An archive has no ETag and no date.
+fn is_another(request: &Request, tag: &str, modified: Option<SystemTime>) -> bool {
+    let lines = request.headers.get_all(header::IF_MATCH).into_iter();
+    let mut wanted = lines.flat_map(|line| line.to_str().unwrap_or_default().split(','));
+    if request.headers.contains_key(header::IF_MATCH) {
+        return !wanted.any(|one| ["*", tag].contains(&one.trim()));
+    }
+    httpdate::parse_http_date(request.header("if-unmodified-since")).is_ok_and(|date| modified > Some(date))
+}
+
 async fn file(request: &Request, files: &Files, place: &Place) -> Result<Response> {
     let files = files.with_client(files.client().at(place.at));
     let opened = files.open_paged(place.path.as_str()).await?;
-    let (size, tag) = (
-        opened.node().size,
-        format!("\"{:x}-{:x}\"", opened.node().inode, opened.node().version),
-    );
+    let node = opened.node();
+    let (size, tag) = (node.size, format!("\"{:x}-{:x}\"", node.inode, node.version));
+    // Not the mtime, which a writer can set back. Dates of HTTP have whole seconds.
+    let stored = if node.stored == 0 {
+        node.version
+    } else {
+        node.stored
+    };
+    let modified = time_of(Moment::of_change(stored).unix_ms() / 1000 * 1000);
+    if is_another(request, &tag, Some(modified)) {
+        return Ok(response::empty(StatusCode::PRECONDITION_FAILED));
+    }
     // A download that goes on must not join two versions.
     let is_same = ["", tag.as_str()].contains(&request.header("if-range"));
     let part = range_of(request.header("range"), size).filter(|_| is_same);
@@ -140,6 +156,8 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     set(&mut response, header::CONTENT_SECURITY_POLICY, SANDBOX);
     set(&mut response, header::ACCEPT_RANGES, "bytes");
     set(&mut response, header::ETAG, &tag);
+    let date = httpdate::fmt_http_date(modified);
+    set(&mut response, header::LAST_MODIFIED, &date);
     name(&mut response, "attachment", place.name());
     Ok(response)
 }

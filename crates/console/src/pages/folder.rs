@@ -14,7 +14,7 @@ use crate::failure::Result;
 use crate::listing::{Listing, Next, Pair, Since, is_folder};
 use crate::place::{Place, encode};
 use crate::response::{self, Response, redirect};
-use crate::text::{Icon, Time, count, shown, size};
+use crate::text::{Icon, Time, count, folded, shown, size};
 use crate::tree::Walk;
 use crate::visit::Visit;
 
@@ -161,13 +161,13 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
         Instant::now() + search,
     );
     let lookup = Lookup::at(visit, place).await?;
-    let (mut rows, wanted) = (Vec::<Row>::new(), filter.to_lowercase());
+    let (mut rows, wanted) = (Vec::<Row>::new(), folded(filter));
     let next = loop {
         match listing.next(Some(deadline)).await? {
             Next::Pair(_) if rows.len() == ROWS => break rows.last().map(|row| row.place.name().to_owned()),
             Next::Pair(pair) => {
                 let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
-                if pair.node().name.to_lowercase().contains(&wanted) && !(only_changes && is_unchanged) {
+                if folded(&pair.node().name).contains(&wanted) && !(only_changes && is_unchanged) {
                     rows.push(Row::new(place, &pair, &lookup));
                 }
             }

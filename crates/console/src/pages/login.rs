@@ -10,7 +10,7 @@ use crate::place::encode;
 use crate::response::{self, Response, redirect};
 use crate::signature::{self, Session, Signer};
 use crate::text::Time;
-use crate::visit::{COOKIE, Request};
+use crate::visit::Request;
 
 /// How long a sign-in lasts, in seconds.
 const LIFETIME: i64 = 12 * 3600;
@@ -102,7 +102,8 @@ pub(crate) fn sign_out(request: &Request) -> Response {
 /// Without `Path`, the cookie belongs to the path that the browser sees. With `Lax`, a link from elsewhere opens its view.
 fn set_cookie(request: &Request, response: &mut Response, value: &str, seconds: i64) {
     let secure = if request.is_https() { "; Secure" } else { "" };
-    let cookie = format!("{COOKIE}={value}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
+    let name = request.cookie_name();
+    let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
     response::set(response, header::SET_COOKIE, &cookie);
 }
 
