@@ -155,6 +155,7 @@ async fn serve(
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
+    let public_url = arguments.endpoint()?;
     // The second one to start must not touch the settings.
     let dir = Directory::lock(&arguments.data()?)?;
     let restore = Restore::begin(arguments, &dir).await?;
@@ -211,7 +212,7 @@ async fn serve(
                 port,
                 (&client, keys.clone()),
                 credentials.id(),
-                s3_address,
+                (s3_address, public_url),
                 stopped.clone().boxed(),
             )
         })

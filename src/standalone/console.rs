@@ -16,13 +16,13 @@ pub(super) fn start(
     port: HttpPort,
     (client, keys): (&Client, Arc<ClusterKeys>),
     access_key: &str,
-    s3: SocketAddr,
+    (s3, public_url): (SocketAddr, Option<String>),
     stop: BoxFuture<'static, ()>,
 ) -> (String, JoinHandle<()>) {
     let mut settings = Settings::default();
     settings.s3_port = s3.port();
     // On all networks, S3 is on whichever host the browser uses.
-    settings.s3_endpoint = (!s3.ip().is_unspecified()).then(|| format!("http://{s3}"));
+    settings.s3_endpoint = public_url.or((!s3.ip().is_unspecified()).then(|| format!("http://{s3}")));
     let console = Console::new(client.clone(), keys, settings);
     let link = format!("{}/{}", port.endpoint, console.link_for(access_key));
     let task = tokio::spawn(async move {

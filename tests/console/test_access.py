@@ -106,6 +106,15 @@ class SingleServer(Case):
             self.answer("Make link")
             self.expect_text("#link", f"{proxy}/{prefix}/shared?")
 
+    def test_public_urls_have_the_endpoint_of_a_proxy(self):
+        for options, url in [([], "https://a.example.com"), (["--endpoint", "http://B.example.com:81/"], "http://b.example.com:81")]:
+            self.servers = servers.Standalone(*options, "--bucket", "site", MINFS_ENDPOINT="https://a.example.com")
+            self.addCleanup(self.servers.process.kill)
+            self.servers.minfs("public", "--on", "/site")
+            self.page.goto(self.servers.said["console"])
+            self.open("/site", "share")
+            expect(self.page.locator("#public-url")).to_have_text(f"{url}/site/")
+
     def test_users_grants_quotas_and_snapshots(self):
         self.servers.fill(self.dir, {"a": "a"})
         self.press("Users")

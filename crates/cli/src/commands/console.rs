@@ -25,7 +25,8 @@ pub(crate) struct Console {
     /// Where the console listens. 13000: only on this machine; :13000: on all networks; port 0: any free one
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:13000")]
     listen: String,
-    /// The URL of the S3 gateway, for the commands that the console shows [default: port 9000 on the console's host]
+    /// The URL at which others reach S3, for the URLs and commands that the console shows [env: MINFS_ENDPOINT] [default: port
+    /// 9000 on the console's host]
     #[arg(long, alias = "endpoint-url", value_name = "URL")]
     endpoint: Option<String>,
     /// The --root of that gateway
@@ -49,12 +50,7 @@ impl Console {
             return Err(Failure::Usage(why.to_owned()));
         }
         let mut settings = Settings::default();
-        settings.s3_endpoint = self
-            .endpoint
-            .as_deref()
-            .map(Endpoint::parse)
-            .transpose()?
-            .map(|it| it.url());
+        settings.s3_endpoint = Endpoint::public_url(self.endpoint)?;
         settings.s3_root = clean(&self.s3_root)?;
         let keys = door::keys(client, "console")?;
         let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::shared::door::{Buckets, Proxies};
+use crate::shared::endpoint::Endpoint;
 
 /// Run all servers in this process, with S3: for a laptop, a test or a small site
 ///
@@ -42,6 +43,10 @@ pub struct ServerArguments {
         hide_env_values = true
     )]
     pub console: Option<String>,
+    /// The URL at which others reach S3, for the URLs and commands that the console shows [env: MINFS_ENDPOINT] [default: the
+    /// address of --s3]
+    #[arg(long, alias = "endpoint-url", value_name = "URL")]
+    endpoint: Option<String>,
     #[command(flatten)]
     buckets: Buckets,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
@@ -77,6 +82,14 @@ impl ServerArguments {
             )),
             (dir, data) => Ok(dir.clone().or(data.clone()).unwrap_or_default()),
         }
+    }
+
+    /// The URL at which others reach S3, if one is named.
+    ///
+    /// # Errors
+    /// It is no URL of a server.
+    pub fn endpoint(&self) -> Result<Option<String>, String> {
+        Endpoint::public_url(self.endpoint.clone()).map_err(|why| format!("{why} (--endpoint)"))
     }
 
     /// The buckets to make at the start.

@@ -7,6 +7,7 @@ use minfs_daemon::addresses::{self, Typed, parse_server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::environment::variable;
 use super::failure::Failure;
 
 /// Where an S3 gateway is.
@@ -32,9 +33,14 @@ impl Endpoint {
         Ok(Self { is_https, address })
     }
 
-    pub(crate) fn url(&self) -> String {
-        let (scheme, host) = self.parts();
-        format!("{scheme}://{host}")
+    /// The URL that `--endpoint` names, or else the environment.
+    pub(crate) fn public_url(option: Option<String>) -> Result<Option<String>, Failure> {
+        let named = option.or(variable("MINFS_ENDPOINT"));
+        let endpoint = named.as_deref().map(Self::parse).transpose()?;
+        Ok(endpoint
+            .as_ref()
+            .map(Self::parts)
+            .map(|(scheme, host)| format!("{scheme}://{host}")))
     }
 
     /// The scheme, and the header `Host` of a browser.
