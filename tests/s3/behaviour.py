@@ -613,6 +613,11 @@ def test_lifecycle_rules_are_kept(bucket):
     rules = [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "logs/"}, "Expiration": {"Days": 30}}]
     S3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
     assert S3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
+    size, at = "TransitionDefaultMinimumObjectSize", {"Bucket": bucket, "LifecycleConfiguration": {"Rules": rules}}
+    for sent in ({size: "varies_by_storage_class"}, {}, {size: "all_storage_classes_128K"}):
+        answers = S3.put_bucket_lifecycle_configuration(**at, **sent), S3.get_bucket_lifecycle_configuration(Bucket=bucket)
+        assert [answer[size] for answer in answers] == [sent.get(size, "all_storage_classes_128K")] * 2, sent
+    refused("NotImplemented", 501, S3.put_bucket_lifecycle_configuration, **at, **{size: "other"})
     S3.delete_bucket_lifecycle(Bucket=bucket)
 
 

@@ -194,7 +194,9 @@ def test_a_lifecycle_rule_that_is_not_fully_understood_is_refused(bucket):
 def test_what_an_earlier_release_stored_is_returned(_):
     assert S3.get_bucket_cors(Bucket="stored")["CORSRules"] == [
         {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"], "MaxAgeSeconds": 5}]
-    rules = S3.get_bucket_lifecycle_configuration(Bucket="stored")["Rules"]
+    lifecycle = S3.get_bucket_lifecycle_configuration(Bucket="stored")
+    assert lifecycle["TransitionDefaultMinimumObjectSize"] == "all_storage_classes_128K"
+    rules = lifecycle["Rules"]
     assert [rule["Filter"] for rule in rules] == [{"Tag": {"Key": "tmp"}}, {"Prefix": ""}, {"Prefix": "old"}]
     assert rules[2]["Expiration"] == {"Date": datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)}
 

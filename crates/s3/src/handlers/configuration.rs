@@ -105,17 +105,26 @@ pub(crate) async fn delete_bucket_cors(
     ))
 }
 
+const VARIES: &str = TransitionDefaultMinimumObjectSize::VARIES_BY_STORAGE_CLASS;
+
+fn minimum_size(lifecycle: &RawRules) -> TransitionDefaultMinimumObjectSize {
+    TransitionDefaultMinimumObjectSize::from_static(match lifecycle.varies_by_storage_class {
+        true => VARIES,
+        false => TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K,
+    })
+}
+
 pub(crate) async fn get_bucket_lifecycle_configuration(
     call: &Call,
     request: S3Request<GetBucketLifecycleConfigurationInput>,
 ) -> S3Result<S3Response<GetBucketLifecycleConfigurationOutput>> {
     let lifecycle = buckets::settings_of(&call.session, &request.input.bucket)
         .await?
-        .lifecycle;
-    let missing = || s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules");
+        .lifecycle
+        .ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"))?;
     Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
-        rules: Some(translated(lifecycle.ok_or_else(missing)?.rules)?),
-        transition_default_minimum_object_size: None,
+        transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),
+        rules: Some(translated(lifecycle.rules)?),
     }))
 }
 
@@ -137,6 +146,8 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             .into();
     }
     let mut lifecycle: RawRules = translated(sent)?;
+    let size = input.transition_default_minimum_object_size;
+    lifecycle.varies_by_storage_class = size.is_some_and(|size| size.as_str().eq_ignore_ascii_case(VARIES));
     if lifecycle.rules.is_empty() || lifecycle.rules.len() > MAX_RULES {
         return Err(s3_error!(
             MalformedXML,
@@ -155,7 +166,9 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
         }
     }
     buckets::set_lifecycle(&call.session, &input.bucket, Some(&lifecycle)).await?;
-    Ok(S3Response::new(PutBucketLifecycleConfigurationOutput::default()))
+    Ok(S3Response::new(PutBucketLifecycleConfigurationOutput {
+        transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),
+    }))
 }
 
 pub(crate) async fn delete_bucket_lifecycle(

@@ -304,9 +304,10 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
 
     PutBucketAcl: PUT Bucket ["acl"] .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
     PutBucketCors: PUT Bucket ["cors"] .headers(&[CHECKSUMS]) .elements(CORS_ELEMENTS);
-    // No rule has a transition, so the least size for one says nothing.
-    PutBucketLifecycleConfiguration: PUT Bucket ["lifecycle"] .elements(LIFECYCLE_ELEMENTS)
-        .headers(&[CHECKSUMS, &["x-amz-transition-default-minimum-object-size"]]);
+    PutBucketLifecycleConfiguration: PUT Bucket ["lifecycle"] .elements(LIFECYCLE_ELEMENTS).headers(&[CHECKSUMS, &[
+        "x-amz-transition-default-minimum-object-size=all_storage_classes_128K",
+        "x-amz-transition-default-minimum-object-size=varies_by_storage_class",
+    ]]);
     PutBucketOwnershipControls: PUT Bucket ["ownershipControls"] .headers(&[CHECKSUMS]) .elements(&["Rule/ObjectOwnership"]);
     // An administrator can always change the policy.
     PutBucketPolicy: PUT Bucket ["policy"] .headers(&[CHECKSUMS, &["x-amz-confirm-remove-self-bucket-access"]]);

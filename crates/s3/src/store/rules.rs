@@ -75,6 +75,9 @@ impl Filter {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct RawRules {
     pub(crate) rules: Vec<RawRule>,
+    /// `x-amz-transition-default-minimum-object-size` is not the default. No rule has a transition, but Terraform waits for it.
+    #[serde(default)]
+    pub(crate) varies_by_storage_class: bool,
 }
 
 /// A rule as a client wrote it. It may be wrong: release 0.3.0 checked less.
