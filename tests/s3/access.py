@@ -263,6 +263,16 @@ def test_only_who_may_bypass_a_retention_does(bucket):
     assert "Versions" not in S3.list_object_versions(Bucket=bucket)
 
 
+def test_a_file_of_another_door_has_the_type_of_its_name(bucket):
+    types = {"a.html": "text/html", "b.CSS": "text/css", "c.svg": "image/svg+xml", "html": "binary/octet-stream"}
+    for name, wanted in types.items():
+        minfs("put", "-", f"/{bucket}/{name}", stdin=b"content")
+        for read in (S3.get_object, S3.head_object):
+            assert read(Bucket=bucket, Key=name)["ContentType"] == wanted, name
+    minfs("mkdir", f"/{bucket}/folder.html")
+    assert S3.head_object(Bucket=bucket, Key="folder.html/")["ContentType"] == "binary/octet-stream"
+
+
 def test_minfs_shows_and_switches_what_is_public(bucket):
     def becomes(expected):
         deadline = time.monotonic() + 30

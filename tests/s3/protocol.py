@@ -272,6 +272,18 @@ def test_headers_are_stored_as_they_come(bucket):
     assert send("GET", f"{bucket}/plain?response-expires=a%0D%0Ab").status == 400
 
 
+def test_an_object_that_is_written_without_a_type_gets_none_from_its_name(bucket):
+    assert send("PUT", f"{bucket}/put.html").status == 200
+    assert post(bucket, {"key": "form.html"}).status == 204
+    assert send("PUT", f"{bucket}/copy.html", {"x-amz-copy-source": f"{bucket}/put.html"}).status == 200
+    upload = {"Bucket": bucket, "Key": "parts.html"}
+    upload["UploadId"] = S3.create_multipart_upload(**upload)["UploadId"]
+    etag = S3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]
+    S3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    for name in ("put", "form", "copy", "parts"):
+        assert send("GET", f"{bucket}/{name}.html").headers["Content-Type"] == "binary/octet-stream", name
+
+
 def test_a_form_is_valid_as_long_as_its_policy_says(bucket):
     assert post(bucket, {"key": "k"}, age=3 * 24 * 60, minutes=4 * 24 * 60).status == 204
     assert post(bucket, {"key": "late"}, age=5, minutes=4).status == 403

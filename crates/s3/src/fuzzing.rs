@@ -78,7 +78,7 @@ fn attributes(data: &[u8]) {
     };
     let _ = (BucketSettings::of(&directory), Upload::of(&directory));
     let read = Attributes::of(&node);
-    let _ = (headers_of(&read), metadata_in(&read), read.part_checksum(1));
+    let _ = (headers_of(&read, ""), metadata_in(&read), read.part_checksum(1));
     let (etag, sizes) = (etag_of(&node, &read), read.part_sizes());
     assert!(
         !etag.contains(|c: char| c.is_control() || "<>&\"".contains(c)),

@@ -30,6 +30,9 @@ pub(crate) const STORED_HEADERS: [&str; 8] = [
     "x-amz-website-redirect-location",
 ];
 
+/// The type of an object whose writer has named none, as in AWS.
+const NO_TYPE: &str = "binary/octet-stream";
+
 /// Everything is stored in the same way. But a program that puts something into an archive expects that it must be restored.
 const STORAGE_CLASSES: [&str; 6] = [
     "STANDARD",
@@ -106,6 +109,7 @@ fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
                     "there is no storage class {class}"
                 ));
             }
+            ("content-type", None) => Some(NO_TYPE.to_owned()),
             (_, value) => value,
         };
         stored.extend(value.map(|value| (name.to_owned(), value)));
@@ -138,8 +142,9 @@ fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>>
     }
 }
 
-/// The stored headers of an object. Other programs may have stored what cannot be a header: that is left out.
-pub(crate) fn headers_of(attributes: &Attributes) -> HeaderMap {
+/// The stored headers of an object. Other programs may have stored what cannot be a header: that is left out. Only S3
+/// stores a type, so other files get theirs from the `key`.
+pub(crate) fn headers_of(attributes: &Attributes, key: &str) -> HeaderMap {
     let stored = STORED_HEADERS.into_iter().filter_map(|name| {
         let value = attributes
             .headers
@@ -148,9 +153,12 @@ pub(crate) fn headers_of(attributes: &Attributes) -> HeaderMap {
         Some((HeaderName::from_static(name), HeaderValue::from_str(value?).ok()?))
     });
     let mut headers: HeaderMap = stored.collect();
+    let derived = key
+        .rsplit_once('.')
+        .and_then(|(_, end)| mime_guess::from_ext(end).first_raw());
     headers
         .entry(http::header::CONTENT_TYPE)
-        .or_insert(HeaderValue::from_static("binary/octet-stream"));
+        .or_insert(HeaderValue::from_static(derived.unwrap_or(NO_TYPE)));
     headers
 }
 

@@ -98,8 +98,8 @@ macro_rules! describe {
 }
 
 /// The headers that describe an object, and those that the query wants in their place: `response-expires`, for example.
-fn wanted_headers(call: &Call, object: &Object, uri: &Uri) -> S3Result<HeaderMap> {
-    let mut headers = headers_of(&object.attributes);
+fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Result<HeaderMap> {
+    let mut headers = headers_of(&object.attributes, key);
     if call.user().is_some() {
         headers.extend(lock_headers(object));
     }
@@ -189,7 +189,7 @@ pub(crate) async fn get_object(
         .object(&[Action::GetObject], key, version, what)
         .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, &request.uri)?;
+    let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
     check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
@@ -219,7 +219,7 @@ pub(crate) async fn head_object(
         .object(Action::GetObject, (bucket, key), input.version_id.as_deref())
         .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, &request.uri)?;
+    let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
     check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     let wants_checksum = input.checksum_mode.is_some();
