@@ -250,6 +250,32 @@ def test_lists_of_etags_match(bucket):
         assert send(method, f"{bucket}/k", {"If-Match": with_it}, body).status == status
 
 
+def test_a_write_takes_only_a_star_in_if_none_match(bucket):
+    put(bucket, "k", "source", body=b"first")
+    upload = S3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+    etag = S3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"x")["ETag"]
+    parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
+    writes = [("PUT", "k", {}, b"x"), ("PUT", "k", {"x-amz-write-offset-bytes": "5"}, b"x"),
+              ("PUT", "k", {"x-amz-copy-source": f"{bucket}/source"}, b""),
+              ("PUT", "k", {"x-amz-copy-source": f"{bucket}/k", "x-amz-metadata-directive": "REPLACE"}, b""),
+              ("PUT", "k?renameObject", {"x-amz-rename-source": "source"}, b""), ("POST", f"k?uploadId={upload}", {}, parts.encode())]
+    once = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/*",
+            "Condition": {"Null": {"s3:if-none-match": "true"}}}
+    S3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": once}))
+    for value, status in [("*", 412), ("", 403), ('"other"', 501), ('"*"', 501), ("*, *", 501), (",", 501)]:
+        for method, path, headers, body in writes:
+            assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": value}, body).status == status, (value, path, headers)
+        assert post(bucket, {"key": "k", "If-None-Match": value}).status == status, value
+    for method, path, headers, body in writes:
+        assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": "*", "If-Match": "*"}, body).status == 412, (path, headers)
+        twice = AWSRequest(method, f"{ENDPOINT}/{bucket}/{path}", headers | {"If-None-Match": "*,*"}, body)
+        botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(twice)
+        lines = dict(twice.headers.items()) | {"If-None-Match": "*", "if-none-match": "*"}
+        assert unsigned(method, twice.url, lines, body).status == 412, (path, headers)
+    assert content(bucket, "k") == b"first"
+    assert send("PUT", f"{bucket}/new", {"If-None-Match": "*"}).status == 200
+
+
 def test_headers_are_stored_as_they_come(bucket):
     def check(path):
         for method in ("GET", "HEAD"):
@@ -414,8 +440,6 @@ def test_content_of_unknown_length_is_stored_and_verified(bucket):
 def test_details_of_the_api_reference(bucket):
     at = {"Bucket": bucket, "Key": "a"}
     etag = S3.put_object(**at, Body=b"content", Tagging="a=b&c=d")["ETag"]
-    refused("PreconditionFailed", 412, S3.put_object, **at, IfNoneMatch=etag)
-    S3.put_object(**at, Body=b"content", Tagging="a=b&c=d", IfNoneMatch='"other"')
     S3.create_bucket(Bucket=bucket)
     refused("BucketAlreadyOwnedByYou", 409, S3.create_bucket, Bucket=bucket, ACL="public-read")
     assert S3.get_object_attributes(**at, ObjectAttributes=["ETag"])["ETag"] == etag.strip('"')

@@ -20,7 +20,8 @@ enum Comparison {
 
 /// The ETags in a list. Like AWS, it takes them without quotes, too.
 fn etags_in(list: &str, comparison: Comparison) -> ETags {
-    if list.trim() == "*" {
+    // A header may come twice.
+    if list.split(',').all(|entry| entry.trim() == "*") {
         return ETags::Any;
     }
     let mut is_quoted = false;
@@ -56,13 +57,14 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
     text_of(headers, "if-match").map(|list| etags_in(&list, Comparison::Strong))
 }
 
-/// What a write expects at its key.
+/// What a write expects at its key. Its `If-None-Match` can only be `*`.
 pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
-    let unwanted = text_of(headers, "if-none-match").map(|list| etags_in(&list, Comparison::Weak));
-    match (if_match(headers), unwanted) {
+    match (if_match(headers), text_of(headers, "if-none-match")) {
         (None, None) => Expected::Anything,
-        (None, Some(ETags::Any)) => Expected::Nothing,
-        (wanted, unwanted) => Expected::Tagged(wanted, unwanted),
+        (None, Some(_)) => Expected::Nothing,
+        (Some(wanted), None) => Expected::Tagged(wanted),
+        // No object fulfils both.
+        (Some(_), Some(_)) => Expected::Tagged(ETags::OneOf(Vec::new())),
     }
 }
 
