@@ -200,7 +200,8 @@ class Files(Case):
         until("the gateway knows it", lambda: stranger.get(f"{url}a").body() == b"public")
         self.assertEqual(stranger.get(url.replace("/open/", "/b")).status, 403)
         self.answer("Make private")
-        until("the gateway knows it", lambda: stranger.get(f"{url}a").status == 403)
+        expect(self.page.locator("h1")).to_have_text("open")
+        self.assertEqual(stranger.get(f"{url}a").status, 403)
 
     def test_a_shared_link_gives_one_file_until_it_ends(self):
         self.servers.fill(self.dir, {"a": "shared", "b": "private"})

@@ -289,10 +289,43 @@ def test_minfs_shows_and_switches_what_is_public(bucket):
     assert f"{bucket}/a${{*}}/* is public: read\n" in minfs("public")
     minfs("public", "--off", f"/{bucket}/a*/1", fails="as a part of more")
     minfs("public", "--off", f"/{bucket}/a*")
-    becomes([False, False, False])
+    assert not any(reads(STRANGER, bucket, key) for key in ("a*/1", "a*/acl"))
     assert json.loads(S3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"] == [statement(bucket, "PutObject", who="bert")]
     set_policy(bucket, statement(bucket, "GetObject", "*.jpg"))
     minfs("public", "--off", f"/{bucket}/ab", fails="as a part of more")
+
+
+def test_public_off_closes_the_object_and_the_folder_of_a_name(bucket):
+    for key in ("file", "folder", "folder/acl", "filed"):
+        S3.put_object(Bucket=bucket, Key=key, Body=b"content", ACL="public-read")
+    set_policy(bucket, *(statement(bucket, "GetObject", keys) for keys in ("file/*", "missing", "missing/*")))
+    for name in ("file", "folder", "missing"):
+        assert reads(STRANGER, bucket, "filed")
+        assert minfs("public", "--off", f"/{bucket}/{name}") == f"/{bucket}/{name} is private\n"
+        assert not reads(STRANGER, bucket, name)
+    put(bucket, "file/later", "missing/later", body=b"content")
+    assert not any(reads(STRANGER, bucket, key) for key in ("file/later", "missing/later", "folder/acl"))
+
+
+def test_public_off_fails_if_something_stays_public(bucket):
+    def lists(action="ListBucket", **conditions):
+        return statement(bucket, action, None, **conditions)
+
+    others = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "NotResource": f"arn:aws:s3:::{bucket}/a/b$/x"}
+    for left, cause in [(lists(), "listing"), (lists("ListBucketVersions"), "listing"), (others, "*"),
+                        (lists(StringEquals={"s3:prefix": "a/"}), "listing"), (lists(StringLike={"s3:prefix": "*/x"}), "listing"),
+                        *((statement(bucket, action, keys), f"arn:aws:s3:::{bucket}/{keys}") for action, keys in
+                          [("GetObjectVersion", "*"), ("GetObject", "a/b$/x"), ("DeleteObject", "a/??")])]:
+        set_policy(bucket, left)
+        minfs("public", "--off", f"/{bucket}/a/b$", fails=f"by the policy's statement for {cause}:")
+    kept = [lists("GetBucketLocation"), lists(StringEquals={"s3:prefix": ["a/c"]}), statement(bucket, "*", "a/c*")]
+    set_policy(bucket, *kept, lists(StringEquals={"s3:prefix": "a/b"}))
+    minfs("public", "--off", f"/{bucket}/a/b")
+    assert len(json.loads(S3.get_bucket_policy(Bucket=bucket)["Policy"])["Statement"]) == len(kept)
+    S3.put_bucket_acl(Bucket=bucket, ACL="public-read")
+    minfs("public", "--off", f"/{bucket}/a/b", fails="by the ACL of the bucket")
+    minfs("public", "--off", f"/{bucket}")
+    denied(STRANGER.list_objects_v2, Bucket=bucket)
 
 
 if __name__ == "__main__":

@@ -14,10 +14,17 @@ use crate::policy::conditions::{Fact, Key};
 use crate::policy::document::{ARN, Policy, Question, Statement, VERSION, list_of};
 use crate::store::access;
 use crate::store::attributes::Attributes;
+use crate::store::known::KNOWN_FOR;
 use crate::store::session::TRIES;
 
 /// The id of the statement that [`Bucket::switch`] adds to.
 const SID: &str = "MinfsPublic";
+
+/// Where a statement names the prefixes that may be listed, as `mc anonymous` does.
+const PREFIXES: [&str; 2] = [
+    "/Condition/StringEquals/s3:prefix",
+    "/Condition/StringLike/s3:prefix",
+];
 
 /// Stands for any name in a folder.
 const ANY_NAME: char = '\u{1}';
@@ -99,6 +106,18 @@ fn escaped(key: &str) -> String {
         false => c.to_string(),
     };
     key.chars().map(escape).collect()
+}
+
+/// Whether a pattern such as `bucket/*.jpg` may match something in `folder`, or the object of its name.
+fn reaches(pattern: &str, folder: &str) -> bool {
+    let plain = |text: &str| {
+        text.replace("${*}", "\u{1}")
+            .replace("${?}", "\u{2}")
+            .replace("${$}", "$")
+    };
+    let (pattern, folder) = (plain(pattern) + "/", plain(&escaped(folder)));
+    let fixed = pattern.split_once(['*', '?']);
+    pattern.starts_with(&folder) || fixed.is_some_and(|(fixed, _)| folder.starts_with(fixed))
 }
 
 fn refused(why: String) -> Error {
@@ -202,24 +221,39 @@ impl Bucket {
         .collect()
     }
 
-    /// Whether a resource such as `bucket/*.jpg` opens some of the files in the folder with this prefix.
-    fn has_pattern_for(&self, prefix: &str) -> bool {
-        let plain = |text: &str| {
-            text.replace("${*}", "\u{1}")
-                .replace("${?}", "\u{2}")
-                .replace("${$}", "\u{3}")
-        };
-        let folder = plain(&format!("{}/{}", self.name(), escaped(prefix)));
-        let reaches = |resource: String| {
-            resource
-                .split_once(['*', '?'])
-                .is_some_and(|(fixed, _)| folder.starts_with(fixed))
-        };
-        let mut openings = self
-            .openings()
-            .into_iter()
-            .filter(|it| it.public.read || it.public.write);
-        is_folder(prefix) && openings.any(|opening| reaches(plain(&opening.resource)))
+    /// What allows anything to everybody in the folder with this prefix, or at the object of its name. No `Deny` counts.
+    fn opening_for(&self, folder: &str) -> Option<String> {
+        let gives = |action| self.access.bucket_gives(None, action);
+        if gives(Action::ListBucket) || gives(Action::PutObject) {
+            return Some("the ACL of the bucket".to_owned());
+        }
+        let (policy, place) = (self.policy(), format!("{}/{folder}", self.name()));
+        let lists = [
+            Action::ListBucket,
+            Action::ListBucketVersions,
+            Action::ListBucketMultipartUploads,
+        ];
+        let both = self
+            .access
+            .policy
+            .statements
+            .iter()
+            .zip(list_of(&policy["Statement"]));
+        let mut open = both.filter(|(it, _)| it.is_for_everybody() && !self.access.is_restricted);
+        open.find_map(|(statement, json)| {
+            let texts = |at: &str| {
+                let values = list_of(json.pointer(at).unwrap_or(&Value::Null)).iter();
+                values.map(|value| value.as_str().unwrap_or("*"))
+            };
+            let is_listed = lists.iter().any(|action| statement.has(*action))
+                && texts("/Resource").any(|resource| !resource.contains('/'))
+                && PREFIXES
+                    .iter()
+                    .all(|at| texts(at).any(|prefix| reaches(&format!("{prefix}*"), folder)));
+            let resource = texts("/Resource").find(|it| reaches(it.trim_start_matches(ARN), &place));
+            let cause = resource.or(is_listed.then_some("listing"));
+            cause.map(|cause| format!("the policy's statement for {cause}"))
+        })
     }
 
     fn policy(&self) -> Value {
@@ -282,16 +316,15 @@ impl Bucket {
         Ok(self.with_statements([other, open, vec![ours(resources)]].concat()))
     }
 
-    /// The settings without what they allow to everybody at `key`, as far as that can be taken out.
+    /// The settings without what they allow to everybody in the folder `key` and at the object of its name, as far as that can
+    /// be taken out.
     fn closed(&self, key: &str) -> Stored {
         let (mut open, other) = self.statements();
         let place = format!("{ARN}{}/{}", self.name(), escaped(key));
         open.retain_mut(|statement| {
-            // `mc anonymous` lets everybody list with this condition.
-            let prefixes = ["StringEquals", "StringLike"].map(|test| format!("/Condition/{test}/s3:prefix"));
-            let lists = prefixes
-                .iter()
-                .map(|at| (at.as_str(), key))
+            let lists = PREFIXES
+                .into_iter()
+                .map(|at| (at, key))
                 .chain([("/Resource", place.as_str())]);
             let mut is_left = !key.is_empty();
             for (at, place) in lists {
@@ -316,16 +349,20 @@ impl Bucket {
             stored.acl = Acl::without_public(stored.acl);
         }
         stored.close(key);
+        if let Some(object) = key.strip_suffix('/').filter(|object| !is_folder(object)) {
+            stored.close(object);
+        }
         stored
     }
 
-    /// Lets everybody read the object with this `key`, or those with this prefix. Or takes back all that everybody may do there.
-    /// Returns the bucket as it is then.
+    /// Lets everybody read the object with this `key`, or those with this prefix. Or takes back all that everybody may do there,
+    /// both at `key` and below `key/`, and waits until all gateways know that. Returns the bucket as it is then.
     ///
     /// # Errors
     /// [`Error::Denied`] without the right to administer the bucket. [`Error::FailedPrecondition`] if another part of its settings
     /// is in the way. Nothing has changed then.
     pub async fn switch(client: &Client, path: &str, key: &str, is_public: bool) -> Result<Self> {
+        let folder = format!("{key}{}", if is_folder(key) { "" } else { "/" });
         for _ in 0..TRIES {
             let old = Self::at(client, path).await?;
             if old.node.kind() != Kind::Directory || old.access.stored.bytes() != old.node.access {
@@ -336,7 +373,7 @@ impl Bucket {
             let stored = if is_public {
                 old.opened(key)?
             } else {
-                old.closed(key)
+                old.closed(&folder)
             };
             stored
                 .policy
@@ -351,18 +388,21 @@ impl Bucket {
                     ..old.node.clone()
                 },
             );
-            let (name, now) = (new.name(), new.public(key, None));
-            if is_public && !now.read {
+            let name = new.name();
+            if is_public && !new.public(key, None).read {
                 return Err(refused(format!(
                     "a statement in the policy of {name} denies reading {name}/{key}"
                 )));
             }
-            if !is_public && (now.read || now.write || new.has_pattern_for(key)) {
+            if !is_public && let Some(cause) = new.opening_for(&folder) {
                 return Err(refused(format!(
-                    "{name}/{key} is public as a part of more: make the folder or the bucket above it private"
+                    "{name}/{key} is public as a part of more, by {cause}: make the folder or the bucket above it private"
                 )));
             }
             if access::replace(client, path, &old.node, &stored).await? {
+                if !is_public {
+                    tokio::time::sleep(KNOWN_FOR).await;
+                }
                 return Ok(new);
             }
         }

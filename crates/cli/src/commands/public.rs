@@ -12,13 +12,14 @@ use crate::shared::paths::clean;
 
 /// Show or switch what anybody can read through S3, without a key (anonymous access)
 ///
-/// --on and --off change the policy of the bucket, and need the right to administer it. Gateways know it within a second.
+/// --on and --off change the policy of the bucket, and need the right to administer it. Gateways know it within a second,
+/// and --off waits for that.
 #[derive(Debug, Args)]
 pub(crate) struct Public {
     /// Let everybody read the file, or the files in the directory; not list them
     #[arg(long, requires = "path", conflicts_with = "off")]
     on: bool,
-    /// Take back all that everybody may do there
+    /// Take back all that everybody may do there; fails if something would stay public
     #[arg(long, requires = "path")]
     off: bool,
     /// The --root of the gateway
@@ -41,11 +42,7 @@ impl Public {
             Err(Error::NotFound(_)) if self.off => None,
             found => Some(found?),
         };
-        let is_folder = node
-            .as_ref()
-            .map_or(self.path.iter().any(|typed| typed.ends_with('/')), |node| {
-                node.kind() == Kind::Directory
-            });
+        let is_folder = node.as_ref().is_none_or(|node| node.kind() == Kind::Directory);
         let outside = || {
             Error::InvalidArgument(format!(
                 "S3 does not reach {path}: only the directories in {root} are buckets"
