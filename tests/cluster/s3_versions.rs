@@ -82,7 +82,7 @@ async fn versions_stay_when_the_past_expires() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
     let _turn = shared_turn();
-    let (cluster, _data_servers) = cluster_without_a_past().await;
+    let (mut cluster, _data_servers) = cluster_without_a_past().await;
     let (servers, client) = (cluster.servers(), cluster.any_client().await);
     let local = tempfile::NamedTempFile::new().unwrap();
     let long_ago = SystemTime::now() - Duration::from_secs(100 * 24 * 3600);
@@ -101,6 +101,22 @@ async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
         ("FAKETIME", "+10d"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
     ];
+    let ahead = Gateway::start_with(&servers, &[], &environment);
+    until("the rule of the last bucket is applied", EVENTUALLY, async || {
+        matches!(client.stat("/then/old").await, Err(Error::NotFound(_))).then_some(())
+    })
+    .await;
+    drop(ahead);
+    steps(&gateway, &["nothing_has_expired"]);
+
+    // Ten days pass for the MetaServer, too.
+    cluster.kill(0);
+    for (name, value) in &environment[2..] {
+        cluster.environment(0, name, value.as_ref());
+    }
+    cluster.start(0);
+    cluster.leader().await;
+    done(&servers, &["mkdir", "/later"]);
     let _ahead = Gateway::start_with(&servers, &[], &environment);
     until("the last rule is applied", EVENTUALLY, async || {
         matches!(
@@ -110,5 +126,8 @@ async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
         .then_some(())
     })
     .await;
-    steps(&gateway, &["rules_were_applied"]);
+    steps(
+        &gateway,
+        &["rules_were_applied", "a_date_in_the_future_proves_nothing"],
+    );
 }

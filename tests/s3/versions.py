@@ -205,10 +205,26 @@ def set_rules():
     }
     rules = [{"Status": "Enabled", "Filter": {"Prefix": prefix}, **rule} for prefix, rule in rules.items()]
     S3.put_bucket_lifecycle_configuration(Bucket="rules", LifecycleConfiguration={"Rules": rules})
+    put(new_bucket("then", None), "old")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    S3.put_bucket_lifecycle_configuration(Bucket="then", LifecycleConfiguration={"Rules": [rule]})
+
+
+def nothing_has_expired():
+    """A gateway whose clock alone is ten days ahead has applied the rules."""
+    assert content("rules", "current/k") == b""
+    assert versions("rules", "all/k") == ([b"3", b"2", b"1"], 0)
+
+
+def a_date_in_the_future_proves_nothing():
+    """The MetaServer's clock is ten days ahead."""
+    put("then", "new", body=b"new")
+    modified = S3.head_object(Bucket="then", Key="new")["LastModified"]
+    assert content("then", "new", IfModifiedSince=modified) == b"new"
 
 
 def rules_were_applied():
-    """A gateway whose clock is ten days ahead has applied them."""
+    """A gateway has applied them ten days later."""
     assert keys("rules") == (["all/k", "old-mtime", "spared/k", "young/k"], [])
     assert versions("rules", "all/k") == ([b"3"], 0)
     assert versions("rules", "spared/k") == ([b"3", b"2"], 0)

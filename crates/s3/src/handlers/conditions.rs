@@ -7,6 +7,7 @@ use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
 
 use crate::handlers::fields::{last_modified, text_of};
+use crate::store::clock::now_ms;
 use crate::store::conditions::{ETags, Expected};
 use crate::store::error::StoreError;
 use crate::store::objects::Object;
@@ -52,6 +53,11 @@ pub(crate) fn seconds(time: Timestamp) -> i64 {
     OffsetDateTime::from(time).unix_timestamp()
 }
 
+/// Whether `Last-Modified` is in the future. After a clock was ahead, all changes have the same date until it has come.
+fn is_ahead(object: &Object) -> bool {
+    seconds(last_modified(&object.node)) > now_ms() / 1000
+}
+
 /// The header `If-Match`.
 pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
     text_of(headers, "if-match").map(|list| etags_in(&list, Comparison::Strong))
@@ -87,7 +93,7 @@ pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) ->
     }
     Ok(match text("if-none-match") {
         Some(list) => !etags_in(&list, Comparison::Weak).includes(&object.etag()),
-        None => text("if-modified-since").and_then(is_later_than).unwrap_or(true),
+        None => is_ahead(object) || text("if-modified-since").and_then(is_later_than).unwrap_or(true),
     })
 }
 
@@ -110,7 +116,7 @@ pub(crate) fn check_all(headers: &HeaderMap, prefix: &str, object: &Object) -> S
 pub(crate) fn range_of(headers: &HeaderMap, object: &Object) -> Option<Range> {
     let range = range_in(&text_of(headers, "range")?)?;
     let is_this_version = |validator: String| match seconds_in(&validator) {
-        Some(date) => date == seconds(last_modified(&object.node)),
+        Some(date) => date == seconds(last_modified(&object.node)) && !is_ahead(object),
         None => etags_in(&validator, Comparison::Strong) == ETags::OneOf(vec![object.etag()]),
     };
     text_of(headers, "if-range")

@@ -1,6 +1,6 @@
 //! The gateway's clock, and ids that are made from it.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The time in Unix milliseconds.
 pub(crate) fn now_ms() -> i64 {
@@ -10,7 +10,52 @@ pub(crate) fn now_ms() -> i64 {
     })
 }
 
+/// The time by which objects expire. A wrong clock makes it late rather than early. All times are in Unix milliseconds.
+#[derive(Default)]
+pub(crate) struct ExpiryClock {
+    last_reading: Option<i64>,
+    /// The latest time that the MetaServers' clock is known to have reached.
+    of_cluster: i64,
+}
+
+impl ExpiryClock {
+    /// The earliest of `wall`, the reading before it, and the cluster's `last_change`. The last two go on by `elapsed`, the
+    /// monotonic time since the last call.
+    pub(crate) fn now(&mut self, wall: i64, last_change: i64, elapsed: Duration) -> i64 {
+        let since = |time: i64| time.saturating_add(elapsed.as_millis().try_into().unwrap_or(0));
+        self.of_cluster = last_change.max(since(self.of_cluster));
+        let expected = self.last_reading.replace(wall).map_or(wall, since);
+        wall.min(expected).min(self.of_cluster)
+    }
+}
+
 /// A new id. Later ones are greater.
 pub(crate) fn new_id() -> String {
     format!("{:012x}{:016x}", now_ms(), rand::random::<u64>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The times for readings of the wall clock and the last change. 10 ms pass between two of them.
+    fn times<const N: usize>(readings: [(i64, i64); N]) -> [i64; N] {
+        let mut clock = ExpiryClock::default();
+        readings.map(|(wall, last_change)| clock.now(wall, last_change, Duration::from_millis(10)))
+    }
+
+    #[test]
+    fn one_wrong_reading_expires_nothing_even_if_the_cluster_shares_it() {
+        assert_eq!(times([(100, 100), (900, 900), (120, 900)]), [100, 110, 120]);
+    }
+
+    #[test]
+    fn a_gateway_that_is_always_ahead_follows_the_cluster() {
+        assert_eq!(times([(900, 100), (910, 100), (920, 120)]), [100, 110, 120]);
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_catches_up() {
+        assert_eq!(times([(5, 50), (110, 110), (120, 110)]), [5, 15, 120]);
+    }
 }

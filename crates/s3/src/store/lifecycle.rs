@@ -6,7 +6,7 @@
 //! The gateway deletes with its own rights. Invariant: a rule deletes only what its author could delete. So it stays in the
 //! directory that has it, and follows no link.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use minfs_client::proto::object_keys::{LIFECYCLE, expires_versions};
@@ -14,7 +14,7 @@ use minfs_client::proto::v1::{DeleteVersion, ObjectVersion};
 use minfs_client::{Error, Kind, Moment, Node, Operation, Reason};
 
 use crate::store::attributes::Attributes;
-use crate::store::clock::now_ms;
+use crate::store::clock::{ExpiryClock, now_ms};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, Wanted};
 use crate::store::objects::{last_modified_ms, size_of_object};
@@ -70,8 +70,12 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
 
 /// Applies the rules of all buckets now, and then about every [`INTERVAL`].
 pub(crate) async fn run(session: Session) {
+    let (mut clock, mut read) = (ExpiryClock::default(), Instant::now());
     loop {
-        if let Err(failure) = apply_rules(&session, now_ms()).await {
+        let last_change = session.client().last_change(session.store.root.as_str()).await;
+        let elapsed = std::mem::replace(&mut read, Instant::now()).elapsed();
+        let now = clock.now(now_ms(), last_change.map_or(0, Moment::unix_ms), elapsed);
+        if let Err(failure) = apply_rules(&session, now).await {
             log::warn!("the lifecycle rules could not be applied: {failure}");
         }
         // Gateways that start together do not go on together.
