@@ -48,7 +48,7 @@ class SingleServer(Case):
         for headers, name in [
             ({"X-Forwarded-Host": "example.com:8443"}, "minfs_session_8443"),
             ({"X-Forwarded-Host": "example.com", "X-Forwarded-Port": "9443"}, "minfs_session_9443"),
-            ({"X-Forwarded-Host": "[::1]"}, "minfs_session"),
+            ({"X-Forwarded-Host": "[::1]"}, f"minfs_session_{urlsplit(self.servers.url).port}"),
         ]:
             form = dict(zip(["key", "secret"], self.servers.key, strict=True))
             answer = self.new_page().request.post(f"{self.servers.url}login", form=form, headers=headers, max_redirects=0)

@@ -200,7 +200,7 @@ class Files(Case):
         until("the gateway knows it", lambda: stranger.get(f"{url}a").body() == b"public")
         self.assertEqual(stranger.get(url.replace("/open/", "/b")).status, 403)
         self.answer("Make private")
-        expect(self.page.locator("h1")).to_have_text("open")
+        self.page.wait_for_url(lambda shown: shown.endswith("/open"))
         self.assertEqual(stranger.get(f"{url}a").status, 403)
 
     def test_a_shared_link_gives_one_file_until_it_ends(self):

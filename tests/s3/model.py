@@ -131,7 +131,7 @@ def prepared(bucket):
     S3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
     upload = S3.create_multipart_upload(Bucket=bucket, Key="key")["UploadId"]
     return {"Bucket": bucket, "Key": "key", "UploadId": upload, "CopySource": f"{bucket}/source",
-            "RenameSource": f"{bucket}/source", "IfNoneMatch": "*"}
+            "RenameSource": f"{bucket}/source", "IfNoneMatch": "*", "DestinationIfNoneMatch": "*"}
 
 
 def state(known):

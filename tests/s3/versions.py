@@ -218,9 +218,9 @@ def nothing_has_expired():
 
 def a_date_in_the_future_proves_nothing():
     """The MetaServer's clock is ten days ahead."""
-    put("then", "new", body=b"new")
-    modified = S3.head_object(Bucket="then", Key="new")["LastModified"]
-    assert content("then", "new", IfModifiedSince=modified) == b"new"
+    put("rules", "new", body=b"new")
+    modified = S3.head_object(Bucket="rules", Key="new")["LastModified"]
+    assert content("rules", "new", IfModifiedSince=modified) == b"new"
 
 
 def rules_were_applied():

@@ -109,12 +109,11 @@ impl Request {
 
     /// Browsers send a cookie to each port of a host, so its name has the port that the browser uses.
     pub(crate) fn cookie_name(&self) -> String {
-        let mut ports = self
-            .host()
-            .rsplit(':')
-            .take(1)
-            .chain([self.header("x-forwarded-port")]);
-        let port = ports.find_map(|port| port.parse::<u16>().ok());
+        let mut named = ["x-forwarded-host", "x-forwarded-port", "host"].into_iter();
+        let port = named.find_map(|name| {
+            let first = self.header(name).split(',').next()?;
+            first.rsplit(':').next()?.parse::<u16>().ok()
+        });
         port.map_or("minfs_session".to_owned(), |port| format!("minfs_session_{port}"))
     }
 
