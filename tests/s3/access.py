@@ -314,7 +314,7 @@ def test_public_off_fails_if_something_stays_public(bucket):
     others = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "NotResource": f"arn:aws:s3:::{bucket}/a/b$/x"}
     for left, cause in [(lists(), "listing"), (lists("ListBucketVersions"), "listing"), (others, "*"),
                         (lists(StringEquals={"s3:prefix": "a/"}), "listing"), (lists(StringLike={"s3:prefix": "*/x"}), "listing"),
-                        *((statement(bucket, action, keys), f"arn:aws:s3:::{bucket}/{keys}") for action, keys in
+                        *((statement(bucket, action, part), f"arn:aws:s3:::{bucket}/{part}") for action, part in
                           [("GetObjectVersion", "*"), ("GetObject", "a/b$/x"), ("DeleteObject", "a/??")])]:
         set_policy(bucket, left)
         minfs("public", "--off", f"/{bucket}/a/b$", fails=f"by the policy's statement for {cause}:")
