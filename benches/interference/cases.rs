@@ -11,13 +11,14 @@ use tokio::time::sleep;
 
 use crate::closed_loop::Load;
 use crate::cpu::{Processes, Usage};
-use crate::disturbances::{self, Disturbance};
+use crate::disturbances::{Disturbance, FullLoad, Refill, Reports, Snapshots};
 use crate::minfs::MinfsConnection;
 use crate::operation::Operation;
 use crate::probe::{Probe, Sample};
 use crate::settings::{Case, Settings};
 use crate::support::cluster::{Cluster, Setup};
 use crate::system::Connection;
+use crate::trees::{Reclaim, Restore};
 use crate::workload::Stock;
 
 /// The number of files for stats.
@@ -97,11 +98,7 @@ impl World {
 
     /// The current processes.
     pub fn processes(&self) -> Processes {
-        let others = self.cluster.others(self.leader);
-        Processes {
-            leader: self.cluster.process(self.leader),
-            followers: [self.cluster.process(others[0]), self.cluster.process(others[1])],
-        }
+        Processes::of(&self.cluster, self.leader)
     }
 
     /// A load with this many clients. It runs on the thread of the caller.
@@ -128,11 +125,47 @@ fn connections(cluster: &Cluster, leader: usize) -> Vec<Connection> {
 
 /// Measures a case.
 pub async fn measure(case: Case, settings: &Settings) -> Result<Measured, String> {
-    let mut disturbance = disturbances::of(case, settings);
+    let (state, tree) = (settings.state, settings.tree);
+    match case {
+        Case::Writes => {
+            disturbed_by(
+                FullLoad {
+                    clients: settings.writers,
+                },
+                settings,
+            )
+            .await
+        }
+        Case::Snapshot => disturbed_by(Snapshots { files: state }, settings).await,
+        Case::Reclaim => {
+            disturbed_by(
+                Reclaim {
+                    files: tree,
+                    round: 0,
+                },
+                settings,
+            )
+            .await
+        }
+        Case::Restore => disturbed_by(Restore { files: tree }, settings).await,
+        Case::Refill => disturbed_by(Refill { files: state }, settings).await,
+        Case::Reports => {
+            let reports = Reports {
+                fleet: None,
+                servers: settings.data_servers,
+                blocks: settings.blocks,
+            };
+            disturbed_by(reports, settings).await
+        }
+        Case::Failover => unreachable!("the failover case has no windows"),
+    }
+}
+
+async fn disturbed_by(mut disturbance: impl Disturbance, settings: &Settings) -> Result<Measured, String> {
     let mut world = World::new(disturbance.setup(), settings).await?;
     disturbance.prepare(&mut world).await?;
     let probe = Probe::start(&world.cluster, world.leader, &world.stock, settings);
-    let windows = rounds(disturbance.as_mut(), &mut world, &probe, settings).await;
+    let windows = rounds(&mut disturbance, &mut world, &probe, settings).await;
     // The clients must end before their servers, also after an error.
     let samples = probe.stop();
     let windows = windows?;
@@ -147,7 +180,7 @@ pub async fn measure(case: Case, settings: &Settings) -> Result<Measured, String
 }
 
 async fn rounds(
-    disturbance: &mut dyn Disturbance,
+    disturbance: &mut impl Disturbance,
     world: &mut World,
     probe: &Probe,
     settings: &Settings,

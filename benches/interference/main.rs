@@ -12,13 +12,12 @@
 mod cases;
 mod disturbances;
 mod failover;
-mod fleet;
 mod probe;
 mod report;
 mod settings;
 mod trees;
 
-// These modules come from the other load generator. Only parts of them are used here.
+// These modules come from other benchmarks. Only parts of them are used here.
 #[allow(dead_code)]
 #[path = "../metadata/closed_loop.rs"]
 mod closed_loop;
@@ -31,6 +30,9 @@ mod etcd_records;
 #[allow(dead_code)]
 #[path = "../metadata/etcd_wire.rs"]
 mod etcd_wire;
+#[allow(dead_code)]
+#[path = "../reports/fleet.rs"]
+mod fleet;
 #[allow(dead_code)]
 #[path = "../metadata/machine.rs"]
 mod machine;
@@ -47,6 +49,8 @@ mod support;
 #[allow(dead_code)]
 #[path = "../metadata/system.rs"]
 mod system;
+#[path = "../reports/wire.rs"]
+mod wire;
 #[allow(dead_code)]
 #[path = "../metadata/workload.rs"]
 mod workload;

@@ -18,7 +18,7 @@ pub struct Settings {
     #[arg(long, default_value_t = 4.0)]
     pub seconds: f64,
     /// The cases to measure
-    #[arg(long, value_delimiter = ',', default_values_t = Case::ALL)]
+    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Case::value_variants())]
     pub cases: Vec<Case>,
     /// Requests a second of the mixed load, four stats for each create
     #[arg(long, default_value_t = 1000)]
@@ -43,7 +43,7 @@ pub struct Settings {
     pub data_servers: u16,
     /// Number of blocks that each of them reports
     #[arg(long, default_value_t = 100_000)]
-    pub blocks: usize,
+    pub blocks: u64,
     /// How many times the leader is killed
     #[arg(long, default_value_t = 30)]
     pub failovers: usize,
@@ -75,16 +75,6 @@ pub enum Case {
 }
 
 impl Case {
-    const ALL: [Case; 7] = [
-        Case::Writes,
-        Case::Snapshot,
-        Case::Reclaim,
-        Case::Restore,
-        Case::Refill,
-        Case::Reports,
-        Case::Failover,
-    ];
-
     /// The name in the report.
     pub fn label(self) -> &'static str {
         match self {
@@ -96,20 +86,6 @@ impl Case {
             Case::Reports => "DataServers report their blocks",
             Case::Failover => "The leader is killed",
         }
-    }
-}
-
-impl std::fmt::Display for Case {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Case::Writes => "writes",
-            Case::Snapshot => "snapshot",
-            Case::Reclaim => "reclaim",
-            Case::Restore => "restore",
-            Case::Refill => "refill",
-            Case::Reports => "reports",
-            Case::Failover => "failover",
-        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::join_all;
 use minfs_proto::dfs::FileType;
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -59,48 +59,35 @@ impl Disturbance for Reclaim {
         vec!["undisturbed", "reclaiming"]
     }
 
-    fn make_ready<'a>(
-        &'a mut self,
-        world: &'a mut World,
-        round: usize,
-    ) -> LocalBoxFuture<'a, Result<(), String>> {
-        Box::pin(async move {
-            self.round = round;
-            make(world, &self.tree(), self.files).await
-        })
+    async fn make_ready(&mut self, world: &mut World, round: usize) -> Result<(), String> {
+        self.round = round;
+        make(world, &self.tree(), self.files).await
     }
 
-    fn disturb<'a>(
-        &'a mut self,
-        world: &'a mut World,
-        _: usize,
-        _: Duration,
-    ) -> LocalBoxFuture<'a, Result<Disturbed, String>> {
-        Box::pin(async move {
-            let client = world.cluster.client(world.leader).await;
-            let begun = Instant::now();
-            client
-                .delete(&self.tree(), true)
-                .await
-                .map_err(|e| e.to_string())?;
-            let answered = begun.elapsed();
-            // Without a pause, the records are freed in one go.
-            for (what, reclaiming) in [("reclaiming begins", true), ("the tree is reclaimed", false)] {
-                until(what, async || {
-                    client
-                        .upkeep()
-                        .await
-                        .is_ok_and(|upkeep| upkeep.reclaiming == reclaiming)
-                })
-                .await?;
-            }
-            Ok(Disturbed {
-                remark: Some(format!(
-                    "answered after {answered:.1?}, reclaimed after {:.2?}",
-                    begun.elapsed()
-                )),
-                ..Disturbed::since(begun)
+    async fn disturb(&mut self, world: &mut World, _: usize, _: Duration) -> Result<Disturbed, String> {
+        let client = world.cluster.client(world.leader).await;
+        let begun = Instant::now();
+        client
+            .delete(&self.tree(), true)
+            .await
+            .map_err(|e| e.to_string())?;
+        let answered = begun.elapsed();
+        // Without a pause, the records are freed in one go.
+        for (what, reclaiming) in [("reclaiming begins", true), ("the tree is reclaimed", false)] {
+            until(what, async || {
+                client
+                    .upkeep()
+                    .await
+                    .is_ok_and(|upkeep| upkeep.reclaiming == reclaiming)
             })
+            .await?;
+        }
+        Ok(Disturbed {
+            remark: Some(format!(
+                "answered after {answered:.1?}, reclaimed after {:.2?}",
+                begun.elapsed()
+            )),
+            ..Disturbed::since(begun)
         })
     }
 }
@@ -119,56 +106,49 @@ impl Disturbance for Restore {
         vec!["undisturbed", "deleting and restoring"]
     }
 
-    fn prepare<'a>(&'a mut self, world: &'a mut World) -> LocalBoxFuture<'a, Result<(), String>> {
-        Box::pin(make(world, TREE, self.files))
+    async fn prepare(&mut self, world: &mut World) -> Result<(), String> {
+        make(world, TREE, self.files).await
     }
 
-    fn disturb<'a>(
-        &'a mut self,
-        world: &'a mut World,
-        _: usize,
-        length: Duration,
-    ) -> LocalBoxFuture<'a, Result<Disturbed, String>> {
-        Box::pin(async move {
-            let client = world.cluster.client(world.leader).await;
-            let mut files = FileSystemClient::new(world.cluster.channel(world.leader));
-            let restore = v1::Restore {
-                from: Some(v1::Target {
-                    directory: 0,
-                    path: TREE.to_owned(),
-                }),
-                to: None,
-            };
-            let request = v1::ChangeRequest {
-                operations: vec![v1::Operation {
-                    operation: Some(v1::operation::Operation::Restore(restore)),
-                }],
-                atomic: false,
-            };
-            let begun = Instant::now();
-            let (mut deletes, mut restores) = (Vec::new(), Vec::new());
-            while begun.elapsed() < length {
-                let asked = Instant::now();
-                client.delete(TREE, true).await.map_err(|e| e.to_string())?;
-                deletes.push(asked.elapsed());
-                let asked = Instant::now();
-                files.change(request.clone()).await.map_err(|e| e.to_string())?;
-                restores.push(asked.elapsed());
-            }
-            let median = |times: &mut Vec<Duration>| {
-                times.sort_unstable();
-                times[times.len() / 2]
-            };
-            Ok(Disturbed {
-                remark: Some(format!(
-                    "{} files, {} times: deleted in {:.1?}, restored in {:.1?} (medians)",
-                    self.files,
-                    deletes.len(),
-                    median(&mut deletes),
-                    median(&mut restores)
-                )),
-                ..Disturbed::since(begun)
-            })
+    async fn disturb(&mut self, world: &mut World, _: usize, length: Duration) -> Result<Disturbed, String> {
+        let client = world.cluster.client(world.leader).await;
+        let mut files = FileSystemClient::new(world.cluster.channel(world.leader));
+        let restore = v1::Restore {
+            from: Some(v1::Target {
+                directory: 0,
+                path: TREE.to_owned(),
+            }),
+            to: None,
+        };
+        let request = v1::ChangeRequest {
+            operations: vec![v1::Operation {
+                operation: Some(v1::operation::Operation::Restore(restore)),
+            }],
+            atomic: false,
+        };
+        let begun = Instant::now();
+        let (mut deletes, mut restores) = (Vec::new(), Vec::new());
+        while begun.elapsed() < length {
+            let asked = Instant::now();
+            client.delete(TREE, true).await.map_err(|e| e.to_string())?;
+            deletes.push(asked.elapsed());
+            let asked = Instant::now();
+            files.change(request.clone()).await.map_err(|e| e.to_string())?;
+            restores.push(asked.elapsed());
+        }
+        let median = |times: &mut Vec<Duration>| {
+            times.sort_unstable();
+            times[times.len() / 2]
+        };
+        Ok(Disturbed {
+            remark: Some(format!(
+                "{} files, {} times: deleted in {:.1?}, restored in {:.1?} (medians)",
+                self.files,
+                deletes.len(),
+                median(&mut deletes),
+                median(&mut restores)
+            )),
+            ..Disturbed::since(begun)
         })
     }
 }

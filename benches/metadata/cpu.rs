@@ -7,6 +7,8 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use crate::support::cluster::Cluster;
+
 /// `USER_HZ`. It is 100 on every Linux machine that this benchmark runs on.
 const TICKS_A_SECOND: f64 = 100.0;
 
@@ -23,6 +25,15 @@ pub struct Processes {
 }
 
 impl Processes {
+    /// Those of three MetaServers.
+    pub fn of(cluster: &Cluster, leader: usize) -> Processes {
+        let others = cluster.others(leader);
+        Processes {
+            leader: cluster.process(leader),
+            followers: [cluster.process(others[0]), cluster.process(others[1])],
+        }
+    }
+
     /// All process ids, the leader first.
     pub fn all(&self) -> [u32; 3] {
         [self.leader, self.followers[0], self.followers[1]]

@@ -50,7 +50,10 @@ async fn measure() -> Result<(), String> {
     let flushes = count_flushes(settings).await?;
     let (mut results, mut rates) = (Results::default(), Rates::default());
     if settings.verify_flush {
-        return show_flushes(settings, &facts, flushes.as_deref(), &results);
+        let mut text = String::new();
+        report::flushes(&mut text, flushes.as_deref());
+        println!("{text}");
+        return Ok(());
     }
     for round in 1..=settings.rounds {
         measure_round(round, settings, &mut results, &mut rates).await?;
@@ -146,23 +149,5 @@ fn save(
     plot::throughput(&out.join("throughput.svg"), settings, results)?;
     plot::ratio(&out.join("ratio.svg"), settings, results)?;
     println!("\n{}\nwritten to {}\n", report.summary(), out.display());
-    Ok(())
-}
-
-fn show_flushes(
-    settings: &Settings,
-    facts: &Facts,
-    flushes: Option<&[Flushes]>,
-    results: &Results,
-) -> Result<(), String> {
-    let report = Report {
-        settings,
-        facts,
-        flushes,
-        results,
-    };
-    let mut text = String::new();
-    report.flushes(&mut text);
-    println!("{text}");
     Ok(())
 }

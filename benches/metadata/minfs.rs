@@ -70,11 +70,7 @@ impl System for Minfs {
     }
 
     fn processes(&self) -> Processes {
-        let others = self.cluster.others(self.leader);
-        Processes {
-            leader: self.cluster.process(self.leader),
-            followers: [self.cluster.process(others[0]), self.cluster.process(others[1])],
-        }
+        Processes::of(&self.cluster, self.leader)
     }
 }
 

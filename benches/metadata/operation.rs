@@ -41,20 +41,6 @@ pub enum Role {
 }
 
 impl Operation {
-    /// All operations, in the order of a round.
-    pub const ALL: [Operation; 10] = [
-        Operation::Stat,
-        Operation::StatFollower,
-        Operation::StatAt,
-        Operation::List,
-        Operation::Mixed,
-        Operation::Create,
-        Operation::Rename,
-        Operation::Delete,
-        Operation::Allocate,
-        Operation::Finalize,
-    ];
-
     /// The name in the report.
     pub fn label(self) -> &'static str {
         match self {
@@ -134,17 +120,6 @@ pub enum Supply {
 
 impl std::fmt::Display for Operation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Operation::Stat => "stat",
-            Operation::StatFollower => "stat-follower",
-            Operation::StatAt => "stat-at",
-            Operation::List => "list",
-            Operation::Mixed => "mixed",
-            Operation::Create => "create",
-            Operation::Rename => "rename",
-            Operation::Delete => "delete",
-            Operation::Allocate => "allocate",
-            Operation::Finalize => "finalize",
-        })
+        f.write_str(self.to_possible_value().ok_or(std::fmt::Error)?.get_name())
     }
 }

@@ -41,7 +41,7 @@ impl Report<'_> {
         for operation in &self.settings.operations {
             self.operation(&mut text, *operation);
         }
-        self.flushes(&mut text);
+        flushes(&mut text, self.flushes);
         text
     }
 
@@ -147,33 +147,33 @@ impl Report<'_> {
         let others = results.median(cell, |row| 100.0 * row.usage.others / row.seconds);
         let _ = writeln!(text, " {:.0} % |", others.unwrap_or_default());
     }
+}
 
-    /// The flushes that strace counted.
-    pub fn flushes(&self, text: &mut String) {
-        text.push_str("\n## Flushes\n\n");
-        let Some(flushes) = self.flushes else {
-            text.push_str("Not counted: strace is not installed.\n");
-            return;
-        };
-        text.push_str(
-            "Calls of `fsync` and `fdatasync` that succeeded while creates were acknowledged, counted by strace \
+/// The flushes that strace counted.
+pub fn flushes(text: &mut String, flushes: Option<&[Flushes]>) {
+    text.push_str("\n## Flushes\n\n");
+    let Some(flushes) = flushes else {
+        text.push_str("Not counted: strace is not installed.\n");
+        return;
+    };
+    text.push_str(
+        "Calls of `fsync` and `fdatasync` that succeeded while creates were acknowledged, counted by strace \
              (which makes all of them slow: these are no rates).\n\n\
              | system | clients | creates acknowledged | leader flushed | followers flushed |\n\
              |---|---:|---:|---:|---:|\n",
+    );
+    for Flushes {
+        kind,
+        clients,
+        acknowledged,
+        flushes: [leader, first, second],
+    } in flushes
+    {
+        let _ = writeln!(
+            text,
+            "| {} | {clients} | {acknowledged} | {leader} | {first}, {second} |",
+            kind.label()
         );
-        for Flushes {
-            kind,
-            clients,
-            acknowledged,
-            flushes: [leader, first, second],
-        } in flushes
-        {
-            let _ = writeln!(
-                text,
-                "| {} | {clients} | {acknowledged} | {leader} | {first}, {second} |",
-                kind.label()
-            );
-        }
     }
 }
 

@@ -30,10 +30,10 @@ pub struct Settings {
     #[arg(long, default_value_t = 16)]
     pub connections: usize,
     /// The operations to measure
-    #[arg(long, value_delimiter = ',', default_values_t = Operation::ALL)]
+    #[arg(long, value_delimiter = ',', default_values_t = Operation::value_variants())]
     pub operations: Vec<Operation>,
     /// The systems to measure
-    #[arg(long, value_delimiter = ',', default_values_t = Kind::ALL)]
+    #[arg(long, value_delimiter = ',', default_values_t = Kind::value_variants())]
     pub systems: Vec<Kind>,
     /// The number of files for stats
     #[arg(long, default_value_t = 10_000)]
@@ -67,8 +67,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Kind; 3] = [Kind::Minfs, Kind::MinfsLease, Kind::Etcd];
-
     /// The name in the report.
     pub fn label(self) -> &'static str {
         match self {
@@ -90,11 +88,7 @@ impl Kind {
 
 impl std::fmt::Display for Kind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Kind::Minfs => "minfs",
-            Kind::MinfsLease => "minfs-lease",
-            Kind::Etcd => "etcd",
-        })
+        f.write_str(self.to_possible_value().ok_or(std::fmt::Error)?.get_name())
     }
 }
 

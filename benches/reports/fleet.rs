@@ -23,6 +23,9 @@ use tonic::transport::Channel;
 use crate::support::cluster::Cluster;
 use crate::wire::{Line, encoded};
 
+/// The shortest interval between two heartbeats of a real DataServer.
+pub const INTERVAL: Duration = Duration::from_secs(5);
+
 /// The default size of a block, bytes.
 const BLOCK: u64 = 4 << 20;
 

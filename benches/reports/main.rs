@@ -32,7 +32,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tonic::transport::Channel;
 
 use cpu::{Processes, Usage};
-use fleet::{Fleet, Order, SMALL};
+use fleet::{Fleet, INTERVAL, Order, SMALL};
 use support::cluster::{Cluster, Setup};
 use support::memory::{Memory, memory};
 use written::Written;
@@ -40,9 +40,6 @@ use written::Written;
 /// The same allocator as in the server, because the client shares the machine with the servers that are measured.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// The shortest interval between two heartbeats of a real DataServer.
-const INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long an ordinary client sends stats, with heartbeats and without. Without heartbeats, the DataServers still
 /// count as alive for this time.
@@ -104,11 +101,7 @@ impl Site {
     async fn new() -> Site {
         let mut cluster = Cluster::formed(Setup::default()).await;
         let leader = cluster.leader().await;
-        let others = cluster.others(leader);
-        let processes = Processes {
-            leader: cluster.process(leader),
-            followers: [cluster.process(others[0]), cluster.process(others[1])],
-        };
+        let processes = Processes::of(&cluster, leader);
         eprintln!("the leader is process {}", processes.leader);
         let client =
             MetaServerServiceClient::new(cluster.channel(leader)).max_decoding_message_size(64 << 20);

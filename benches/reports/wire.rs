@@ -7,10 +7,11 @@ use bytes::{BufMut, Bytes};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use prost::Message;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
+use tonic_prost::ProstDecoder;
 
 /// The connection of one DataServer.
 #[derive(Clone)]
@@ -43,14 +44,14 @@ impl Codec for Encoded {
     type Encode = Bytes;
     type Decode = HeartbeatResponse;
     type Encoder = Encoded;
-    type Decoder = Encoded;
+    type Decoder = ProstDecoder<HeartbeatResponse>;
 
     fn encoder(&mut self) -> Encoded {
         Encoded
     }
 
-    fn decoder(&mut self) -> Encoded {
-        Encoded
+    fn decoder(&mut self) -> Self::Decoder {
+        ProstDecoder::new(BufferSettings::default())
     }
 }
 
@@ -61,17 +62,5 @@ impl Encoder for Encoded {
     fn encode(&mut self, item: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
         into.put(item);
         Ok(())
-    }
-}
-
-impl Decoder for Encoded {
-    type Item = HeartbeatResponse;
-    type Error = Status;
-
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<HeartbeatResponse>, Status> {
-        let answer = HeartbeatResponse::decode(from);
-        answer
-            .map(Some)
-            .map_err(|error| Status::internal(error.to_string()))
     }
 }

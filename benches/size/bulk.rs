@@ -1,11 +1,11 @@
 //! Makes the tree of `workload` without the API, about ten times as fast: it applies the commands directly.
 //!
-//! `main` calls this module. The state of a node is the result of applying its log. So this module builds the commands
+//! `main` and `cores` call it. The state of a node is the result of applying its log. So this module builds the commands
 //! that the leader would log. It groups them into entries as if many clients sent them at the same time. The storage of
 //! the first node applies these entries and makes a snapshot, with the same code as a running node. Then the other
 //! nodes get copies, so all nodes have the same records. The result is like a node that was refilled from this
-//! snapshot: its log has no entries after the snapshot. Invariant: the records are the same as those of
-//! [`loader`](crate::loader), except for their times.
+//! snapshot: its log has no entries after the snapshot. Invariant: the records are the same as those that the API makes,
+//! except for their times. The file `loaded` in the directory of a complete site contains the number of files.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -26,8 +26,19 @@ const AT_ONCE: u64 = 256;
 /// Entries in one transaction.
 const ENTRIES: usize = 16;
 
+/// Opens a site whose state has this many files. Creates the files if they are missing. The nodes do not run.
+pub async fn tree(dir: &Path, nodes: usize, binary: &Path, files: u64) -> Result<Site, String> {
+    let mut site = Site::open(dir, nodes, binary)?;
+    match fs::read_to_string(dir.join("loaded")) {
+        Ok(there) if there == files.to_string() => {}
+        Ok(there) => return Err(format!("{}: {there} files instead of {files}", dir.display())),
+        Err(_) => load(&mut site, dir, files).await?,
+    }
+    Ok(site)
+}
+
 /// Makes this many files in a new site. The nodes do not run afterwards.
-pub async fn load(site: &mut Site, dir: &Path, files: u64) -> Result<(), String> {
+async fn load(site: &mut Site, dir: &Path, files: u64) -> Result<(), String> {
     // The nodes first form a cluster and agree on its log. They are killed at once, before the log grows.
     site.start_all().await?;
     let dirs: Vec<PathBuf> = (0..site.len()).map(|n| site.data_dir(n)).collect();

@@ -7,12 +7,10 @@
 
 use std::path::Path;
 
-use crate::loader;
+use crate::bulk;
 use crate::nodes::{DEFAULT, Site, Variant};
-use crate::operation::Operation;
-use crate::rates::{Cell, Target, tell};
+use crate::rates::{Target, compare, round_of, tell};
 use crate::settings::Settings;
-use crate::system::Connection;
 
 /// Values of `server.grpc_threads`; `auto` gives 0 on this machine.
 const THREADS: [&str; 3] = ["0", "1", "2"];
@@ -57,16 +55,8 @@ pub async fn one_node(dir: &Path, binary: &Path, settings: &Settings) -> Result<
 pub async fn three_nodes(dir: &Path, binary: &Path, settings: &Settings) -> Result<(), String> {
     let mut sites = all(&dir.join("three-nodes"), 3, binary, settings).await?;
     let targets = targets(&mut sites, settings).await?;
-    for operation in &settings.operations {
-        for clients in &settings.clients {
-            let mut cells = vec![Vec::new(); targets.len()];
-            for round in 0..settings.rounds {
-                round_of(round, &targets, *operation, *clients, settings, &mut cells).await?;
-            }
-            println!("three nodes:");
-            tell(&targets, *operation, *clients, &cells);
-        }
-    }
+    println!("three nodes:");
+    compare(&targets, settings).await?;
     stop(sites).await
 }
 
@@ -75,7 +65,13 @@ async fn all(dir: &Path, nodes: usize, binary: &Path, settings: &Settings) -> Re
     let mut sites = Vec::new();
     for threads in THREADS {
         let dir = dir.join(format!("grpc-threads-{threads}"));
-        sites.push(started(&dir, nodes, threads, binary, settings).await?);
+        let mut site = bulk::tree(&dir, nodes, binary, settings.small).await?;
+        let variant = Variant {
+            grpc_threads: threads,
+            ..DEFAULT
+        };
+        (0..nodes).try_for_each(|n| site.start(n, variant))?;
+        sites.push(site);
     }
     Ok(sites)
 }
@@ -87,29 +83,6 @@ async fn stop(sites: Vec<Site>) -> Result<(), String> {
     Ok(())
 }
 
-async fn started(
-    dir: &Path,
-    nodes: usize,
-    threads: &'static str,
-    binary: &Path,
-    settings: &Settings,
-) -> Result<Site, String> {
-    let mut site = Site::open(dir, nodes, binary)?;
-    let variant = Variant {
-        grpc_threads: threads,
-        ..DEFAULT
-    };
-    for n in 0..nodes {
-        site.start(n, variant, None)?;
-    }
-    let leader = site.complete().await?;
-    if loader::loaded(dir).is_none() {
-        let connections = [Connection::new(site.connect(leader))];
-        loader::load(dir, &connections, settings.small).await?;
-    }
-    Ok(site)
-}
-
 async fn targets(sites: &mut [Site], settings: &Settings) -> Result<Vec<Target>, String> {
     let mut targets = Vec::new();
     for (site, threads) in sites.iter_mut().zip(THREADS) {
@@ -117,22 +90,6 @@ async fn targets(sites: &mut [Site], settings: &Settings) -> Result<Vec<Target>,
         targets.push(Target::new(label, site, settings.small, settings).await?);
     }
     Ok(targets)
-}
-
-/// Measures each target once. Each round begins with another target.
-async fn round_of(
-    round: usize,
-    targets: &[Target],
-    operation: Operation,
-    clients: usize,
-    settings: &Settings,
-    cells: &mut [Vec<Cell>],
-) -> Result<(), String> {
-    for n in 0..targets.len() {
-        let n = (n + round) % targets.len();
-        cells[n].push(targets[n].measure(operation, clients, settings).await?);
-    }
-    Ok(())
 }
 
 /// Pins all threads of a process to these processors.

@@ -1,6 +1,6 @@
 //! Measures the space for a tree: bytes on the disk, resident memory, and the temporary increase during a snapshot.
 //!
-//! `main` calls this module. Memory comes from `/proc/PID/smaps_rollup`. Anonymous memory is the program's own. Memory
+//! `main` calls this module. Memory comes from `/proc/PID/status`. Anonymous memory is the program's own. Memory
 //! that is backed by files is mostly LMDB's map; the system can reclaim its pages at any time.
 
 use std::collections::BTreeSet;
@@ -61,23 +61,10 @@ pub fn used(data: &Path) -> Result<u64, String> {
 }
 
 /// Prints the resident memory of all nodes. They must run.
-pub fn resident(site: &Site, when: &str) -> Result<(), String> {
+pub fn resident(site: &Site, when: &str) {
     for n in 0..site.len() {
         let process = site.process(n);
-        let path = format!("/proc/{process}/smaps_rollup");
-        let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
-        let mib = |name: &str| {
-            let line = text
-                .lines()
-                .find(|line| line.starts_with(name))
-                .unwrap_or_default();
-            let kib = line
-                .split_whitespace()
-                .nth(1)
-                .and_then(|kib| kib.parse::<u64>().ok());
-            kib.unwrap_or_default() >> 10
-        };
-        let (all, anonymous) = (mib("Rss:"), mib("Anonymous:"));
+        let (all, anonymous) = (memory(process, Memory::Now) >> 20, anonymous(process) >> 20);
         println!(
             "memory: node {n}, {when}: resident {all} MiB: anonymous {anonymous} MiB, of files {} MiB; at most \
              {} MiB",
@@ -85,7 +72,6 @@ pub fn resident(site: &Site, when: &str) -> Result<(), String> {
             memory(process, Memory::Peak) >> 20
         );
     }
-    Ok(())
 }
 
 /// Makes a follower take a snapshot. Prints its duration, its size and the memory used. All nodes must run.
@@ -100,7 +86,7 @@ pub async fn snapshot(site: &mut Site, round: usize) -> Result<(), String> {
     site.terminate(n).await?;
     let folder = site.data_dir(n).join("raft/snapshots");
     let before = names(&folder);
-    site.start(n, eager, None)?;
+    site.start(n, eager)?;
     let path = format!("/snapshot-{:016x}", rand::random::<u64>());
     let created = Connection::new(site.connect(leader))
         .create(&path, FileType::Directory)
@@ -147,7 +133,7 @@ pub async fn snapshot(site: &mut Site, round: usize) -> Result<(), String> {
         highest.1 >> 20
     );
     site.terminate(n).await?;
-    site.start(n, DEFAULT, None)?;
+    site.start(n, DEFAULT)?;
     site.complete().await?;
     Ok(())
 }

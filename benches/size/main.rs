@@ -17,7 +17,6 @@ mod cores;
 #[allow(dead_code)]
 mod cpu;
 mod footprint;
-mod loader;
 #[path = "../metadata/machine.rs"]
 #[allow(dead_code)]
 mod machine;
@@ -41,7 +40,6 @@ use std::process::ExitCode;
 use nodes::Site;
 use rates::Target;
 use settings::{Phase, Settings};
-use system::Connection;
 
 fn main() -> ExitCode {
     run::run(measure())
@@ -93,17 +91,17 @@ async fn running(
             }
         }
         Phase::Memory => {
-            footprint::resident(site, "just started")?;
+            footprint::resident(site, "just started");
             let target = Target::new(String::new(), site, settings.files, settings).await?;
             for operation in &settings.operations {
                 for clients in &settings.clients {
                     target.measure(*operation, *clients, settings).await?;
                 }
             }
-            footprint::resident(site, "after some seconds of load")?;
+            footprint::resident(site, "after some seconds of load");
         }
         Phase::Rates => {
-            let mut small = tree(&dir.join("small"), settings.small, binary, true).await?;
+            let mut small = bulk::tree(&dir.join("small"), 3, binary, settings.small).await?;
             small.start_all().await?;
             let targets = [
                 Target::new("few files".to_owned(), &mut small, settings.small, settings).await?,
@@ -124,27 +122,10 @@ async fn running(
 }
 
 async fn large(dir: &Path, binary: &Path, settings: &Settings) -> Result<Site, String> {
-    tree(&dir.join("large"), settings.files, binary, settings.through_api).await
+    bulk::tree(&dir.join("large"), 3, binary, settings.files).await
 }
 
 fn binary(settings: &Settings) -> PathBuf {
     let built = || support::process::program("metaserver");
     settings.binary.clone().unwrap_or_else(built)
-}
-
-/// Opens a cluster whose state has this many files, and stops it. Creates the files if they are missing.
-async fn tree(dir: &Path, files: u64, binary: &Path, through_api: bool) -> Result<Site, String> {
-    let mut site = Site::open(dir, 3, binary)?;
-    match (loader::loaded(dir), through_api) {
-        (Some(there), _) if there == files => {}
-        (Some(there), _) => return Err(format!("{}: {there} files instead of {files}", dir.display())),
-        (None, false) => bulk::load(&mut site, dir, files).await?,
-        (None, true) => {
-            let leader = site.start_all().await?;
-            let connections: Vec<_> = (0..16).map(|_| Connection::new(site.connect(leader))).collect();
-            loader::load(dir, &connections, files).await?;
-            site.stop().await?;
-        }
-    }
-    Ok(site)
 }

@@ -113,8 +113,8 @@ impl Site {
         self.dir.join(&self.nodes[n].name)
     }
 
-    /// Starts a node. If `processors` are given, it runs only on these.
-    pub fn start(&mut self, n: usize, variant: Variant, processors: Option<&str>) -> Result<(), String> {
+    /// Starts a node.
+    pub fn start(&mut self, n: usize, variant: Variant) -> Result<(), String> {
         let config = self.dir.join(format!("config-{n}.yaml"));
         let failed = |error: std::io::Error| format!("a node does not start: {error}");
         fs::write(&config, self.config(variant)).map_err(failed)?;
@@ -124,16 +124,7 @@ impl Site {
             .append(true)
             .open(self.dir.join(format!("{}.log", node.name)))
             .map_err(failed)?;
-        let mut command = match processors {
-            None => Command::new(&self.binary),
-            Some(processors) => {
-                // `taskset` replaces itself with the command, so the process id is that of the MetaServer.
-                let mut command = Command::new("taskset");
-                command.args(["-c", processors]).arg(&self.binary);
-                command
-            }
-        };
-        let child = command
+        let child = Command::new(&self.binary)
             .arg("--config")
             .arg(&config)
             .args([
@@ -160,7 +151,7 @@ impl Site {
     /// Starts all nodes, and waits until they vote and know their leader. Returns the leader.
     pub async fn start_all(&mut self) -> Result<usize, String> {
         for n in 0..self.len() {
-            self.start(n, DEFAULT, None)?;
+            self.start(n, DEFAULT)?;
         }
         self.complete().await
     }

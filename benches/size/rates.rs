@@ -121,15 +121,26 @@ pub async fn compare(targets: &[Target], settings: &Settings) -> Result<(), Stri
         for clients in &settings.clients {
             let mut cells = vec![Vec::new(); targets.len()];
             for round in 0..settings.rounds {
-                let mut order: Vec<usize> = (0..targets.len()).collect();
-                order.rotate_left(round % targets.len());
-                for n in order {
-                    let cell = targets[n].measure(*operation, *clients, settings).await?;
-                    cells[n].push(cell);
-                }
+                round_of(round, targets, *operation, *clients, settings, &mut cells).await?;
             }
             tell(targets, *operation, *clients, &cells);
         }
+    }
+    Ok(())
+}
+
+/// Measures each target once. Each round begins with another target.
+pub async fn round_of(
+    round: usize,
+    targets: &[Target],
+    operation: Operation,
+    clients: usize,
+    settings: &Settings,
+    cells: &mut [Vec<Cell>],
+) -> Result<(), String> {
+    for n in 0..targets.len() {
+        let n = (n + round) % targets.len();
+        cells[n].push(targets[n].measure(operation, clients, settings).await?);
     }
     Ok(())
 }

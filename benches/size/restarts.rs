@@ -35,7 +35,7 @@ pub async fn restarts(site: &mut Site) -> Result<(), String> {
         let n = site.others(leader)[0];
         away(site, n, end).await?;
         let begun = Instant::now();
-        site.start(n, DEFAULT, None)?;
+        site.start(n, DEFAULT)?;
         let served = serves(site, n, begun).await?;
         println!("restart: a follower, {end:?}: {served}");
         site.complete().await?;
@@ -47,7 +47,7 @@ pub async fn restarts(site: &mut Site) -> Result<(), String> {
         }
         let begun = Instant::now();
         for n in 0..site.len() {
-            site.start(n, DEFAULT, None)?;
+            site.start(n, DEFAULT)?;
         }
         for n in 0..site.len() {
             let served = serves(site, n, begun).await?;
@@ -81,7 +81,6 @@ async fn serves(site: &Site, n: usize, begun: Instant) -> Result<String, String>
         if leader.is_none() {
             let answer = metadata.get_leader(GetLeaderRequest {}).await;
             leader = answer.ok().and_then(|answer| answer.into_inner().leader);
-            leader.as_ref().inspect(|_| ());
         }
         if leader.is_some() && serving.is_none() {
             let answer = health.check(HealthCheckRequest::default()).await;
@@ -111,7 +110,7 @@ pub async fn refill(site: &mut Site) -> Result<(), String> {
     site.terminate(n).await?;
     site.wipe(n)?;
     let begun = Instant::now();
-    site.start(n, DEFAULT, None)?;
+    site.start(n, DEFAULT)?;
     let served = serves(site, n, begun).await?;
     println!("refill: {served}");
     site.complete().await?;

@@ -27,9 +27,6 @@ pub struct Settings {
     /// The MetaServer program [default: that of this build]
     #[arg(long)]
     pub binary: Option<PathBuf>,
-    /// Make the files through the API; this takes about ten times as long and gives the same result
-    #[arg(long)]
-    pub through_api: bool,
     /// How many times each repeated measurement is done
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
@@ -78,23 +75,6 @@ pub enum Phase {
     ThreeNodes,
 }
 
-impl Phase {
-    /// Whether the phase measures cores, and not many files.
-    pub fn is_about_cores(self) -> bool {
-        match self {
-            Phase::OneNode | Phase::ThreeNodes => true,
-            Phase::Load
-            | Phase::Snapshot
-            | Phase::Disk
-            | Phase::Memory
-            | Phase::Rates
-            | Phase::Restart
-            | Phase::Refill
-            | Phase::Blocks => false,
-        }
-    }
-}
-
 impl Settings {
     /// Reads the command line. For a wrong argument, clap prints an explanation and ends the process.
     pub fn from_arguments() -> Result<Settings, String> {
@@ -103,7 +83,7 @@ impl Settings {
             settings.phases = Phase::value_variants()
                 .iter()
                 .copied()
-                .filter(|phase| !phase.is_about_cores())
+                .filter(|phase| !matches!(phase, Phase::OneNode | Phase::ThreeNodes))
                 .collect();
         }
         let positive = [settings.rounds, settings.connections];

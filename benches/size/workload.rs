@@ -1,6 +1,6 @@
 //! The tree that is measured: directories of a thousand files. A number identifies each file.
 //!
-//! `loader` makes the tree. This module has the operations of the closed loop's clients on it. No list of ten million
+//! `bulk` makes the tree. This module has the operations of the closed loop's clients on it. No list of ten million
 //! names is kept in memory, because the path of a file follows from its number.
 
 use std::sync::atomic::{AtomicU64, Ordering};
