@@ -297,17 +297,22 @@ pub struct RaftTiming {
 }
 
 /// Settings of the command line; `None` where an option is missing.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct Overrides {
-    /// `--port`, for clients and DataServers.
+    /// Port for clients and DataServers [default: server.grpc_port]
+    #[arg(long)]
     pub port: Option<u16>,
-    /// `--raft-port`, for the other MetaServers.
+    /// Port for the other MetaServers [default: that of this node's raft_addr]
+    #[arg(long)]
     pub raft_port: Option<u16>,
-    /// `--node-id`. The default is `meta-<port>`.
+    /// This node's id in raft.peers [default: meta-PORT]
+    #[arg(long)]
     pub node_id: Option<String>,
-    /// `--data-dir`.
+    /// This node's data directory [default: database.dir]
+    #[arg(long)]
     pub data_dir: Option<PathBuf>,
-    /// `--monitoring-port`.
+    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: monitoring.port]
+    #[arg(long)]
     pub monitoring_port: Option<u16>,
 }
 

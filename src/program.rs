@@ -12,7 +12,7 @@ use minfs_security::{Tls, settings as security};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::arguments::{Arguments, Command, NodeArguments};
-use crate::config::{self, Config, NodeSettings, Overrides};
+use crate::config::{self, Config, NodeSettings};
 use crate::convert::Conversion;
 use crate::node::recover::Remains;
 use crate::node::restore::{Restoration, RestoreOptions};
@@ -97,22 +97,8 @@ pub fn main() -> ExitCode {
 
 /// Reads the settings. Also returns warnings for the log.
 fn settings(arguments: NodeArguments) -> Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>> {
-    let NodeArguments {
-        config,
-        port,
-        raft_port,
-        node_id,
-        data_dir,
-        monitoring_port,
-    } = arguments;
-    let loaded = Config::load(&config)?;
-    let settings = loaded.config.for_node(Overrides {
-        port,
-        raft_port,
-        node_id,
-        data_dir,
-        monitoring_port,
-    })?;
+    let loaded = Config::load(&arguments.config)?;
+    let settings = loaded.config.for_node(arguments.overrides)?;
     let warnings = loaded.warnings.into_iter().chain(settings.warnings()).collect();
     Ok((settings, warnings))
 }

@@ -6,6 +6,8 @@ use clap::{Args, Parser, Subcommand};
 use minfs_daemon::values::{accept_home, accept_homes};
 use minfs_security::settings as security;
 
+use super::Overrides;
+
 /// The metadata server of MinFS.
 #[derive(Debug, Parser)]
 #[command(
@@ -40,21 +42,9 @@ pub struct NodeArguments {
     /// Configuration file
     #[arg(long, default_value = "config.yaml")]
     pub config: PathBuf,
-    /// Port for clients and DataServers [default: server.grpc_port]
-    #[arg(long)]
-    pub port: Option<u16>,
-    /// Port for the other MetaServers [default: that of this node's raft_addr]
-    #[arg(long)]
-    pub raft_port: Option<u16>,
-    /// This node's id in raft.peers [default: meta-PORT]
-    #[arg(long)]
-    pub node_id: Option<String>,
-    /// This node's data directory [default: database.dir]
-    #[arg(long)]
-    pub data_dir: Option<PathBuf>,
-    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: monitoring.port]
-    #[arg(long)]
-    pub monitoring_port: Option<u16>,
+    /// What replaces settings of that file.
+    #[command(flatten)]
+    pub overrides: Overrides,
 }
 
 /// What an operator does with a MetaServer that is stopped.

@@ -23,12 +23,12 @@ use super::{
 };
 use crate::domain::access::rights::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, MountOp, NewKind, Op, Orphan, Outcome, Part,
-    Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
+    Applied, Caller, ClientOp, Command, Credential, Group, Limit, MountOp, NewKind, Op, Orphan, Outcome,
+    Part, Purpose, Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
 use crate::domain::state::{
     Piece, SessionId, Stamp, Tenure, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS,
-    WITH_OBJECT_LOCK, WITH_VERSIONS,
+    WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -77,6 +77,7 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
 pub fn format_of(command: &Command) -> u32 {
     let of_subject = match &command.caller.subject {
         Subject::Anyone => OLDEST_FORMAT,
+        Subject::User(own) if own.limits.iter().any(is_by_key) => WITH_SAFE_UNDO,
         Subject::User(own) if own.user == ANONYMOUS || !own.by_policy.is_empty() => WITH_OBJECT_LOCK,
         Subject::User(_) | Subject::DataServer => SINCE_FORMAT,
     };
@@ -86,6 +87,10 @@ pub fn format_of(command: &Command) -> u32 {
         .max(of_subject)
         .max(of_limit)
         .max(of_tenure)
+}
+
+fn is_by_key(limit: &Limit) -> bool {
+    matches!(limit, Limit::ByKey(_))
 }
 
 fn format_of_op(op: &Op) -> u32 {
@@ -131,6 +136,18 @@ fn format_of_op(op: &Op) -> u32 {
 
 /// Removes what members of this format cannot read from a client's command, if the command can do without.
 pub fn drop_newer_fields(command: &mut Command, format: u32) {
+    if format < WITH_SAFE_UNDO {
+        if let Subject::User(credential) = &mut command.caller.subject {
+            credential.limits.retain(|limit| !is_by_key(limit));
+        }
+        for op in command.op.client_ops_mut() {
+            match op {
+                ClientOp::Write(write) => write.is_same_save = false,
+                ClientOp::Copy { purpose, .. } => *purpose = Purpose::Copy,
+                _ => {}
+            }
+        }
+    }
     // There is one user then, who may do everything.
     if let Subject::User(Credential {
         user,
@@ -173,6 +190,8 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
             WITH_CREATION_TIMES
         }
         ClientOp::Write(write) if write.clears_setuid => WITH_CREATION_TIMES,
+        ClientOp::Write(write) if write.is_same_save => WITH_SAFE_UNDO,
+        ClientOp::Copy { purpose, .. } if *purpose != Purpose::Copy => WITH_SAFE_UNDO,
         ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
         ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
         ClientOp::Create {
@@ -208,7 +227,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
 /// requests of sessions, which have numbers.
 ///
 /// It is the XXH3-64 of the encoded operations. The leader's plans and encrypted secrets are left out, because they differ
-/// at every attempt, and the CRC-32C and `before`, because old members do not see them. The replicated state stores the digest, so
+/// at every attempt, and the CRC-32C, `before` and the purpose of a copy, because old members do not see them. The replicated state stores the digest, so
 /// it must not change.
 pub fn digest(op: &Op) -> u64 {
     let mut bytes = match op {
@@ -235,6 +254,7 @@ pub fn digest(op: &Op) -> u64 {
             Some(Operation::Lease(v1::Lease {
                 action: Some(v1::lease::Action::Reserve(reserve)),
             })) => reserve.lacks_space = false,
+            Some(Operation::Copy(copy)) => (copy.restores, copy.undeletes) = (false, false),
             Some(Operation::Stage(stage)) => stage.plan = None,
             Some(Operation::Write(write)) => write.plan = None,
             Some(Operation::Finalize(finalize)) => finalize.crc32c = None,

@@ -33,6 +33,7 @@ pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest
             replaced: it.replaced.map(|inode| inode.0),
             has_attributes: it.has_attributes,
             mode: it.mode,
+            owner: it.owner,
         }),
         operation: Some(operation_to_proto(op)),
         time: Some(time_to_proto(*time)),
@@ -85,10 +86,11 @@ fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expect
         replaced,
         has_attributes,
         mode,
+        owner,
     } = expected;
     let fits = match step.operation.as_ref().and_then(|it| it.operation.as_ref()) {
-        Some(P::Delete(_)) => replaced.is_none() && (has_attributes, mode) == (None, None),
-        Some(P::Rename(_) | P::RenameWhiteout(_)) => (has_attributes, mode) == (None, None),
+        Some(P::Delete(_)) => replaced.is_none() && (has_attributes, mode, owner) == (None, None, None),
+        Some(P::Rename(_) | P::RenameWhiteout(_)) => (has_attributes, mode, owner) == (None, None, None),
         Some(P::SetInode(_)) => (is_directory, inode, replaced) == (None, None, None),
         _ => false,
     };
@@ -99,6 +101,7 @@ fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expect
             replaced: replaced.map(InodeId),
             has_attributes,
             mode,
+            owner,
         }),
         false => Err(invalid("`expected` does not fit the operation of its step")),
     }
@@ -307,6 +310,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         ranges: write.ranges.iter().map(range_to_proto).collect(),
         extend_to: write.extend_to,
         amends: write.amends,
+        is_same_save: write.is_same_save,
         compacts: write.compacts,
         clears_setuid: write.clears_setuid,
         expected: write.expected.iter().map(expected).collect(),
@@ -361,6 +365,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         ranges: (write.ranges.into_iter().map(range_from_proto)).collect::<Result<_, _>>()?,
         extend_to: write.extend_to,
         amends: write.amends,
+        is_same_save: write.is_same_save && write.amends,
         compacts: write.compacts,
         clears_setuid: write.clears_setuid,
         expected: expected.map(|block| (block.offset, BlockId(block.id))).collect(),

@@ -21,7 +21,7 @@ use super::mounts::{
 };
 use super::{DecodeError, invalid};
 use crate::domain::command::{
-    AllocationPlan, AttributeChange, ClientOp, Condition, MountOp, NewKind, Part, Replace, Target,
+    AllocationPlan, AttributeChange, ClientOp, Condition, MountOp, NewKind, Part, Purpose, Replace, Target,
 };
 use crate::domain::state::{Checksums, Quota, Stamp};
 
@@ -85,11 +85,14 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             at,
             to,
             replace,
+            purpose,
         } => P::Copy(v1::Copy {
             from: target(from),
             at: moment_to_proto(*at),
             to: target(to),
             replace: *replace,
+            restores: *purpose != Purpose::Copy,
+            undeletes: *purpose == Purpose::Undelete,
         }),
         ClientOp::Restore { from, to } => P::Restore(v1::Restore {
             from: target(from),
@@ -275,6 +278,11 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             at: moment_from_proto(copy.at),
             to: target_from_proto(copy.to)?,
             replace: copy.replace,
+            purpose: match (copy.restores, copy.undeletes) {
+                (false, _) => Purpose::Copy,
+                (true, false) => Purpose::Restore,
+                (true, true) => Purpose::Undelete,
+            },
         },
         P::Restore(restore) => {
             let from = target_from_proto(restore.from)?;

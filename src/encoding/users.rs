@@ -109,6 +109,7 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
             Limit::Below(path) => limit::Limit::Below(path.to_string()),
             Limit::ReadOnly => limit::Limit::ReadOnly(true),
             Limit::Until(ms) => limit::Limit::UntilMs(*ms),
+            Limit::ByKey(path) => limit::Limit::ByKey(path.to_string()),
         };
         raft::Limit { limit: Some(limit) }
     };
@@ -153,6 +154,7 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         Some(limit::Limit::Below(below)) => Ok(Limit::Below(path(&below)?)),
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
+        Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),
         None => Err(invalid("unknown limit of a token")),
     };
     Ok(Subject::User(Credential {

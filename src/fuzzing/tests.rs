@@ -137,6 +137,7 @@ fn commands() -> Vec<Vec<u8>> {
             at: Stamp(u64::MAX - 1),
             to: target("/copy"),
             replace: true,
+            purpose: Default::default(),
         }),
         Op::Client(ClientOp::DeleteSnapshot {
             name: "before".to_owned(),

@@ -330,6 +330,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         max_file_size: config.cluster.max_file_size,
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),
+        history_keep: config.history.keep,
         security: core.security.clone(),
     }
 }

@@ -36,3 +36,6 @@ pub const MAX_RETENTION_YEARS: u32 = 100;
 
 /// The most bytes of the description of a mount.
 pub const MAX_DESCRIPTION: usize = 256;
+
+/// Two clocks that differ by more are not both right. AWS allows signed requests the same.
+pub const MAX_CLOCK_SKEW_MS: i64 = 15 * 60_000;

@@ -65,3 +65,7 @@ pub const BY_POLICY: &str = "minfs-by-policy-bin";
 
 /// A copy has a source and a target.
 pub const MAX_BY_POLICY: usize = 2;
+
+/// From an S3 gateway: the directory of its buckets. It has judged the request by its key, so no link may lead into a bucket whose
+/// policy has a `Deny`.
+pub const BY_KEY: &str = "minfs-by-key-bin";

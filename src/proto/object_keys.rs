@@ -39,6 +39,19 @@ pub const VERSIONING: &str = "s3.versioning";
 /// The extended attribute of a bucket's directory with its lifecycle rules, as JSON.
 pub const LIFECYCLE: &str = "s3.lifecycle";
 
+/// The same for its CORS rules.
+pub const CORS: &str = "s3.cors";
+
+/// The same for its tags.
+pub const BUCKET_TAGS: &str = "s3.tags";
+
+/// The extended attributes that configure a bucket. A copy does not have them.
+pub const BUCKET_SETTINGS: [&str; 4] = [VERSIONING, LIFECYCLE, CORS, BUCKET_TAGS];
+
+/// `Node::access` of a bucket that a restore has brought back, while it may still have files of a later time. Gateways cannot read
+/// it, so they deny everything.
+pub const RESTORING: &[u8] = br#"{"restoring":true}"#;
+
 /// Whether a value of [`LIFECYCLE`] has a rule for noncurrent versions. To set, change or remove such a value needs the right
 /// to administer. Gateways apply no such rule from any other value, however its JSON is written.
 pub fn expires_versions(lifecycle: &[u8]) -> bool {
@@ -49,6 +62,10 @@ pub fn expires_versions(lifecycle: &[u8]) -> bool {
 /// The extended attribute with the headers, metadata and tags of an object, as JSON. Gateways of the release 0.3.0 put the
 /// version id there, too.
 pub const ATTRIBUTES: &str = "s3";
+
+/// The extended attribute with the sizes of an object's parts, if they are too many for [`ATTRIBUTES`]: each as an unsigned LEB128.
+/// 10,000 parts of up to 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
+pub const PART_SIZES: &str = "s3.parts";
 
 /// The fields of [`ATTRIBUTES`] that may change while a version is locked, or noncurrent.
 pub const CHANGING_FIELDS: [&str; 2] = ["acl", "tags"];

@@ -65,7 +65,7 @@ wordings! {
         QuotaExceeded: quota_reserved(path, limit, unit, open) =
             "quota exceeded: {path} may have {limit} {unit}, and unfinished writes have {open}";
         QuotaExceeded: beyond_quota(size, path) = "quota exceeded: there is no room for {size} bytes: {path}";
-        ConditionFailed: other_mode(path) = "it has another mode than expected: {path}";
+        ConditionFailed: other_mode(path) = "it has another mode or owner than expected: {path}";
         ConditionFailed: no_attribute(name, path) = "there is no attribute {name}: {path}";
         ConditionFailed: other_version_required(path) = "changed since the required version: {path}";
         ConditionFailed: other_version_written(path) =

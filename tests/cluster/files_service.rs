@@ -57,7 +57,7 @@ fn copy(from: &str, at: u64, to: &str) -> Op {
         from: target(from),
         at,
         to: target(to),
-        replace: false,
+        ..Copy::default()
     })
 }
 

@@ -37,7 +37,7 @@ class Past(Case):
         self.assertEqual(self.download("Download gone")[1].read_bytes(), before["gone"])
 
         self.press("Restore this folder")
-        expect(self.page.locator(".totals .tag")).to_have_text(["7 items to bring back", "6 items to revert", "2 items to delete"])
+        expect(self.page.locator(".totals .tag")).to_have_text(["7 items to bring back", "5 items to revert", "3 items to delete"])
         self.assertEqual(self.servers.tree(self.dir), wrecked)
         self.answer("Restore")
         self.expect_text(".notice", "Restored")

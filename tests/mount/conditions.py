@@ -126,4 +126,31 @@ def a_write_clears_a_setuid_bit_that_the_mount_has_not_seen(a, b):
         assert {(door / "tool").stat().st_mode & 0o7777 for door in (a, b)} == {0o755}
 
 
+@check
+def so_does_each_other_change_of_the_content(a, b):
+    (a / "source").write_text("other")
+    with opened(a / "source") as source:
+        for n, call in enumerate([lambda f: os.ftruncate(f, 1), lambda f: os.posix_fallocate(f, 0, 9), lambda f: os.copy_file_range(source, f, 5, 0, 0)]):
+            with opened(a / str(n)) as file:
+                (b / str(n)).chmod(0o4755)
+                os.setxattr(b / str(n), "security.capability", struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0))
+                with as_user(USER):
+                    call(file)
+            assert ((b / str(n)).stat().st_mode & 0o7777, os.listxattr(b / str(n))) == (0o755, []), n
+
+
+@check
+def a_former_owner_changes_no_mode(a, b):
+    def chmod(path):
+        with as_user(USER), contextlib.suppress(PermissionError):
+            for _ in range(20):
+                path.chmod(0o4755)
+
+    for n in range(2 * ROUNDS):
+        (b / str(n)).touch()
+        os.chown(b / str(n), USER, USER)
+        together(functools.partial(chmod, a / str(n)), functools.partial(os.chown, b / str(n), 0, 0))
+        assert (b / str(n)).stat().st_mode & 0o4000 == 0
+
+
 main(*FOR_ALL_USERS)

@@ -57,6 +57,18 @@ def link(file, path):
 
 
 @check
+def a_copy_without_the_acl_gives_nobody_more(a, b):
+    (a / "d").mkdir()
+    for name, entries in [("group", acl(6, 0, 0, user=6, mask=6)), ("user", acl(6, 4, 4, user=0, mask=4))]:
+        (a / "d" / name).write_text("secret")
+        os.setxattr(a / "d" / name, ACCESS, entries)
+    down = local()
+    minfs("sync", f"minfs:{remote(a / 'd')}", down)
+    minfs("cp", "-a", a / "d", f"minfs:{remote(a / 'up')}")
+    assert {path.stat().st_mode & 0o777 for top in (down, b / "up") for path in top.iterdir()} == {0o600}
+
+
+@check
 def an_acl_is_enforced_and_its_mask_is_the_mode(a, b):
     def chmod_by_the_command(d):
         return minfs("chmod", "640", remote(d / "f")) if d == a else (d / "f").chmod(0o640)

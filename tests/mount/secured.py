@@ -9,7 +9,7 @@ import stat
 from errno import EACCES, EAGAIN
 from pathlib import Path
 
-from harness import KIB, Mount, check, local, main, minfs, opened, refused, remote, session_of, until, write_durably
+from harness import KIB, Mount, check, local, main, minfs, opened, refused, remote, session_of, sync, together, until, write_durably
 
 CERTIFICATES = Path(os.environ["MINFS_SECURITY_DIR"]).parent
 CONTENT = random.Random(1).randbytes(300 * KIB)
@@ -47,6 +47,52 @@ def a_right_that_is_taken_away_is_gone_from_the_cache(a, b):
         assert (anna.path / "f").read_bytes() == (anna.path / "f").read_bytes() == CONTENT
         minfs("user", "revoke", "anna", f"/{a.name}")
         refused(EACCES, (anna.path / "f").read_bytes)
+
+
+@check
+def a_right_that_is_taken_away_costs_no_file_elsewhere(a, b):
+    for name in ("project", "home"):
+        (a / name).mkdir()
+        minfs("user", "grant", "anna", "write", remote(a / name))
+    closed = []
+
+    def work(top):
+        with contextlib.suppress(PermissionError):
+            for n in range(100_000):
+                (top / "home" / str(n)).write_text("closed")
+                closed.append(str(n))
+                (top / "project" / str(n)).write_text("until it is refused")
+
+    def revoke():
+        until("the mount queues changes", lambda: len(closed) > 20)
+        minfs("user", "revoke", "anna", remote(a / "project"))
+
+    with Mount("--security-dir", CERTIFICATES / "anna", f"/{a.name}") as anna:
+        with opened(anna.path / "home/lock") as lock, opened(b / "home/lock") as other:
+            assert gets(fcntl.flock, lock)
+            together(lambda: work(anna.path), revoke)
+            assert {(b / "home" / name).read_text() for name in closed} == {"closed"}
+            assert not gets(fcntl.flock, other)
+        with contextlib.suppress(OSError):
+            sync(anna.path)  # takes the report of a file in `project` that was open
+
+
+@check
+def an_open_file_that_leaves_the_rights_gives_no_old_bytes(a, b):
+    (a / "own").mkdir()
+    write_durably(a / "own/f", b"old")
+    minfs("user", "grant", "anna", "write", remote(a / "own"))
+
+    def is_refused(file):
+        with contextlib.suppress(OSError):
+            return not os.pread(file, 9, 0)
+        return True
+
+    with Mount("--security-dir", CERTIFICATES / "anna", remote(a / "own")) as anna, opened(anna.path / "f", os.O_RDONLY) as file:
+        assert os.pread(file, 9, 0) == b"old"
+        (a / "own/f").rename(a / "private")
+        write_durably(a / "private", b"new")
+        until("it is refused", lambda: is_refused(file))
 
 
 def gets(lock, file):

@@ -13,8 +13,8 @@ use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
     attributes, backup, cluster, console, copy, diff, edit, find, fsck, init_cluster, list, members, mirror,
-    mount, mounts, nodes, past, profile, public, ready, rename, replicas, s3, security, server, share, stat,
-    transfer, usage,
+    mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3, security, server,
+    share, stat, transfer, usage,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -77,7 +77,7 @@ pub(crate) enum Command {
     Df(usage::Df),
     Quota(usage::QuotaOfDirectory),
     Log(past::Log),
-    Restore(past::Restore),
+    Restore(restore::Restore),
     #[command(subcommand)]
     Snapshot(past::Snapshot),
     Rm(nodes::Rm),
@@ -200,7 +200,7 @@ impl Command {
             Command::Chown(chown) => chown.paths.paths.iter_mut().collect(),
             Command::Replicas(replicas) => replicas.path.iter_mut().collect(),
             Command::Fsck(fsck) => fsck.path.iter_mut().collect(),
-            Command::Restore(past::Restore { path, to, .. }) => [path].into_iter().chain(to).collect(),
+            Command::Restore(restore::Restore { path, to, .. }) => [path].into_iter().chain(to).collect(),
             Command::Public(public::Public { path, root, .. }) => [root].into_iter().chain(path).collect(),
             Command::Share(share::Share { path, root, .. }) => vec![path, root],
             Command::Stat(stat::Stat { path, .. })

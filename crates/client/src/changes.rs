@@ -248,6 +248,7 @@ impl Client {
             at: self.moment().number(),
             to: Some(checked(to)?),
             replace,
+            ..Copy::default()
         };
         self.change(Operation::Copy(copy)).await.map(drop)
     }

@@ -78,6 +78,8 @@ pub struct Client {
     acts_for: Option<MetadataValue<Ascii>>,
     /// See [`Client::with_rights_by_policy`].
     by_policy: Vec<MetadataValue<Binary>>,
+    /// See [`Client::judged_by_key`].
+    by_key: Option<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
     /// See [`Client::for_mount`].
@@ -127,6 +129,7 @@ impl Client {
             moment: Moment::PRESENT,
             acts_for: None,
             by_policy: Vec::new(),
+            by_key: None,
             is_linearizable: false,
             session: None,
             served: None,
@@ -190,6 +193,15 @@ impl Client {
     pub fn acting_for(&self, user: &str) -> Self {
         Self {
             acts_for: user_value(user),
+            ..self.clone()
+        }
+    }
+
+    /// The same client for an S3 gateway whose buckets are in `root`. It judges a request by its key, so the servers let no
+    /// symbolic link lead into a bucket whose policy has a `Deny`.
+    pub fn judged_by_key(&self, root: &str) -> Self {
+        Self {
+            by_key: Some(MetadataValue::from_bytes(format!("/{root}").as_bytes())),
             ..self.clone()
         }
     }
@@ -272,6 +284,9 @@ impl Client {
             }
             for grant in &self.by_policy {
                 headers.append_bin(metadata::BY_POLICY, grant.clone());
+            }
+            if let Some(root) = &self.by_key {
+                headers.insert_bin(metadata::BY_KEY, root.clone());
             }
         }
         request

@@ -58,6 +58,7 @@
 //!
 //! - `client`: [`Client`], its options and connections
 //! - `namespace`, `pages`, `changes`: reads and changes of files and directories
+//! - [`tree`]: copies and restores trees inside the cluster
 //! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
 //! - `session`: changes that happen exactly once, locks and pins: what a mount needs
 //! - `watch`: the changes below a directory, as they happen
@@ -107,6 +108,7 @@ mod stand_ins;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod tree;
 mod users;
 pub mod view;
 mod watch;

@@ -29,9 +29,17 @@ impl Moment {
     }
 
     /// Not a time: to stat or read a file at this moment gives the version of an object that has this
-    /// `ObjectVersion::stored`, however old it is.
+    /// `ObjectVersion::stored`, however old it is. The number before a `Version::until` names that version of a file, whatever
+    /// its folders were called then.
     pub fn of_version(stored: u64) -> Self {
         Moment(VERSION_MOMENTS.start.saturating_add(stored))
+    }
+
+    /// What [`Self::of_version`] was given, if it has made this moment.
+    pub fn version(self) -> Option<u64> {
+        VERSION_MOMENTS
+            .contains(&self.0)
+            .then(|| self.0 - VERSION_MOMENTS.start)
     }
 
     /// Directly before this moment: before the change, if it is that of a change.
@@ -49,7 +57,8 @@ impl Moment {
 
     /// The time in Unix milliseconds; 0 for the present.
     pub fn unix_ms(self) -> i64 {
-        i64::try_from(self.0 / PER_MS).unwrap_or(i64::MAX)
+        let stored = self.version().unwrap_or(self.0);
+        i64::try_from(stored / PER_MS).unwrap_or(i64::MAX)
     }
 
     /// The number in messages.

@@ -18,7 +18,7 @@ use super::changes::checked;
 use super::client::{Client, missing_content};
 use super::retry::OperationKind;
 use super::rpc;
-use super::{Error, MAX_OPERATIONS, Result, legacy_server};
+use super::{Error, MAX_OPERATIONS, Reason, Result, legacy_server};
 
 /// The name of the call among those that a MetaServer may not know.
 const LOCATE_EACH: &str = "LocateEach";
@@ -117,11 +117,26 @@ impl Client {
         self.stat_node(checked(target)?, 0, true).await
     }
 
+    /// The same, but `None` if nothing is there.
+    ///
+    /// # Errors
+    /// The other errors of [`Self::stat`].
+    pub async fn find(&self, target: impl Into<Target>) -> Result<Option<Node>> {
+        match self.stat_link(target).await {
+            Err(error)
+                if matches!(error, Error::NotFound(_)) || error.reason() == Some(Reason::NotADirectory) =>
+            {
+                Ok(None)
+            }
+            found => found.map(Some),
+        }
+    }
+
     /// The same for the file, link or directory with the inode of `handle`, whatever its name is by now. Servers of
     /// the release 0.3.0 answer with whatever has the name: compare the inode.
     ///
     /// # Errors
-    /// Those of [`Self::stat`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).
+    /// Those of [`Self::stat`], and [`Reason::StaleHandle`].
     pub async fn stat_handle(&self, handle: Handle) -> Result<Node> {
         // A directory needs no target.
         let target = checked(handle.target.unwrap_or_else(|| "/".into()))?;

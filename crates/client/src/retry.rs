@@ -104,14 +104,7 @@ pub(super) fn classify(status: &Status, legacy_server: bool) -> Decision {
 
 /// Whether the connection failed, so that the request was never sent.
 fn never_connected(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<ConnectError>())
 }
 
 /// Whether the other end has said that it speaks no gRPC.
@@ -128,14 +121,7 @@ pub(super) fn describe(status: &Status) -> String {
     if is_http_port(status) {
         return HTTP_PORT.to_owned();
     }
-    let mut root = status.source();
-    while let Some(deeper) = root.and_then(|error| error.source()) {
-        root = Some(deeper);
-    }
-    match root.map(ToString::to_string) {
-        Some(root) if !status.message().contains(&root) => format!("{}: {root}", status.message()),
-        _ => status.message().to_string(),
-    }
+    minfs_security::with_root_cause(status)
 }
 
 /// The order in which servers are tried: first the leader that an answer named, then the next server that was

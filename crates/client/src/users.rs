@@ -33,10 +33,9 @@ impl NewKey {
     fn draw() -> Self {
         const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let id = rand::random::<[u8; 18]>().map(|byte| char::from(LETTERS[usize::from(byte % 32)]));
-        let secret = rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}"));
         NewKey {
             id: format!("MF{}", id.iter().collect::<String>()),
-            secret: secret.concat(),
+            secret: minfs_security::hex(&rand::random::<[u8; 20]>()),
         }
     }
 }

@@ -94,6 +94,21 @@ impl Client {
         let (first, _) = subscribe(self, checked(directory)?, 0).await?;
         Ok(Moment::of_change(first.stamp))
     }
+
+    /// A readable moment that shows the present, and no later change. The user needs the right to read `path`, or its directory.
+    ///
+    /// # Errors
+    /// Those of [`Self::last_change`].
+    pub async fn present_moment(&self, path: &str) -> Result<Moment> {
+        let above = path.rfind('/').map_or(path, |end| &path[..end.max(1)]);
+        let last = match self.last_change(path).await {
+            Err(error) if error.is_user_mistake() => self.last_change(above).await,
+            last => last,
+        };
+        Ok(Moment::of_change(
+            last?.number().max(self.snapshots().await?.horizon),
+        ))
+    }
 }
 
 fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Result<Watch>> {

@@ -54,7 +54,8 @@ document.addEventListener("submit", (event) => {
   const method = event.submitter?.getAttribute("formmethod") ?? form.method;
   if (form.matches("[data-plain]") || (method !== "post" && !form.matches("[data-dialog]"))) return;
   event.preventDefault();
-  if (form.ariaBusy || (form.dataset.confirm && !confirm(form.dataset.confirm))) return;
+  const question = event.submitter?.dataset.confirm ?? form.dataset.confirm;
+  if (form.ariaBusy || (question && !confirm(question))) return;
   submit(form, event.submitter, method).catch(show);
 });
 

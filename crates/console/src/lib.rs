@@ -6,13 +6,12 @@
 //! - `server`, `routes`: the port, and which page answers. `console`: what all requests share
 //! - `visit`, `signature`: who makes a request. `params`, `place`: what it asks for
 //! - `pages`: one module for each subject
-//! - `listing`, `tree`: a folder or a tree at two moments. `cached`: costly checks
+//! - `cached`: costly checks
 //! - `response`, `failure`, `text`: what a page says
 
 mod cached;
 mod console;
 mod failure;
-mod listing;
 mod pages;
 mod params;
 mod place;
@@ -21,7 +20,6 @@ mod routes;
 mod server;
 mod signature;
 mod text;
-mod tree;
 mod visit;
 
 pub use self::console::{Console, Settings};

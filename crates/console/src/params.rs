@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chrono::Local;
+use minfs_client::proto::object_keys::VERSION_MOMENTS;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{Client, Moment};
 use minfs_daemon::{times, values};
@@ -83,11 +84,11 @@ impl Params {
             return Ok(Moment::PRESENT);
         }
         if let Some(stamp) = typed
-            .parse::<i64>()
+            .parse::<u64>()
             .ok()
-            .filter(|stamp| *stamp > 0 && typed.len() >= STAMP_DIGITS)
+            .filter(|stamp| (1..VERSION_MOMENTS.end).contains(stamp) && typed.len() >= STAMP_DIGITS)
         {
-            return Ok(Moment::of_change(stamp.unsigned_abs()));
+            return Ok(Moment::of_change(stamp));
         }
         if !times::is_never_a_name(typed) {
             let snapshots = client.snapshots().await?.snapshots;
@@ -106,6 +107,11 @@ impl Params {
     pub(crate) async fn place(&self, client: &Client) -> Result<Place> {
         let (path, at) = (self.path()?, self.moment("at", client).await?);
         Ok(Place { path, at })
+    }
+
+    pub(crate) async fn past_place(&self, client: &Client) -> Result<Place> {
+        let place = Some(self.place(client).await?).filter(Place::is_past);
+        place.ok_or_else(|| Failure::invalid("a restore needs a time in the past"))
     }
 
     pub(crate) fn present_place(&self) -> Result<Place> {

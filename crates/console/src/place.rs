@@ -4,7 +4,8 @@
 //! browser or proxy changes a name such as `a%2Fb`.
 
 use minfs_client::proto::path::CleanPath;
-use minfs_client::{Client, Error, Moment, Node, Reason};
+use minfs_client::tree::{Mode, Plan};
+use minfs_client::{Client, Error, Moment, Node, Target};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::text::{Time, shown};
@@ -49,13 +50,14 @@ impl Place {
         Place { path, at: self.at }
     }
 
-    /// The root is its own parent.
+    /// The root is its own parent. A version of a file is in the present folder.
     pub(crate) fn parent(&self) -> Place {
         let path = self
             .path
             .split_last()
             .map_or_else(CleanPath::root, |(parent, _)| parent);
-        Place { path, at: self.at }
+        let at = self.at.version().map_or(self.at, |_| Moment::PRESENT);
+        Place { path, at }
     }
 
     /// Empty for the root.
@@ -88,12 +90,17 @@ impl Place {
 
     /// What is there. A link is not followed.
     pub(crate) async fn find(&self, client: &Client) -> Result<Option<Node>, Error> {
-        match client.at(self.at).stat_link(self.path.as_str()).await {
-            Ok(node) => Ok(Some(node)),
-            Err(Error::NotFound(_)) => Ok(None),
-            Err(error) if error.reason() == Some(Reason::NotADirectory) => Ok(None),
-            Err(error) => Err(error),
-        }
+        client.at(self.at).find(self.path.as_str()).await
+    }
+
+    /// One side of a [`Listing`](minfs_client::tree::Listing).
+    pub(crate) fn side(&self, client: &Client) -> (Client, Target) {
+        (client.at(self.at), self.path.as_str().into())
+    }
+
+    /// Makes the present of its path like it.
+    pub(crate) fn restore(&self, client: &Client, mode: Mode) -> Plan<'static> {
+        Plan::new(&client.at(self.at), self.path.as_str(), self.path.as_str(), mode)
     }
 
     /// The same, if it must exist.

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use super::block_store::BlockStore;
 use super::peers::Peers;
-use super::pipeline::{BATCH, describe};
+use super::pipeline::BATCH;
 
 /// The size that is assumed for a block of unknown size, in bytes: the block size of all old clients.
 pub(super) const DEFAULT_BLOCK_SIZE: u64 = 4 << 20;
@@ -64,7 +64,7 @@ pub(super) async fn copy(
         code,
         what,
     };
-    let refused = |status: Status| failed(status.code(), describe(&status));
+    let refused = |status: Status| failed(status.code(), minfs_security::with_root_cause(&status));
     let stalled = |_| failed(Code::Unavailable, format!("no data for {stall_timeout:?}"));
     let request = ReadBlockRequest {
         block_id: block.0,

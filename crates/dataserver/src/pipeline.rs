@@ -298,7 +298,7 @@ async fn forward(
     let (abandon, abandoned) = oneshot::channel();
     let call = peer.write_block(body(metadata, feed, ended.clone(), abandon));
     let answer = tokio::select! {
-        answer = call => answer.map_err(|status| Failure::Replica(describe(&status)))?.into_inner(),
+        answer = call => answer.map_err(|status| Failure::Replica(minfs_security::with_root_cause(&status)))?.into_inner(),
         // Dropping the call resets its stream.
         Ok(()) = abandoned => return Err(Failure::Cancelled),
     };
@@ -339,17 +339,4 @@ fn body(
             }
         }
     })
-}
-
-/// The message of a status with its root cause.
-pub(super) fn describe(status: &tonic::Status) -> String {
-    use std::error::Error as _;
-    let mut root = status.source();
-    while let Some(deeper) = root.and_then(|error| error.source()) {
-        root = Some(deeper);
-    }
-    match root.map(ToString::to_string) {
-        Some(root) if !status.message().contains(&root) => format!("{}: {root}", status.message()),
-        _ => status.message().to_owned(),
-    }
 }

@@ -28,7 +28,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::admission::Charge;
 use super::block_store::{BlockStore, CHUNK};
 use super::guard::WriteOnce;
-use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, describe, disk_failure};
+use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure};
 use super::service::{
     BLOCK_BUFFERS, CLIENT_TIMEOUT_FACTOR, Service, blocking, read_status, split, write_response,
     wrong_checksum,
@@ -293,7 +293,9 @@ impl SmallBlocks {
             match timeout(limit, sent).await {
                 Ok(Ok(answer)) => return results_of(answer.into_inner(), count),
                 Ok(Err(status)) if status.code() == Code::Unimplemented => self.0.peers.old.add(addr),
-                Ok(Err(status)) => return vec![Err(Failure::Replica(describe(&status))); count],
+                Ok(Err(status)) => {
+                    return vec![Err(Failure::Replica(minfs_security::with_root_cause(&status))); count];
+                }
                 Err(_) => return vec![Err(Failure::Stalled(limit)); count],
             }
         }

@@ -3,9 +3,9 @@
 //! Invariant: the mode decides the entries of the owner, the mask and the others, whatever is stored. So a `chmod` through any door
 //! changes the ACL, too.
 
+pub(crate) use minfs_client::proto::modes::ACCESS_ACL as ACCESS;
 use minfs_client::{Kind, Node};
 
-pub(crate) const ACCESS: &str = "system.posix_acl_access";
 pub(crate) const DEFAULT: &str = "system.posix_acl_default";
 
 const VERSION: [u8; 4] = 2_u32.to_le_bytes();

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fuser::{FileAttr, FileType, INodeNo};
 use minfs_client::files::{Patch, time_of};
 use minfs_client::names::unescape;
-use minfs_client::proto::modes::without_setuid;
+use minfs_client::proto::modes::{CAPABILITY, without_setuid};
 use minfs_client::proto::v1::{Special, Time};
 use minfs_client::{Kind, Moment, Node};
 
@@ -43,6 +43,7 @@ pub(crate) fn set_written(node: &mut Node, time: Time) {
 /// Gives `node` the times and the mode that `patch` gives it.
 pub(crate) fn set_patched(node: &mut Node, patch: &Patch) {
     set_written(node, patch.time);
+    node.extended.remove(CAPABILITY);
     if patch.write.clears_setuid {
         node.mode = without_setuid(node.mode);
     }

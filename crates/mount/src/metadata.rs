@@ -16,6 +16,7 @@ use crate::file::Occasion;
 use crate::fs::Fs;
 use crate::inodes::What;
 use crate::leases::Effect;
+use crate::xattrs::Setter;
 
 /// What `setattr` changes.
 #[derive(Clone, Default)]
@@ -62,11 +63,11 @@ impl Fs {
 
     pub(crate) async fn setattr(
         self: &Arc<Self>,
-        pid: u32,
+        by: Setter,
         number: u64,
-        changes: Changes,
+        mut changes: Changes,
     ) -> Result<FileAttr> {
-        let size = changes.size;
+        let (pid, size) = (by.pid, changes.size);
         let truncated = size.map(|_| self.file(number)).transpose()?;
         let _resizing = truncated.as_ref().map(|file| file.resizing());
         if let Some((file, size)) = truncated.as_ref().zip(size) {
@@ -80,6 +81,10 @@ impl Fs {
             );
         let AttributeChange { mode, uid, gid, .. } = changes.attributes;
         let seen = self.inodes().get(number).map(|inode| u32::from(inode.attr.perm));
+        // Each writer may take the setuid bit away.
+        if uid.or(gid).is_some() || mode.is_some() && mode != seen.map(without_setuid) {
+            changes.expected.owner = by.expected_owner(self, number)?;
+        }
         // The kernel adds this mode to a `chown` or a truncation.
         if (uid.or(gid).is_some() || size.is_some())
             && mode.is_some()
@@ -93,10 +98,21 @@ impl Fs {
             };
             self.set_inode_from(pid, number, change).await?;
         } else if !only_truncates {
-            self.set_inode(pid, number, changes).await?;
+            let set = self.set_inode(pid, number, changes).await;
+            // It has another owner by now.
+            set.map_err(|errno| {
+                if errno == Errno::ENODATA {
+                    Errno::EPERM
+                } else {
+                    errno
+                }
+            })?;
         }
         match truncated.as_ref().zip(size) {
-            Some((file, size)) => file.show_truncated(self, pid, size).await,
+            Some((file, size)) => {
+                by.drop_setuid(self, file).await?;
+                file.show_truncated(self, pid, size).await
+            }
             None => self.getattr(number, None).await,
         }
     }
@@ -125,6 +141,9 @@ impl Fs {
             let Some(mut changes) = change(&node) else {
                 return Ok(());
             };
+            if changes.expected.owner.is_some_and(|owner| owner != node.uid) {
+                return Err(Errno::EPERM);
+            }
             changes.expected.mode = Some(node.mode);
             match self.set_inode(pid, number, changes).await {
                 Err(Errno::ENODATA) => self.leases.forget(number),

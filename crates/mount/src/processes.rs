@@ -35,6 +35,13 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
     field(&status, "Tgid:")?.parse().ok()
 }
 
+/// Whether a thread has `CAP_CHOWN` or `CAP_FOWNER`, or may have.
+pub(crate) fn is_capable(thread: u32) -> bool {
+    let status = read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
+    let capabilities = field(&status, "CapEff:").and_then(|bits| u64::from_str_radix(bits, 16).ok());
+    capabilities.is_none_or(|bits| bits & 0b1001 != 0)
+}
+
 pub(crate) fn is_umount(thread: u32) -> bool {
     read_to_string(format!("/proc/{thread}/comm")).is_ok_and(|name| name == "umount\n")
 }

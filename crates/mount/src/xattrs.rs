@@ -6,15 +6,15 @@ use std::sync::Arc;
 use fuser::{Errno, XattrFlags};
 use minfs_client::Node;
 use minfs_client::names::unescape;
+use minfs_client::proto::modes::CAPABILITY;
 
 use crate::acl::{ACCESS, Acl, DEFAULT};
 use crate::attributes::SETGID;
 use crate::errno::Result;
+use crate::file::File;
 use crate::fs::Fs;
 use crate::metadata::Changes;
-
-/// The kernel asks for it before each write through its pages, to remove it.
-pub(crate) const CAPABILITY: &str = "security.capability";
+use crate::processes::is_capable;
 
 /// `ls -l` asks each file for it, until it hears that the file system has no labels.
 const LABEL: &str = "security.selinux";
@@ -28,6 +28,26 @@ pub(crate) struct Setter {
 }
 
 impl Setter {
+    /// The owner that the file must still have when a change of its mode, group or ACL takes effect. `None`: any.
+    pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
+        let seen = fs.inodes().get(number).map(|inode| inode.attr);
+        match seen.filter(|_| self.uid.is_some_and(|uid| uid != 0)) {
+            // The kernel has judged by an older owner.
+            Some(seen) if self.uid != Some(fs.owners.shown(seen).uid) && !is_capable(self.pid) => {
+                Err(Errno::EPERM)
+            }
+            seen => Ok(seen.map(|seen| seen.uid)),
+        }
+    }
+
+    /// For a change of the content that is no `write`. The kernel may not know of a setuid bit that another machine has set.
+    pub(crate) async fn drop_setuid(self, fs: &Arc<Fs>, file: &File) -> Result<()> {
+        match self.uid {
+            Some(0) => Ok(()),
+            _ => file.drop_privileges(fs, self.pid, true).await,
+        }
+    }
+
     fn may_keep_setgid(self, group: u32) -> bool {
         let is_member = || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
@@ -62,6 +82,7 @@ impl Fs {
         if !is_shown(name) {
             return Err(Errno::EOPNOTSUPP);
         }
+        // The kernel asks for it before each write through its pages, to remove it.
         let node = match self.open_file(number).filter(|_| name == CAPABILITY) {
             Some(file) => file.node(),
             None => self.node(number).await?,
@@ -129,8 +150,10 @@ impl Fs {
     ) -> Result<()> {
         let mode = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode);
         let stored = acl.filter(|acl| name == DEFAULT || acl.is_extended());
+        let owner = by.expected_owner(self, number)?;
         let change = |node: &Node| {
             let mut changes = Changes::default();
+            changes.expected.owner = owner;
             let loses_setgid = node.mode & SETGID != 0 && !by.may_keep_setgid(node.gid);
             changes.attributes.mode =
                 mode.map(|mode| node.mode & !0o777 & !if loses_setgid { SETGID } else { 0 } | mode);

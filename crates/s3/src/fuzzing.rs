@@ -2,7 +2,7 @@
 
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
-use minfs_client::proto::object_keys::ATTRIBUTES;
+use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::{Kind, Node};
 use s3s::dto::BucketLifecycleConfiguration;
 use s3s::xml::{Deserialize, Deserializer};
@@ -16,7 +16,7 @@ use crate::policy::access::{Access, Stored, Verdict};
 use crate::policy::actions::Action;
 use crate::policy::conditions::Fact;
 use crate::policy::document::{Policy, Question, Statement};
-use crate::store::attributes::{Attributes, MAX_PARTS, PART_SIZES, etag_of};
+use crate::store::attributes::{Attributes, MAX_PARTS, etag_of};
 use crate::store::rules::{DAY_MS, Expiration, RawRules, Rule};
 use crate::store::settings::{BucketSettings, bucket_attributes};
 use crate::store::uploads::{UPLOAD, Upload};

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use minfs_security::hex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 
 use minfs_client::keys::AccessKey;
-
-use crate::store::checksums::hex;
 
 /// The longest time for which S3 accepts a link.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);

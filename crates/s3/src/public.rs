@@ -129,7 +129,7 @@ impl Bucket {
     pub fn new(path: &str, node: Node) -> Self {
         Self {
             path: path.to_owned(),
-            access: Access::of(&node.access),
+            access: Access::of_bucket(&node),
             node,
         }
     }

@@ -135,6 +135,15 @@ pub fn refuses_http2(error: &(dyn Error + 'static)) -> bool {
     inside.and_then(|inside| inside.downcast_ref()) == Some(&alert)
 }
 
+/// The message of a status with its root cause, such as "connection refused".
+pub fn with_root_cause(status: &Status) -> String {
+    let root = std::iter::successors(status.source(), |&error| error.source()).last();
+    match root.map(ToString::to_string) {
+        Some(root) if !status.message().contains(&root) => format!("{}: {root}", status.message()),
+        _ => status.message().to_owned(),
+    }
+}
+
 /// Whether a call failed because somebody is there and refuses this program, or is not who this program looks for.
 pub fn is_refusal(status: &Status) -> bool {
     let by_status = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);

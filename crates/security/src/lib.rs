@@ -30,7 +30,7 @@ mod trust;
 
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
-pub use channel::{Channels, is_refusal, refuses_http2};
+pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
 pub use guesses::Guesses;
 pub use identity::{Identity, Role};
 pub use process::{is_this_process, this_process};
@@ -39,4 +39,4 @@ pub use secrets::{Secrets, SecretsError};
 pub use settings::{Mode, Settings};
 pub use stream::Stream;
 pub use tls::{Caller, Expected, Tls};
-pub use token::{NotAToken, Token, TokenError, TokenLimit};
+pub use token::{NotAToken, Token, TokenError, TokenLimit, hex};

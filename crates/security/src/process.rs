@@ -18,7 +18,7 @@ const MESSAGE: &[u8] = b"this process";
 pub fn this_process() -> String {
     static SAID: LazyLock<String> = LazyLock::new(|| {
         let tag = KEY.as_ref().map(|key| hmac::sign(key, MESSAGE));
-        tag.map_or(String::new(), |tag| crate::token::to_hex(tag.as_ref()))
+        tag.map_or(String::new(), |tag| crate::token::hex(tag.as_ref()))
     });
     SAID.clone()
 }

@@ -255,7 +255,7 @@ impl fmt::Display for Token {
         for limit in &self.limits {
             write!(f, ":{limit}")?;
         }
-        write!(f, ":{}", to_hex(&self.tag))
+        write!(f, ":{}", hex(&self.tag))
     }
 }
 
@@ -291,8 +291,12 @@ impl FromStr for Token {
     }
 }
 
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// Bytes in lower-case hex, as in `md5` fields.
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
@@ -389,6 +393,6 @@ mod tests {
         ] {
             assert_eq!(bad.parse::<Token>(), Err(NotAToken), "{bad}");
         }
-        assert!(!format!("{:?}", narrowed()).contains(&to_hex(&narrowed().tag)));
+        assert!(!format!("{:?}", narrowed()).contains(&hex(&narrowed().tag)));
     }
 }

@@ -115,6 +115,16 @@ impl Backend {
         (call, message)
     }
 
+    /// Accepts a request, lets `handler` answer it, and makes the response.
+    pub async fn dispatch<T: About, A>(
+        &self,
+        request: Request<T>,
+        handler: impl AsyncFnOnce(&Backend, &Call, T) -> Result<A, Failure>,
+    ) -> Result<Response<A>, Status> {
+        let (call, message) = self.accept(request);
+        self.respond(&call, handler(self, &call, message).await)
+    }
+
     /// Makes the response or the status of what a service returned.
     pub fn respond<T>(&self, call: &Call, result: Result<T, Failure>) -> Result<Response<T>, Status> {
         self.record(call, result.as_ref().err());

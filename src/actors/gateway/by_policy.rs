@@ -4,10 +4,10 @@
 //! Invariant: only a gateway adds rights, which can act for any user anyway. From everybody else they can only take rights away.
 
 use minfs_proto::admin::Grant;
-use minfs_proto::metadata::{ANONYMOUS, BY_POLICY, MAX_BY_POLICY, USER};
+use minfs_proto::metadata::{ANONYMOUS, BY_KEY, BY_POLICY, MAX_BY_POLICY, USER};
 use minfs_proto::path::CleanPath;
 use prost::Message;
-use tonic::codegen::http::HeaderMap;
+use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::metadata::MetadataMap;
 
 use crate::domain::command::{Credential, Limit, Subject};
@@ -17,6 +17,8 @@ use crate::encoding::grant_from_proto;
 /// What a request says about itself.
 pub(super) struct ByPolicy {
     grants: Vec<(CleanPath, Right)>,
+    /// See [`BY_KEY`].
+    buckets: Option<CleanPath>,
     is_anonymous: bool,
     is_from_gateway: bool,
 }
@@ -28,13 +30,20 @@ impl ByPolicy {
         for value in headers.get_all(BY_POLICY).iter().take(MAX_BY_POLICY) {
             sent.append(BY_POLICY, value.clone());
         }
+        sent.extend(
+            headers
+                .get(BY_KEY)
+                .map(|root| (HeaderName::from_static(BY_KEY), root.clone())),
+        );
         let sent = MetadataMap::from_headers(sent);
+        let buckets = sent.get_bin(BY_KEY).and_then(|root| root.to_bytes().ok());
         let grants = sent.get_all_bin(BY_POLICY).into_iter().filter_map(|value| {
             let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
             grant_from_proto(&grant).ok()
         });
         ByPolicy {
             grants: grants.collect(),
+            buckets: buckets.and_then(|root| CleanPath::parse(str::from_utf8(&root).ok()?).ok()),
             is_anonymous: headers.get(USER).is_some_and(|user| user == ANONYMOUS),
             is_from_gateway,
         }
@@ -58,6 +67,9 @@ impl ByPolicy {
                 credential.limits.extend(confined);
             }
             Subject::User(_) | Subject::Anyone | Subject::DataServer => {}
+        }
+        if let Subject::User(credential) = subject {
+            credential.limits.extend(self.buckets.map(Limit::ByKey));
         }
     }
 }

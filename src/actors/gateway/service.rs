@@ -21,18 +21,14 @@ impl MetaServerService for MetaService {
         &self,
         request: Request<CreateNodeRequest>,
     ) -> Result<Response<SimpleResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, namespace::create(&self.0, &call, message).await)
+        self.0.dispatch(request, namespace::create).await
     }
 
     async fn delete_node(
         &self,
         request: Request<DeleteNodeRequest>,
     ) -> Result<Response<SimpleResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, namespace::delete(&self.0, &call, message).await)
+        self.0.dispatch(request, namespace::delete).await
     }
 
     async fn get_node_info(
@@ -66,9 +62,7 @@ impl MetaServerService for MetaService {
         &self,
         request: Request<FinalizeWriteRequest>,
     ) -> Result<Response<SimpleResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, blocks::finalize(&self.0, &call, message).await)
+        self.0.dispatch(request, blocks::finalize).await
     }
 
     async fn get_replication_info(

@@ -49,6 +49,8 @@ pub struct GatewaySettings {
     pub block_size: u64,
     /// Since when this node has its data directory, in Unix milliseconds. The cluster is at least as old.
     pub member_since_ms: i64,
+    /// `history.keep`.
+    pub history_keep: Duration,
     /// Who may ask, and what is recorded.
     pub security: Security,
 }

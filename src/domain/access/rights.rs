@@ -8,11 +8,13 @@
 //! - Rights belong to paths, and to the present place of a directory. Whoever may not read it now may not read its past.
 //! - Whoever may not see a place gets the same answer whether there is something or not.
 //! - A right that a bucket's policy gives does not hold behind a symbolic link. So a writer cannot make other files public.
+//! - No link leads a request of an S3 gateway past a `Deny`.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::metadata::ANONYMOUS;
+use minfs_proto::path::CleanPath;
 
-use crate::domain::command::{Credential, Limit, Refusal, Subject};
+use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
 use crate::domain::state::{Entry, HIDDEN, Right, User};
 use crate::domain::tables::ReadTables;
 
@@ -48,6 +50,8 @@ struct Granted {
     in_person: bool,
     /// The same without what policies add, if they add something.
     own: Option<Access>,
+    /// See [`Limit::ByKey`].
+    buckets: Option<CleanPath>,
 }
 
 /// How much of a place a request may see.
@@ -117,6 +121,7 @@ impl Access {
         {
             return refused(format!("the key {id} of {name} was deleted"));
         }
+        let mut buckets = None;
         for limit in limits {
             match limit {
                 Limit::Until(until_ms) if now_ms >= *until_ms => {
@@ -125,10 +130,19 @@ impl Access {
                 Limit::Until(_) => {}
                 Limit::ReadOnly => user.grants.values_mut().for_each(|right| *right = Right::Read),
                 Limit::Below(path) => confine(&mut user, path.as_str()),
+                Limit::ByKey(root) => buckets = Some(root),
             }
         }
         let in_person = key.is_none() && limits.is_empty();
-        let access = |user, own| Access(Scope::Granted(Box::new(Granted { user, in_person, own })));
+        let access = |user, own| {
+            let buckets = buckets.cloned();
+            Access(Scope::Granted(Box::new(Granted {
+                user,
+                in_person,
+                own,
+                buckets,
+            })))
+        };
         let own = (!by_policy.is_empty()).then(|| access(user.clone(), None));
         for (path, right) in by_policy {
             let has = user.grants.entry(path.to_string()).or_insert(*right);
@@ -343,6 +357,44 @@ impl Demand<'_> {
             Scope::Everything | Scope::Rewrites => self.access,
         };
         Demand { access, ..self }
+    }
+
+    /// Whether a link has led `target` to `name` in `directory`, past a policy that may deny it. A gateway knows only the key that
+    /// was asked for, so it has judged the place only if that is its real key.
+    pub(crate) fn evades_policy<T: ReadTables>(
+        self,
+        tables: &T,
+        target: &Target,
+        (mut directory, name): (InodeId, &str),
+        entry: Option<&Entry>,
+    ) -> Result<bool, T::Error> {
+        let Some(root) = (match &self.access.0 {
+            Scope::Granted(granted) => granted.buckets.as_ref(),
+            Scope::Everything | Scope::Rewrites => None,
+        }) else {
+            return Ok(false);
+        };
+        let may_deny = |entry: &Entry| {
+            // JSON can write any letter as an escape.
+            let settings = String::from_utf8_lossy(&entry.attributes.access);
+            settings.contains("Deny") || settings.contains("\\u")
+        };
+        let (mut path, mut has_policy) = (name.to_owned(), entry.is_some_and(may_deny));
+        loop {
+            let is_judged =
+                || target.directory == InodeId::ROOT && target.path == root.descendant(path.split('/'));
+            if has_policy && !is_judged() {
+                return Ok(true);
+            }
+            let Some(record) = tables.directory(directory)? else {
+                return Ok(false);
+            };
+            has_policy = tables
+                .entry(record.parent, &record.name)?
+                .as_ref()
+                .is_some_and(may_deny);
+            (directory, path) = (record.parent, format!("{}/{path}", record.name));
+        }
     }
 
     /// The same demand, but only to see.

@@ -36,9 +36,7 @@ use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{leases, locks, sessions};
 use crate::domain::names::{expected, links, namespace, restore};
 use crate::domain::objects::{bucket_commands, keys};
-use crate::domain::state::{
-    Counters, Directory, Right, Stamp, Time, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS,
-};
+use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::object_lock;
 use crate::domain::tree::quotas::Quotas;
@@ -224,7 +222,7 @@ fn perform_with_stamp<T: Tables>(
         began,
         now_ms: command.time_ms,
         time,
-        created: (format >= WITH_CREATION_TIMES).then_some(time),
+        format,
         session: command.op.session(),
         inode: None,
         caller: &command.caller.name,
@@ -394,7 +392,8 @@ fn perform_client_op<T: Tables>(
             at,
             to,
             replace,
-        } => restore::copy(tables, cause, from, *at, to, *replace),
+            purpose,
+        } => restore::copy(tables, cause, (from, *at), to, *replace, *purpose),
         ClientOp::Restore { from, to } => restore::restore(tables, cause, from, to),
         ClientOp::CreateSnapshot { name, at } => expiry::create_snapshot(tables, cause, name, *at),
         ClientOp::DeleteSnapshot { name } => expiry::delete_snapshot(tables, cause, name),

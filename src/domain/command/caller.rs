@@ -58,7 +58,7 @@ pub struct Credential {
     pub by_policy: Vec<(CleanPath, Right)>,
 }
 
-/// Something that a token does not allow, although its user may do it.
+/// Something that a token or a gateway does not allow, although its user may do it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Limit {
     /// What is not at this path or below it.
@@ -67,4 +67,6 @@ pub enum Limit {
     ReadOnly,
     /// Everything from this time on, Unix milliseconds.
     Until(i64),
+    /// What a link leads to in a bucket that may deny it. An S3 gateway has judged the key, and its buckets are in this directory.
+    ByKey(CleanPath),
 }

@@ -71,6 +71,8 @@ pub enum ClientOp {
         to: Target,
         /// Whether a file at `to` is replaced.
         replace: bool,
+        /// What it is for.
+        purpose: Purpose,
     },
     /// Brings back what was deleted last under a name, in one step, however much is below it. If a file is there, its
     /// version before the present one comes back.
@@ -231,6 +233,18 @@ pub enum ClientOp {
     Write(Box<Write>),
     /// Changes a session, or a file that is named by its inode.
     Mount(MountOp),
+}
+
+/// What a [`ClientOp::Copy`] is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// Something new.
+    #[default]
+    Copy,
+    /// The place becomes what it was, with its protection and its settings.
+    Restore,
+    /// The same, but a directory that was deleted there comes back itself if it can, with all that it had at last.
+    Undelete,
 }
 
 /// The most replicas that a block can have.

@@ -30,7 +30,7 @@ pub use answer::{Applied, Outcome, Refusal, RefusalKind};
 pub use buckets::VersionChange;
 pub use caller::{Caller, Credential, Limit, Subject};
 pub use client::{
-    AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Replace,
+    AllocationPlan, AttributeChange, ClientOp, Condition, MAX_REPLICAS, NewKind, Part, Purpose, Replace,
 };
 pub use mounts::{Expected, Handle, LeaseOp, LockAction, MountOp, SessionGroup, Source, Write, WriteRange};
 pub use upkeep::{Orphan, UpkeepOp};

@@ -48,6 +48,8 @@ pub struct Expected {
     pub has_attributes: Option<bool>,
     /// The mode from which a new one was computed.
     pub mode: Option<u32>,
+    /// The uid of the owner, who may change it.
+    pub owner: Option<u32>,
 }
 
 /// A change of a session, or of a file that is named by its inode.
@@ -162,6 +164,8 @@ pub struct Write {
     pub extend_to: u64,
     /// The version that the session has written last needs no place in the past.
     pub amends: bool,
+    /// It amends a version that no program has synced.
+    pub is_same_save: bool,
     /// The ranges have the bytes that the file has there.
     pub compacts: bool,
     /// The writer has no privileges, so the file loses its own.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_PIECES;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
@@ -169,12 +169,19 @@ pub(crate) fn compose<T: Tables>(
             size
         )?);
     }
-    let inode = old.map_or(InodeId::NONE, |old| old.inode);
-    let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
+    let mut entry = allowed!(next_version(
+        tables,
+        cause,
+        &place,
+        (size, checksums),
+        attributes,
+        successor
+    )?);
     // An inode never changes its kind.
-    if old.is_none_or(|old| old.attributes.special.is_some()) {
-        entry.inode = allowed!(assign_inode(tables)?);
-    }
+    entry.inode = match old.filter(|old| old.attributes.special.is_none()) {
+        Some(old) => old.inode,
+        None => allowed!(assign_inode(tables)?),
+    };
     take_over(tables, cause.now_ms, &slices)?;
     slices.retain(|slice| slice.bytes > 0);
     entry.set_content(pieces_of(&slices), is_uneven(&slices));

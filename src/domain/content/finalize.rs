@@ -19,6 +19,7 @@ use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
 use crate::domain::history::thinning::is_unseen;
+use crate::domain::names::carry::{Operation, carry, inherit_group};
 use crate::domain::names::inodes::{Revision, check_other_names, spread};
 use crate::domain::names::namespace::set_attributes_of;
 use crate::domain::state::{
@@ -99,7 +100,15 @@ pub(crate) fn finalize<T: Tables>(
             size
         )?);
     }
-    let mut entry = allowed!(next_version(cause, old, inode, size, checksums, attributes));
+    let mut entry = allowed!(next_version(
+        tables,
+        cause,
+        &place,
+        (size, checksums),
+        attributes,
+        successor
+    )?);
+    entry.inode = inode;
     if let Some(old) = old.filter(|_| ended.is_none())
         && is_locked(tables, cause.now_ms, old)?
         && (old.kind != entry.kind || !has_same_metadata(&old.attributes, &entry.attributes))
@@ -123,7 +132,7 @@ pub(crate) fn finalize<T: Tables>(
 #[derive(Clone, Copy)]
 pub(crate) enum Successor<'a> {
     /// New content, with these attributes.
-    New(&'a AttributeChange),
+    New(&'a AttributeChange, Operation),
     /// The same content in other blocks: the file needed a rewrite.
     Rewritten,
     /// The same blocks.
@@ -156,9 +165,13 @@ impl<'a> Successor<'a> {
                 && keeps_the_rest
                 && is_trusted
         });
-        match is_rewrite {
-            true => Successor::Rewritten,
-            false => Successor::New(change),
+        // Who builds on a version, and does not know all of the new content, changes a part of it.
+        let is_edit =
+            matches!(condition, Condition::Version(_)) && *checksums == Checksums::default() && size > 0;
+        match (is_rewrite, is_edit) {
+            (true, _) => Successor::Rewritten,
+            (false, true) => Successor::New(change, Operation::Edit),
+            (false, false) => Successor::New(change, Operation::Overwrite),
         }
     }
 }
@@ -173,7 +186,7 @@ pub(crate) fn check_growth<T: ReadTables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     let old = place.entry.as_ref();
     let stays = match successor {
-        Successor::New(_) => what_stays(tables, place.directory, &place.name, old)?,
+        Successor::New(..) => what_stays(tables, place.directory, &place.name, old)?,
         Successor::Rewritten | Successor::Modified => Growth::default(),
     };
     check_claim(tables, place.directory, growth(old, size).plus(stays), &[], claim)
@@ -187,15 +200,16 @@ fn growth(old: Option<&Entry>, size: u64) -> Growth {
     )
 }
 
-/// The entry of a new version. It has the content of the version before.
-pub(crate) fn next_version(
+/// The entry of a new version at `place`. It has the content of the version before, and no inode yet.
+pub(crate) fn next_version<T: ReadTables>(
+    tables: &T,
     cause: Cause<'_>,
-    old: Option<&Entry>,
-    inode: InodeId,
-    size: u64,
-    checksums: &Checksums,
+    place: &Dentry,
+    (size, checksums): (u64, &Checksums),
     change: &AttributeChange,
-) -> Result<Entry, Refusal> {
+    successor: Successor<'_>,
+) -> Result<Result<Entry, Refusal>, T::Error> {
+    let old = place.entry.as_ref();
     let mut kind = old.map_or_else(EntryKind::empty_file, |old| old.kind.clone());
     if let EntryKind::File {
         checksums: of_entry, ..
@@ -204,7 +218,7 @@ pub(crate) fn next_version(
         of_entry.clone_from(checksums);
     }
     let mut entry = Entry {
-        inode,
+        inode: InodeId::NONE,
         since: cause.stamp,
         mtime_ms: 0,
         size,
@@ -219,8 +233,12 @@ pub(crate) fn next_version(
         origin: Origin::default(),
     };
     entry.set_mtime(change.mtime_ms.map_or(cause.time, Time::of_ms));
-    set_attributes_of(&mut entry, change)?;
-    Ok(entry)
+    match (old, successor) {
+        (None, _) => inherit_group(tables, cause, place.directory, &mut entry, change)?,
+        (Some(_), Successor::New(_, operation)) => carry(cause, &mut entry.attributes, operation),
+        (Some(_), Successor::Rewritten | Successor::Modified) => {}
+    }
+    Ok(set_attributes_of(&mut entry, change).map(|()| entry))
 }
 
 pub(crate) fn check_condition(target: &Target, place: &Dentry, condition: Condition) -> Result<(), Refusal> {
@@ -378,7 +396,7 @@ pub(crate) fn put_version<T: Tables>(
     if let Some(mut old) = old {
         let has_mounts = tables.counters()?.format >= WITH_MOUNTS;
         let revision = match successor {
-            Successor::New(_) => Revision::Content { amends: false },
+            Successor::New(..) => Revision::NEW,
             Successor::Rewritten => Revision::Rewrite,
             Successor::Modified => Revision::Attributes,
         };
@@ -412,7 +430,7 @@ pub(crate) fn put_version<T: Tables>(
         *open = still_open;
     }
     match successor {
-        Successor::New(change) => store(tables, cause, (directory, &name), &mut entry, change)?,
+        Successor::New(change, _) => store(tables, cause, (directory, &name), &mut entry, change)?,
         Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
     }
     add_totals(tables, directory, growth, Some(cause.time))
@@ -445,14 +463,14 @@ fn give_way<T: Tables>(
             )?;
             return Ok(same);
         }
-        Successor::New(_) if is_placeholder(tables, cause, place, &old)? => {
+        Successor::New(..) if is_placeholder(tables, cause, place, &old)? => {
             discard_open_writes(tables, cause.now_ms, &old)?;
             return Ok(Origin {
                 stands_in_from: Some(old.first()),
                 ..Origin::default()
             });
         }
-        Successor::New(_) => {}
+        Successor::New(..) => {}
     }
     replace(tables, cause, directory, name, old)?;
     Ok(Origin::default())
@@ -471,7 +489,7 @@ fn is_placeholder<T: ReadTables>(
         && old.stored() == cause.stamp.before();
     Ok(old.pieces().is_empty()
         && old.origin.lock == ObjectLock::default()
-        && (is_unseen(tables, place, old.first(), cause.stamp)?
+        && (is_unseen(tables, cause.now_ms, place, old, cause.stamp)?
             || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }
 

@@ -8,7 +8,7 @@
 //! - Only blocks that a file or an extent has have a content here. When they lose such a block, the content goes at once.
 //! - Content is removed earlier only if DataServers have the block.
 
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::BlockId;
 use minfs_proto::refusals;
 
 use super::allocations::place_to_write;
@@ -68,15 +68,14 @@ pub(crate) fn put<T: Tables>(
     if counters.next_block >= stored_limit(&counters) {
         return Ok(Err(refusals::no_block_numbers().into()));
     }
-    let old = place.entry.as_ref();
     let mut entry = allowed!(next_version(
+        tables,
         cause,
-        old,
-        InodeId::NONE, // drawn when nothing can be refused any more
-        size,
-        new.checksums,
-        new.attributes
-    ));
+        &place,
+        (size, new.checksums),
+        new.attributes,
+        successor
+    )?);
     entry.inode = allowed!(assign_inode(tables)?);
     let piece = match plan.filter(|_| size > 0) {
         Some(plan) => Some(store(tables, plan, new.content)?),

@@ -5,15 +5,13 @@
 //! Invariant: a Write names no blocks but those that were staged for its file, and those of files that the caller may read.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry as Slot;
 use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
 use minfs_proto::modes::without_setuid;
-use minfs_proto::object_keys::ATTRIBUTES;
+use minfs_proto::object_keys::PART_SIZES;
 use minfs_proto::refusals;
-use serde_json::value::RawValue;
 
 use super::allocations::{next_run, requested_size, take_numbers};
 use super::finalize::close_run;
@@ -23,9 +21,10 @@ use crate::domain::access::rights::Demand;
 use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::history::past::Cause;
+use crate::domain::names::carry::{Operation, carry, remove};
 use crate::domain::names::inodes::{Found, Revision, resolve, revise};
 use crate::domain::state::{
-    Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
+    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -34,10 +33,6 @@ use crate::domain::tree::walk::{LastLink, allowed, place_of};
 
 /// The work of each staged block. The answer lists them all, so a command must not have many more than one allocation can.
 const BLOCK_WORK: u64 = 4;
-
-/// What S3 gateways store about one content: two keys in the attribute [`ATTRIBUTES`], and the attribute with the sizes of parts.
-const OF_CONTENT: [&str; 2] = ["content", "version"];
-const PART_SIZES: &str = "s3.parts";
 
 /// Allocates blocks for `size` bytes of a file. They have the size of the file's blocks, so that they can replace these.
 pub(crate) fn stage<T: Tables>(
@@ -180,7 +175,15 @@ fn write_or_refuse<T: Tables>(
     patched.split_runs(tables, old.pieces())?;
     let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
     if revision != Revision::Rewrite && patched.pieces != old.pieces() {
-        forget_checksums(&mut entry);
+        if let EntryKind::File { checksums, .. } = &mut entry.kind {
+            *checksums = Checksums::default();
+        }
+        // Older formats drop only this.
+        remove(&mut entry.attributes, &["content", "version"], &[PART_SIZES]);
+        carry(cause, &mut entry.attributes, Operation::Edit);
+    }
+    if revision != Revision::Rewrite && write.truncate == Some(0) {
+        carry(cause, &mut entry.attributes, Operation::Overwrite);
     }
     if write.clears_setuid {
         entry.attributes.mode = without_setuid(entry.attributes.mode);
@@ -222,10 +225,10 @@ fn revision_of<T: ReadTables>(tables: &T, write: &Write, found: &Found) -> Resul
         && (file.is_patched()
             || file.needs_rewrite()
             || versioning_at(tables, found.directory, &found.name)?.is_none());
-    let amends = write.amends;
+    let (amends, is_same_save) = (write.amends, write.is_same_save);
     Ok(match is_rewrite {
         true => Revision::Rewrite,
-        false => Revision::Content { amends },
+        false => Revision::Content { amends, is_same_save },
     })
 }
 
@@ -368,27 +371,6 @@ impl Change<'_> {
         match start.saturating_add(length) {
             end if end <= self.max_size => Ok(start..end),
             end => Err(refusals::beyond_largest_file(end, self.max_size, &self.write.file.target).into()),
-        }
-    }
-}
-
-/// Removes what was computed from the content of a file, or names it.
-fn forget_checksums(file: &mut Entry) {
-    if let EntryKind::File { checksums, .. } = &mut file.kind {
-        *checksums = Checksums::default();
-    }
-    file.attributes.extended.remove(PART_SIZES);
-    let Slot::Occupied(mut json) = file.attributes.extended.entry(ATTRIBUTES.to_owned()) else {
-        return;
-    };
-    // The other values keep their bytes, so every release writes the same. Gateways ignore what is no object.
-    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(json.get()).unwrap_or_default();
-    let had = fields.len();
-    fields.retain(|key, _| !OF_CONTENT.contains(&key.as_str()));
-    if fields.len() < had {
-        match serde_json::to_vec(&fields) {
-            Ok(rest) if !fields.is_empty() => drop(json.insert(rest)),
-            Ok(_) | Err(_) => drop(json.remove()),
         }
     }
 }

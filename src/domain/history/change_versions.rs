@@ -53,6 +53,7 @@ pub(crate) fn store<T: Tables>(
         entry.origin.has_id = true;
         entry.attributes.extended.remove(MARKED);
         entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
+        entry.origin.lock.is_default = settings.default.is_some() && cause.has_safe_undo();
         note_lock(tables, directory, entry)?;
     }
     note_versioning(tables, entry)?;

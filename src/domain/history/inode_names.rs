@@ -174,7 +174,7 @@ pub(crate) fn is_linkable<T: ReadTables>(
     cause: Cause<'_>,
     inode: InodeId,
 ) -> Result<bool, T::Error> {
-    Ok(cause.created.is_some()
+    Ok(cause.created().is_some()
         && tables
             .names(inode)?
             .and_then(|names| names.deleted)

@@ -12,7 +12,7 @@ use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, 
 use super::past::check_readable;
 use crate::domain::access::rights::Demand;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_SAFE_UNDO, WITH_VERSIONS};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
@@ -225,6 +225,11 @@ impl Version {
     pub fn entry(&self) -> Option<&Entry> {
         (!self.is_marker).then(|| self.record.entry())
     }
+
+    /// Its directory, if it is the present file of its key.
+    pub fn present_in(&self) -> Option<InodeId> {
+        (self.record.is_present() && self.record.entry().is_file()).then_some(self.record.directory)
+    }
 }
 
 /// Reads the versions and delete markers of a key, the newest first.
@@ -360,7 +365,17 @@ pub fn place_at<T: ReadTables>(
     last_link: LastLink,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
     if VERSION_MOMENTS.contains(&at.0) {
-        return place_of_version(tables, demand, target, Stamp(at.0 - VERSION_MOMENTS.start));
+        let stored = Stamp(at.0 - VERSION_MOMENTS.start);
+        let (last, mut earlier) = behind_links(tables, demand, target)?;
+        let mut found = place_of_version(tables, demand, (target, last), stored)?;
+        // A link may have taken the place of the version's deleted folder.
+        while found.is_err()
+            && tables.counters()?.format >= WITH_SAFE_UNDO
+            && let Some(start) = earlier.pop()
+        {
+            found = place_of_version(tables, demand, (target, start), stored)?.or(found);
+        }
+        return Ok(found);
     }
     if at != Stamp::PRESENT {
         allowed!(check_readable(tables, at)?);
@@ -369,23 +384,46 @@ pub fn place_at<T: ReadTables>(
     Ok(place.map_err(|missing| missing.or_not_found(target)))
 }
 
+/// A directory on the way to a target, and how many of its names lead there.
+type Start = (InodeId, usize);
+
 fn place_of_version<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
-    target: &Target,
+    (target, (start, behind)): (&Target, Start),
     stored: Stamp,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
-    let (start, names) = behind_links(tables, demand, target)?;
-    let demand = match names.len() < target.path.names().count() {
-        true => demand.behind_link(),
-        false => demand,
+    let (names, is_behind_link) = (
+        Vec::from_iter(target.path.names().skip(behind).map(String::from)),
+        behind > 0,
+    );
+    let demand = if is_behind_link {
+        demand.behind_link()
+    } else {
+        demand
     };
-    if !demand.is_met(tables, start, &names.join("/"), None)? {
+    let key = names.join("/");
+    if !demand.is_met(tables, start, &key, None)?
+        || is_behind_link && demand.evades_policy(tables, target, (start, &key), None)?
+    {
         return Ok(Err(demand.refusal(target)));
     }
-    let found = Versions::new(start, names, View::default()).find(tables, &version_id(stored.0))?;
-    Ok(match found.filter(|version| !version.is_marker) {
-        Some(Version { record, .. }) => Ok(Dentry {
+    let found = Versions::new(start, names.clone(), View::default()).find(tables, &version_id(stored.0))?;
+    let mut found = found
+        .filter(|version| !version.is_marker)
+        .map(|version| version.record);
+    // The history also lists what is no version of an object. The last stamp at which it stood names it.
+    let mut records = Records::new(start, names, View::default());
+    while found.is_none()
+        && tables.counters()?.format >= WITH_SAFE_UNDO
+        && let Some(record) = records.next(tables)?
+    {
+        let is_it =
+            matches!(&record.kind, RecordKind::Past(past) if past.stood() && past.until.before() == stored);
+        found = is_it.then_some(record);
+    }
+    Ok(match found {
+        Some(record) => Ok(Dentry {
             directory: record.directory,
             entry: Some(record.entry().clone()),
             name: record.name,
@@ -394,16 +432,15 @@ fn place_of_version<T: ReadTables>(
     })
 }
 
-/// The directory to which the last link on the way to `target` leads at present, and the names behind that link. A bucket may
-/// be a link, or be below one.
+/// The directory to which the last link on the way to `target` leads at present, and those before it. A bucket may be a link, or
+/// be below one.
 fn behind_links<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
     target: &Target,
-) -> Result<(InodeId, Vec<String>), T::Error> {
+) -> Result<(Start, Vec<Start>), T::Error> {
     let names: Vec<String> = target.path.names().map(String::from).collect();
-    let (mut start, mut behind) = (target.directory, 0);
-    let mut directory = start;
+    let (mut last, mut earlier, mut directory) = ((target.directory, 0), Vec::new(), target.directory);
     let demand = match tables.counters()?.format >= WITH_LIMITS {
         true => demand.to_see(),
         false => Demand::UNCHECKED,
@@ -424,8 +461,8 @@ fn behind_links<T: ReadTables>(
         };
         directory = entry.inode;
         if is_link {
-            (start, behind) = (directory, index + 1);
+            earlier.push(std::mem::replace(&mut last, (directory, index + 1)));
         }
     }
-    Ok((start, names[behind..].to_vec()))
+    Ok((last, earlier))
 }

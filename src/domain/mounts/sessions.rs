@@ -49,7 +49,7 @@ fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
         match limit {
             Limit::Until(ms) => digest.update(&ms.to_be_bytes()),
             Limit::ReadOnly => digest.update(b"r"),
-            Limit::Below(path) => digest.update(path.as_str().as_bytes()),
+            Limit::Below(path) | Limit::ByKey(path) => digest.update(path.as_str().as_bytes()),
         }
     }
     (user, digest.digest())

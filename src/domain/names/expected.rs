@@ -26,10 +26,8 @@ pub(crate) fn check<T: ReadTables>(
             let Ok(found) = resolve(tables, cause.to_write(), file, Stamp::PRESENT)? else {
                 return Ok(Ok(()));
             };
-            if expected
-                .mode
-                .is_some_and(|mode| mode != found.entry.attributes.mode)
-            {
+            let (mode, uid) = (found.entry.attributes.mode, found.entry.attributes.uid);
+            if expected.mode.is_some_and(|it| it != mode) || expected.owner.is_some_and(|it| it != uid) {
                 return Ok(Err(refusals::other_mode(&file.target).into()));
             }
             let (has, path) = (&found.entry.attributes.extended, &file.target);

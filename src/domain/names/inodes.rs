@@ -27,7 +27,11 @@ use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, place_of};
 
 /// A file that its session deletes so soon after creating it leaves no past. SQLite makes one for each commit.
+/// Attributes that it sets so soon after a write belong to the same save.
 const SHORT_LIFE_MS: i64 = 5000;
+
+/// A save that pauses for longer leaves a locked version.
+const LONGEST_PAUSE_MS: i64 = 60_000;
 
 /// What a [`Handle`] stands for, and one of its names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,11 +156,20 @@ fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Res
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Revision {
     /// It has other bytes. `amends`: if the same session has written the one before, that needs no place in the past.
-    Content { amends: bool },
+    /// `is_same_save`: the one before was not synced, so it may be half written.
+    Content { amends: bool, is_same_save: bool },
     /// It has other attributes.
     Attributes,
     /// It has the same bytes in other blocks.
     Rewrite,
+}
+
+impl Revision {
+    /// Other bytes, and the version before stays.
+    pub(crate) const NEW: Revision = Revision::Content {
+        amends: false,
+        is_same_save: false,
+    };
 }
 
 /// Makes `entry` the new version of a file at all its names, with its references on the content and the times of the change.
@@ -179,7 +192,7 @@ pub(crate) fn revise<T: Tables>(
         return tables.put_entry(HIDDEN, &found.name, &entry).map(Ok);
     }
     let stays = match allowed_revision(tables, cause, &found.entry, &entry, revision)? {
-        Revision::Content { amends } if !(amends && is_writer(cause, &found.entry)) => {
+        Revision::Content { amends, .. } if !(amends && is_writer(cause, &found.entry)) => {
             what_stays(tables, found.directory, &found.name, Some(&found.entry))?
         }
         Revision::Content { .. } | Revision::Attributes | Revision::Rewrite => Growth::default(),
@@ -197,7 +210,7 @@ pub(crate) fn revise<T: Tables>(
     revise_name(tables, cause, place, found.entry, entry, revision).map(Ok)
 }
 
-/// A locked version keeps its bytes and its metadata. What may change them makes a new version.
+/// A locked version keeps its bytes and its metadata once it is saved. What may change them makes a new version.
 fn allowed_revision<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -205,12 +218,24 @@ fn allowed_revision<T: ReadTables>(
     new: &Entry,
     revision: Revision,
 ) -> Result<Revision, T::Error> {
-    let is_harmless =
-        || revision == Revision::Attributes && has_same_metadata(&old.attributes, &new.attributes);
+    let is_harmless = || match revision {
+        Revision::Attributes => has_same_metadata(&old.attributes, &new.attributes),
+        Revision::Content { is_same_save, .. } => {
+            is_same_save && follows_within(cause, old, LONGEST_PAUSE_MS)
+        }
+        Revision::Rewrite => false,
+    };
     Ok(match is_locked(tables, cause.now_ms, old)? && !is_harmless() {
-        true => Revision::Content { amends: false },
+        true => Revision::NEW,
         false => revision,
     })
+}
+
+/// Whether the session of the change has made `old`, less than `ms` ago by the stamps and by its own clock.
+fn follows_within(cause: Cause<'_>, old: &Entry, ms: i64) -> bool {
+    is_writer(cause, old)
+        && cause.stamp.ms() - old.since.ms() < ms
+        && cause.time.ms.abs_diff(old.ctime().ms) < ms.unsigned_abs()
 }
 
 fn growth(old: &Entry, size: u64) -> Growth {
@@ -268,7 +293,7 @@ fn is_draft<T: ReadTables>(
 ) -> Result<bool, T::Error> {
     Ok(is_writer(cause, entry)
         && entry.origin.writer.is_some_and(|writer| writer.is_new)
-        && is_unseen(tables, place, entry.first(), cause.stamp)?)
+        && is_unseen(tables, cause.now_ms, place, entry, cause.stamp)?)
 }
 
 /// Whether a file that is deleted now needs no past entry.
@@ -280,6 +305,8 @@ pub(crate) fn is_short_lived<T: ReadTables>(
 ) -> Result<bool, T::Error> {
     Ok(entry.is_file()
         && cause.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
+        // Stamps that are ahead of the clock measure no time.
+        && (entry.attributes.created).is_none_or(|created| cause.time.ms.abs_diff(created.ms) < SHORT_LIFE_MS.unsigned_abs())
         && is_draft(tables, cause, place, entry)?)
 }
 
@@ -328,10 +355,12 @@ fn revise_name<T: Tables>(
     }
     (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &old, revision));
     let growth = growth(&old, entry.size);
-    let goes_on = revision == Revision::Content { amends: true } && is_writer(cause, &old);
+    let goes_on = matches!(revision, Revision::Content { amends: true, .. }) && is_writer(cause, &old);
     let is_amendment = match revision {
         Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, cause, place, &old)?,
-        Revision::Content { .. } | Revision::Rewrite => !is_promised(tables, old.first(), cause.stamp)?,
+        Revision::Content { .. } | Revision::Rewrite => {
+            !is_promised(tables, cause.now_ms, &old, cause.stamp)?
+        }
         Revision::Attributes => is_draft(tables, cause, place, &old)?,
     };
     if is_amendment {
@@ -341,10 +370,15 @@ fn revise_name<T: Tables>(
     } else {
         let (ended_by, role) = match revision {
             // A file that is still being written is no version of an object.
-            Revision::Content { .. } if goes_on && versioning_at(tables, directory, name)?.is_some() => {
+            Revision::Content { is_same_save, .. }
+                if goes_on && (is_same_save || versioning_at(tables, directory, name)?.is_some()) =>
+            {
                 (Change::Replaced, Role::NONE)
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
+            Revision::Attributes if cause.has_safe_undo() && follows_within(cause, &old, SHORT_LIFE_MS) => {
+                (Change::Modified, Role::NONE)
+            }
             Revision::Attributes => (Change::Modified, Role::default()),
             Revision::Rewrite => (Change::Replaced, Role::NONE),
         };

@@ -1,6 +1,7 @@
 //! The rules that only mounts need, and that change no content: hard links, files without a name, whiteouts and attributes.
 
 use minfs_proto::limits::MAX_NAMES;
+use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::refusals;
 
 use super::inodes::{Found, Revision, resolve, revise};
@@ -156,6 +157,11 @@ pub(crate) fn set_inode<T: Tables>(
     }
     entry.attributes.atime = atime.or(entry.attributes.atime);
     let Some(mut record) = record else {
+        // As on Linux. The kernel has done so only if it knew of them.
+        if cause.has_safe_undo() && change.mode.is_none() && change.uid.or(change.gid).is_some() {
+            entry.attributes.mode = without_setuid(entry.attributes.mode);
+            entry.attributes.extended.remove(CAPABILITY);
+        }
         let revised = revise(tables, cause, found, entry, Revision::Attributes)?;
         return Ok(revised.map(|()| Outcome::Changed));
     };

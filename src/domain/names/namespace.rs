@@ -3,9 +3,10 @@
 //! Each rule changes one or two directories, whatever is below them.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
+use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, VERSIONING};
 use minfs_proto::refusals;
 
+use super::carry::{Operation, carry, inherit_group};
 use super::inodes::{Revision, is_short_lived, spread};
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::remove_references;
@@ -13,16 +14,18 @@ use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Replace, Target};
 use crate::domain::history::change_versions::{deleted, note_versioning, store, what_stays};
 use crate::domain::history::expiry::{Forgotten, forget_name};
-use crate::domain::history::inode_names::{forget_deleted, moved, unlinked};
+use crate::domain::history::inode_names::{forget_deleted, is_linked, moved, unlinked};
 use crate::domain::history::past::{Cause, keep_as_it_was, replace, retire};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time,
     WITH_LIMITS, Writer,
 };
 use crate::domain::tables::{ReadTables, Tables};
-use crate::domain::tree::buckets::changes_setting;
+use crate::domain::tree::buckets::{changes_setting, has_objects_below};
 use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put_in};
-use crate::domain::tree::object_lock::{check_may_forget, check_none_below, has_same_metadata, is_locked};
+use crate::domain::tree::object_lock::{
+    check_may_delete, check_may_forget, check_none_below, has_same_metadata, is_locked,
+};
 use crate::domain::tree::quotas::{check_may_end, check_quotas, count_change};
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::{
@@ -124,6 +127,7 @@ pub(crate) fn new_entry<T: Tables>(
         allowed!(check_new(tables, directory, 1)?);
     }
     let mut entry = allowed!(unplaced_entry(tables, cause, (kind, special), attributes)?);
+    inherit_group(tables, cause, directory, &mut entry, attributes)?;
     if entry.is_directory() {
         place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
     }
@@ -240,14 +244,35 @@ pub(crate) fn require<T: Tables>(
     })
 }
 
-/// Checks that `entry` may be deleted, replaced or moved, with all that is below it.
+/// Checks the right to take `entry` away from its place. A quota or a policy would go with it, so that needs the right to set them.
+fn check_may_take<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let demand = cause.access.to(Right::Administer);
+    if cause.has_safe_undo()
+        && !entry.attributes.access.is_empty()
+        && let Some(record) = tables.directory(entry.inode)?
+        && !demand.is_met(tables, record.parent, &record.name, Some(entry))?
+        && has_objects_below(tables, entry.inode, &record)?
+    {
+        return Ok(Err(
+            demand.refusal(&format!("{target}, which has a policy or an ACL"))
+        ));
+    }
+    check_may_end(tables, cause.access, entry, target)
+}
+
+/// Checks that `entry` may be replaced or moved, with all that is below it.
 fn check_may_leave<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
     entry: &Entry,
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    allowed!(check_may_end(tables, cause.access, entry, target)?);
+    allowed!(check_may_take(tables, cause, entry, target)?);
     check_none_below(tables, cause.now_ms, entry, target)
 }
 
@@ -264,7 +289,14 @@ pub(crate) fn delete<T: Tables>(
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
         return Ok(Err(refusals::not_empty(target).into()));
     }
-    allowed!(check_may_leave(tables, cause, &entry, target)?);
+    allowed!(check_may_take(tables, cause, &entry, target)?);
+    allowed!(check_may_delete(
+        tables,
+        cause.now_ms,
+        (directory, &name),
+        &entry,
+        target
+    )?);
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
     mark_deleted(tables, cause, (directory, &name), &entry)?;
@@ -295,6 +327,9 @@ pub(crate) fn delete_forever<T: Tables>(
     )?);
     let exists = place.entry.is_some();
     if let Some(entry) = &place.entry {
+        if cause.has_safe_undo() {
+            allowed!(check_none_below(tables, cause.now_ms, entry, target)?);
+        }
         allowed!(delete(tables, cause, target, recursive)?);
         forget_deleted(tables, cause.now_ms, entry)?;
     }
@@ -507,6 +542,13 @@ fn move_to<T: Tables>(
         put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
     } else {
         entry.origin = Origin::default();
+        // All names of a file have the same attributes.
+        if cause.has_safe_undo()
+            && entry.attributes.extended.contains_key(ATTRIBUTES)
+            && !is_linked(tables, &entry)?
+        {
+            carry(cause, &mut entry.attributes, Operation::Rename);
+        }
         store(
             tables,
             cause,

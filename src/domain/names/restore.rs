@@ -4,16 +4,25 @@
 //! everything below it, because only its own entry went to the past.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
+use minfs_proto::refusals;
 
+use super::carry::{Operation, carry};
 use crate::domain::access::rights::real_path;
 use crate::domain::blocks::pieces::add_references;
-use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Target};
+use crate::domain::blocks::replicas::discard_open_writes;
+use crate::domain::command::{Applied, AttributeChange, Outcome, Purpose, Refusal, Target};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
-use crate::domain::history::past::{Cause, check_readable, last_that_stood, release, replace, retire};
-use crate::domain::state::{Change, Entry, Origin, Right, Stamp, WITH_LIMITS};
+use crate::domain::history::past::{
+    Cause, check_readable, last_that_stood, release, replace, retire, retire_as,
+};
+use crate::domain::history::read_versions::place_at;
+use crate::domain::state::{
+    Attributes, Change, Directory, Entry, Origin, Right, Role, Stamp, WITH_LIMITS, WITH_SAFE_UNDO,
+};
 use crate::domain::tables::{ReadTables, Tables};
-use crate::domain::tree::buckets::changes_setting;
+use crate::domain::tree::buckets::{changes_setting, versioning_at};
 use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put_in};
 use crate::domain::tree::object_lock::check_none_below;
 use crate::domain::tree::quotas::check_quotas;
@@ -29,16 +38,16 @@ const MAX_SEARCHED: usize = 5000;
 pub(crate) fn copy<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
-    from: &Target,
-    at: Stamp,
+    (from, at): (&Target, Stamp),
     to: &Target,
     may_replace: bool,
+    purpose: Purpose,
 ) -> Result<Applied, T::Error> {
-    if at != Stamp::PRESENT {
-        allowed!(check_readable(tables, at)?);
-    }
-    let source = place_of(tables, cause.access.to(Right::Read), from, at, LastLink::Keep)?;
-    let source = allowed!(source.map_err(|missing| missing.or_not_found(from)));
+    let to_read = cause.access.to(Right::Read);
+    let source = allowed!(match VERSION_MOMENTS.contains(&at.0) && !cause.has_safe_undo() {
+        true => place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from)),
+        false => place_at(tables, to_read, from, at, LastLink::Keep)?,
+    });
     let Some(mut source) = source.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
@@ -54,18 +63,77 @@ pub(crate) fn copy<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
-    // Like a quota, these settings are not part of a copy by somebody who may not set them.
-    if source.is_directory()
-        && tables.counters()?.format >= WITH_LIMITS
-        && !cause
-            .access
-            .to(Right::Administer)
-            .is_met(tables, place.directory, &place.name, None)?
+    let demand = cause.access.to(Right::Administer);
+    let administers = !source.is_directory()
+        || cause.format < WITH_LIMITS
+        || demand.is_met(tables, place.directory, &place.name, None)?;
+    if purpose != Purpose::Copy && !administers && !source.attributes.access.is_empty() {
+        return Ok(Err(demand.refusal(&format!("{to}, which had a policy or an ACL"))));
+    }
+    if purpose == Purpose::Undelete
+        && source.is_directory()
+        && let Some(deletion) = deletion_of(tables, source.inode)?
+        && let Ok(last) = deleted(tables, source.inode, deletion)?
+        && real_path(tables, source.inode, "")? == real_path(tables, place.directory, &place.name)?
+        && let is_of_moment = last.deletion.at.before() == at
+        // What it got after the moment would be under that policy until the client has removed it.
+        && (is_of_moment || !has_policy_above(tables, place.directory)?)
+        && let has_versions = versioning_at(tables, place.directory, &place.name)?.is_some()
+        && let Some(attributes) = as_it_was(
+            &last.entry.attributes,
+            &source.attributes,
+            (administers, has_versions, is_of_moment),
+        )
+        && let (at, complete) = (last.deletion.at.before(), attributes.access != RESTORING)
+        && put_back(tables, cause, last, attributes, place.clone())?.is_ok()
     {
+        return Ok(Ok(Outcome::Restored { at, complete }));
+    }
+    // Like a quota, these settings are not part of a copy by somebody who may not set them.
+    if !administers {
         let extended = &mut source.attributes.extended;
         extended.retain(|name, value| !changes_setting(name, None, Some(value)));
     }
-    Ok(put_copy(tables, cause, &source, place)?.map(|inode| Outcome::Created { inode }))
+    Ok(put_copy(tables, cause, &source, place, purpose != Purpose::Copy)?
+        .map(|inode| Outcome::Created { inode }))
+}
+
+fn has_policy_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<bool, T::Error> {
+    while let Some(record) = tables.directory(directory)? {
+        if tables
+            .entry(record.parent, &record.name)?
+            .is_some_and(|it| !it.attributes.access.is_empty())
+        {
+            return Ok(true);
+        }
+        directory = record.parent;
+    }
+    Ok(false)
+}
+
+/// The attributes with which a deleted directory comes back. `None`: only who `administers` it may give it those of `then`.
+fn as_it_was(
+    last: &Attributes,
+    then: &Attributes,
+    (administers, has_versions, is_of_moment): (bool, bool, bool),
+) -> Option<Attributes> {
+    let mut new = then.clone();
+    // No setting is safe for the files of both times.
+    if !(is_of_moment || last.access.is_empty() && then.access.is_empty()) {
+        new.access = RESTORING.to_vec();
+    }
+    // Its versions and their locks rest on these.
+    for name in [VERSIONING].into_iter().chain(has_versions.then_some(IMPLICIT)) {
+        new.extended.remove(name);
+        new.extended.extend(
+            last.extended
+                .get(name)
+                .map(|value| (name.to_owned(), value.clone())),
+        );
+    }
+    let [old_rules, new_rules] = [last, then].map(|it| it.extended.get(LIFECYCLE).map(Vec::as_slice));
+    (administers || last.access.is_empty() && !changes_setting(LIFECYCLE, old_rules, new_rules))
+        .then_some(new)
 }
 
 /// Puts a copy of `source` at `place`. A file there is replaced.
@@ -74,6 +142,7 @@ fn put_copy<T: Tables>(
     cause: Cause<'_>,
     source: &Entry,
     place: Dentry,
+    restores: bool,
 ) -> Result<Result<InodeId, Refusal>, T::Error> {
     let Dentry {
         directory,
@@ -97,16 +166,38 @@ fn put_copy<T: Tables>(
     add_references(tables, source)?;
     if let Some(old) = old {
         unlinked(tables, cause, (directory, &name), &old)?;
-        replace(tables, cause, directory, &name, old)?;
+        if restores {
+            discard_open_writes(tables, cause.now_ms, &old)?;
+            let role = Role {
+                by_restore: true,
+                ..Role::default()
+            };
+            retire_as(
+                tables,
+                cause.now_ms,
+                directory,
+                &name,
+                cause.past(old, Change::Replaced, role),
+            )?;
+        } else {
+            replace(tables, cause, directory, &name, old)?;
+        }
     }
     let mut copy = Entry {
         inode,
         origin: Origin::default(),
         ..source.clone().without_open_writes()
     };
-    // A copy of a public bucket is private.
-    copy.attributes.access.clear();
-    copy.attributes.created = cause.created;
+    carry(
+        cause,
+        &mut copy.attributes,
+        if restores {
+            Operation::Restore
+        } else {
+            Operation::Copy
+        },
+    );
+    copy.attributes.created = cause.created();
     if copy.is_directory() {
         place_new_directory(tables, inode, (directory, &name), cause.time)?;
     }
@@ -159,7 +250,12 @@ impl Versions {
         let found = match found {
             Some(entry) => Some((entry, ended)),
             None => {
-                let past = last_that_stood(tables, self.directory, name, ended)?;
+                let mut past = last_that_stood(tables, self.directory, name, ended)?;
+                while let Some(interim) = past.as_ref().filter(|past| past.is_interim())
+                    && tables.counters()?.format >= WITH_SAFE_UNDO
+                {
+                    past = last_that_stood(tables, self.directory, name, interim.entry.first())?;
+                }
                 past.map(|past| (past.entry, past.until))
             }
         };
@@ -231,17 +327,34 @@ pub(crate) fn restore<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
+    let is_in_place = cause.has_safe_undo() && asked == real_path(tables, place.directory, &place.name)?;
+    if cause.has_safe_undo() && from == to && !is_in_place {
+        return Ok(Err(refusals::not_a_directory(format_args!(
+            "a link is on the way to {to}"
+        ))
+        .into()));
+    }
     let deletion = match entry.is_directory() {
         true => deletion_of(tables, entry.inode)?,
         false => None,
     };
-    if let Some(deletion) = deletion {
+    // The versions in a folder stay in their bucket.
+    if let Some(deletion) = deletion
+        && (is_in_place
+            || !cause.has_safe_undo()
+            || !tables.directory(deletion.top)?.is_some_and(|top| top.retained))
+    {
         let (at, complete) = (deletion.at.before(), true);
-        let back = put_back(tables, cause, entry.inode, deletion, place)?;
+        let last = allowed!(deleted(tables, entry.inode, deletion)?);
+        let mut attributes = last.entry.attributes.clone();
+        if !is_in_place {
+            carry(cause, &mut attributes, Operation::Rescue);
+        }
+        let back = put_back(tables, cause, last, attributes, place)?;
         return Ok(back.map(|()| Outcome::Restored { at, complete }));
     }
     let complete = !entry.is_directory();
-    let copied = put_copy(tables, cause, &entry, place)?;
+    let copied = put_copy(tables, cause, &entry, place, is_in_place)?;
     Ok(copied.map(|_| Outcome::Restored { at, complete }))
 }
 
@@ -266,18 +379,21 @@ fn deletion_of<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Opti
     Ok(None)
 }
 
-/// Puts a deleted directory into the tree again, with everything that was below it.
-fn put_back<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
+/// A directory that is not in the tree, as it was at its deletion.
+struct Deleted {
+    deletion: Deletion,
+    record: Directory,
+    entry: Entry,
+}
+
+fn deleted<T: ReadTables>(
+    tables: &T,
     inode: InodeId,
     deletion: Deletion,
-    place: Dentry,
-) -> Result<Result<(), Refusal>, T::Error> {
+) -> Result<Result<Deleted, Refusal>, T::Error> {
     let not_found = || Refusal::not_found(format!("directory {inode} has expired"));
     let record = allowed!(tables.directory(inode)?.ok_or_else(not_found));
-    let was_deleted_itself = deletion.top == inode;
-    let entry = match was_deleted_itself {
+    let entry = match deletion.top == inode {
         true => {
             let past = tables.past_before(record.parent, &record.name, deletion.at)?;
             past.map(|past| past.entry)
@@ -285,6 +401,26 @@ fn put_back<T: Tables>(
         false => tables.entry(record.parent, &record.name)?,
     };
     let entry = allowed!(entry.filter(|entry| entry.inode == inode).ok_or_else(not_found));
+    Ok(Ok(Deleted {
+        deletion,
+        record,
+        entry,
+    }))
+}
+
+/// Puts a deleted directory into the tree again, with everything that was below it. A refusal changes nothing.
+fn put_back<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    Deleted {
+        deletion,
+        record,
+        entry,
+    }: Deleted,
+    attributes: Attributes,
+    place: Dentry,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let inode = entry.inode;
     if (record.parent, &record.name) != (place.directory, &place.name) {
         allowed!(check_none_below(
             tables,
@@ -302,7 +438,7 @@ fn put_back<T: Tables>(
     allowed!(check_quotas(tables, place.directory, growth, &counted)?);
     allowed!(check_move(tables, &entry, place.directory)?);
     release(tables, inode)?;
-    if !was_deleted_itself {
+    if deletion.top != inode {
         // Until the deletion it was in the deleted directory, and no longer. If that comes back later, it comes without
         // this one.
         tables.remove_entry(record.parent, &record.name)?;
@@ -325,7 +461,7 @@ fn put_back<T: Tables>(
         (cause.stamp, cause.ctime()),
         place.directory,
         &place.name,
-        entry,
+        Entry { attributes, ..entry },
     )?;
     add_totals(tables, place.directory, growth, Some(cause.time))?;
     Ok(Ok(()))

@@ -96,17 +96,19 @@ pub(crate) fn change_version<T: Tables>(
             return Ok(Err(refusals::no_object_lock(&change.bucket).into()));
         }
         // Nobody has seen the default retention of a version that this request has stored.
+        let now = now(tables, cause.now_ms)?;
         let old = match version.stored > cause.began {
             true => ObjectLock::default(),
-            false => entry.origin.lock,
+            false => entry.origin.lock.at(now),
         };
-        let now = now(tables, cause.now_ms)?;
         if allowed!(change_lock(&mut entry.origin.lock, old, change, now, target)) {
             let demand = cause.access.to(Right::Administer);
             allowed!(Key::find(tables, demand, &change.bucket, &change.key)?);
         }
         // With this mark it would be no version when it ends.
         entry.attributes.extended.remove(MARKED);
+        // Somebody relies on these bytes, so no mount may go on with its save.
+        entry.origin.writer.take_if(|_| cause.has_safe_undo());
     }
     let Record {
         directory,
@@ -146,6 +148,7 @@ fn change_lock(
         )));
     }
     let wanted = wanted.map(|(mode, date_ms)| (mode, end_at(now, date_ms)));
+    lock.is_default = false;
     lock.retention = match (old.retention.filter(|(_, end)| end.is_after(now)), wanted) {
         (None, wanted) => wanted,
         (Some((mode, end)), Some((same, later))) if mode == same && later.date_ms >= end.date_ms => {

@@ -9,13 +9,14 @@ use minfs_proto::refusals;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
-use crate::domain::command::{Applied, Condition, Outcome, Refusal, Target};
+use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use crate::domain::content::finalize::check_condition;
 use crate::domain::history::change_versions::{deleted, erase, file_of_folder, make_implicit, unlist};
 use crate::domain::history::inode_names;
 use crate::domain::history::past::{Cause, file_past, retire};
 use crate::domain::history::read_versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
-use crate::domain::state::{Attributes, Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
+use crate::domain::names::carry::inherit_group;
+use crate::domain::state::{Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{Versioning, is_folder};
 use crate::domain::tree::depth::{check_new, place_new_directory};
@@ -145,9 +146,9 @@ fn new_directory<T: Tables>(
     name: &str,
     file: Option<Entry>,
 ) -> Result<InodeId, T::Error> {
-    let mut attributes = Attributes::new_for(&EntryKind::Directory).owned_by(cause.access.owner());
+    let mut attributes = cause.new_attributes(&EntryKind::Directory);
     attributes.extended.insert(IMPLICIT.to_owned(), Vec::new());
-    let entry = Entry {
+    let mut entry = Entry {
         inode: next_inode(tables)?,
         since: cause.stamp,
         mtime_ms: cause.now_ms,
@@ -156,6 +157,7 @@ fn new_directory<T: Tables>(
         kind: EntryKind::Directory,
         origin: Origin::default(),
     };
+    inherit_group(tables, cause, parent, &mut entry, &AttributeChange::default())?;
     place_new_directory(tables, entry.inode, (parent, name), cause.time)?;
     tables.put_entry(parent, name, &entry)?;
     let moved = file
@@ -344,8 +346,8 @@ fn mark_deleted<T: Tables>(
     let role = Role {
         kept: true,
         no_version: true,
-        no_marker: false,
         null_marker: Versioning::of(&key.bucket) == Some(Versioning::Suspended),
+        ..Role::default()
     };
     let marker = cause.past(Entry::nothing(cause.stamp), Change::Deleted, role);
     file_past(tables, directory, name, None, &marker)
@@ -381,7 +383,7 @@ pub(crate) fn delete_version<T: Tables>(
     if let Some(mut lock) = version.entry().map(|entry| entry.origin.lock) {
         lock.retention
             .take_if(|(mode, _)| bypass_governance && *mode == RetentionMode::Governance);
-        if lock.end().is_after(now(tables, cause.now_ms)?) {
+        if lock.holds(now(tables, cause.now_ms)?) {
             return Ok(Err(refusals::locked(&key.target).into()));
         }
     }

@@ -28,7 +28,7 @@ pub use object_lock::{
 };
 pub use storage::Storage;
 pub use user::{Key, Right, User};
-pub use version::{Adoption, Origin, Role, WITH_VERSIONS};
+pub use version::{Adoption, Origin, Role, WITH_SAFE_UNDO, WITH_VERSIONS};
 
 /// A position in the order of all changes, which is also a time: milliseconds since 1970 in the upper 48 bits, a number
 /// within the millisecond in the lower 16. Every change gets a later one than the change before, also when the leader's
@@ -347,6 +347,8 @@ pub struct Directory {
     pub object_lock: Option<BucketLock>,
     /// No version below it is locked from this time on. Locks may have ended earlier.
     pub locked_until: LockTime,
+    /// When it was renamed or restored to its place. The keys below it have had their content since then at most.
+    pub arrived: Stamp,
 }
 
 impl Directory {
@@ -371,6 +373,7 @@ impl Directory {
             horizon: Stamp::default(),
             object_lock: None,
             locked_until: LockTime::default(),
+            arrived: Stamp::default(),
         }
     }
 

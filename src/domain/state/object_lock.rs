@@ -1,5 +1,7 @@
 //! What records say about object lock. In formats before [`WITH_OBJECT_LOCK`] all of it has its default.
 
+use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
+
 /// The first format with object lock, and with the access settings of buckets.
 pub const WITH_OBJECT_LOCK: u32 = 13;
 
@@ -49,9 +51,28 @@ pub struct ObjectLock {
     pub retention: Option<(RetentionMode, LockTime)>,
     /// `None`: it never had one.
     pub legal_hold: Option<bool>,
+    /// The retention is the bucket's default. Its length is right, but its date comes from one reading of a clock.
+    pub is_default: bool,
 }
 
 impl ObjectLock {
+    /// The lock as it counts `now`. A default retention whose date is far behind the end of its length ends with that.
+    pub fn at(mut self, now: LockTime) -> ObjectLock {
+        if let Some((_, end)) = self.retention.as_mut().filter(|_| self.is_default) {
+            let left = end.clock_ms.wrapping_sub(now.clock_ms).cast_signed();
+            let by_length = now.date_ms.saturating_add(left);
+            if end.date_ms.saturating_sub(by_length) > MAX_CLOCK_SKEW_MS {
+                end.date_ms = by_length;
+            }
+        }
+        self
+    }
+
+    /// Whether it protects its version `now`.
+    pub fn holds(self, now: LockTime) -> bool {
+        self.at(now).end().is_after(now)
+    }
+
     /// When it ends, if nobody changes it.
     pub fn end(self) -> LockTime {
         match (self.legal_hold, self.retention) {

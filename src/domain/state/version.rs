@@ -8,6 +8,10 @@ use super::{Attributes, Change, Entry, EntryKind, ObjectLock, PastEntry, Stamp, 
 /// The first format in which versions of objects stay, and in which the past knows what it has thinned out.
 pub const WITH_VERSIONS: u32 = 11;
 
+/// The first format in which operations carry attributes by the table in `names::carry`, restores name their version, and a
+/// clock that was wrong thins out nothing and locks nothing for longer.
+pub const WITH_SAFE_UNDO: u32 = 15;
+
 /// What an [`Entry`] has of the time before its `since`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
@@ -73,6 +77,8 @@ pub struct Role {
     pub no_marker: bool,
     /// The delete marker was made while versioning was suspended, so its id is `null`.
     pub null_marker: bool,
+    /// A restore has replaced it. It is not thinned out, and thins out nothing: the restore can be repeated, and undone.
+    pub by_restore: bool,
 }
 
 impl Role {
@@ -82,6 +88,7 @@ impl Role {
         no_version: true,
         no_marker: true,
         null_marker: false,
+        by_restore: false,
     };
 }
 
@@ -99,6 +106,11 @@ impl PastEntry {
         self.entry.is_file()
             && !self.role.no_marker
             && matches!(self.ended_by, Change::Deleted | Change::Renamed)
+    }
+
+    /// Whether it is only a step on the way to the next entry: a mount was still writing it, or it got other blocks.
+    pub fn is_interim(&self) -> bool {
+        self.role == Role::NONE && matches!(self.ended_by, Change::Replaced | Change::Modified)
     }
 
     /// Whether it tells what a name stood for. Otherwise it is only a version or a delete marker.

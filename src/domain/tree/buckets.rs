@@ -6,7 +6,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
 use serde::Deserialize;
 
-use crate::domain::state::{BucketLock, Directory, Entry, WITH_VERSIONS};
+use crate::domain::state::{BucketLock, Directory, Entry, Stamp, WITH_VERSIONS};
 use crate::domain::tables::ReadTables;
 
 /// The versioning of a bucket that has had it enabled.
@@ -97,22 +97,27 @@ pub(crate) fn is_folder(entry: &Entry) -> bool {
     entry.is_directory() && !entry.attributes.extended.contains_key(IMPLICIT)
 }
 
-/// Whether a directory is an object, or has an object or a version below it. A large one counts as such.
+/// Whether a directory is an object, or has an object or a version below it.
 pub(crate) fn has_objects<T: ReadTables>(
     tables: &T,
     entry: &Entry,
     record: &Directory,
 ) -> Result<bool, T::Error> {
+    Ok(is_folder(entry) || has_objects_below(tables, entry.inode, record)?)
+}
+
+/// Whether a directory has an object or a version below it. A large one counts as such.
+pub(crate) fn has_objects_below<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    record: &Directory,
+) -> Result<bool, T::Error> {
     /// The most links and empty directories that are looked at.
     const MAX_SEARCHED: u64 = 256;
-    if is_folder(entry)
-        || record.versions.files > 0
-        || record.totals.bytes > 0
-        || record.totals.files > MAX_SEARCHED
-    {
+    if record.versions.files > 0 || record.totals.bytes > 0 || record.totals.files > MAX_SEARCHED {
         return Ok(true);
     }
-    let mut directories = vec![entry.inode];
+    let mut directories = vec![directory];
     while let Some(directory) = directories.pop() {
         for (_, child) in tables.children(directory, "", MAX_SEARCHED as usize)? {
             if child.is_file() || is_folder(&child) {
@@ -137,4 +142,18 @@ pub(crate) fn id_of_gateway(entry: &Entry) -> Option<String> {
 /// Whether an object is the version `null`.
 pub(crate) fn is_null(entry: &Entry) -> bool {
     !entry.origin.has_id && id_of_gateway(entry).is_none()
+}
+
+/// When the keys in `directory` came to their places: the last rename or restore of it, or of a directory above it. Those in the
+/// root are buckets, and do not count.
+pub(crate) fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Stamp, T::Error> {
+    let mut latest = Stamp::default();
+    while directory != InodeId::ROOT
+        && let Some(record) = tables
+            .directory(directory)?
+            .filter(|it| it.parent != InodeId::ROOT)
+    {
+        (latest, directory) = (latest.max(record.arrived), record.parent);
+    }
+    Ok(latest)
 }

@@ -10,7 +10,7 @@ use minfs_proto::refusals;
 
 use super::walk::{continued, with_those_above};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Directory, Entry, Origin, Stamp, Time, WITH_LIMITS, WITH_MOUNTS};
+use crate::domain::state::{Directory, Entry, Origin, Stamp, Time, WITH_LIMITS, WITH_MOUNTS, WITH_SAFE_UNDO};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The children that a search reads at once.
@@ -128,6 +128,11 @@ pub(crate) fn put_in<T: Tables>(
             parent: directory,
             name: name.to_owned(),
             deleted: None,
+            arrived: if tables.counters()?.format >= WITH_SAFE_UNDO {
+                stamp
+            } else {
+                record.arrived
+            },
             ..record
         };
         place_directory(tables, entry.inode, &record)?;

@@ -7,9 +7,9 @@
 //! - `buckets`: where versioning applies.
 //! - `object_lock`: which versions nobody may remove.
 
-pub(super) mod buckets;
+pub(crate) mod buckets;
 pub(super) mod depth;
-pub(super) mod object_lock;
+pub(crate) mod object_lock;
 pub(super) mod quotas;
 pub(super) mod totals;
 pub mod walk;

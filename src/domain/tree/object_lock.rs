@@ -3,7 +3,8 @@
 //! A locked version is in a bucket with versioning, so an ordinary delete or overwrite keeps it, and it never expires.
 //!
 //! Invariants:
-//! - While a version is locked, it stays at its key, with its content and its metadata. So no directory above it is deleted or moved.
+//! - While a version is locked, it stays at its key, with its content and its metadata. So no directory above it is
+//!   moved, and its bucket is not deleted. A folder that is deleted keeps its versions.
 //! - [`Directory::locked_until`] is not earlier than the end of any lock below it.
 //! - A retention ends only when its date has passed, and the [`LockClock`] has run for its whole length.
 
@@ -15,10 +16,11 @@ use minfs_proto::object_keys::{ATTRIBUTES, CHANGING_FIELDS};
 use minfs_proto::refusals;
 use serde_json::value::RawValue;
 
+use super::buckets::bucket_of;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::state::{
     Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
-    Tenure,
+    Tenure, WITH_SAFE_UNDO,
 };
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -77,7 +79,7 @@ pub(crate) fn default_lock(bucket: BucketLock, now: LockTime) -> ObjectLock {
     let retention = |(mode, period)| (mode, end_at(now, date_after(now.date_ms, period)));
     ObjectLock {
         retention: bucket.default.map(retention),
-        legal_hold: None,
+        ..ObjectLock::default()
     }
 }
 
@@ -109,7 +111,7 @@ pub(crate) fn note_lock<T: Tables>(
 
 /// Whether a lock protects this version when the leader's clock shows `date_ms`.
 pub(crate) fn is_locked<T: ReadTables>(tables: &T, date_ms: i64, entry: &Entry) -> Result<bool, T::Error> {
-    Ok(entry.origin.lock.end().is_after(now(tables, date_ms)?))
+    Ok(entry.origin.lock.holds(now(tables, date_ms)?))
 }
 
 /// Checks that `entry` may be deleted or moved, if it is a directory.
@@ -128,6 +130,44 @@ pub(crate) fn check_none_below<T: ReadTables>(
     )
 }
 
+/// Checks that `entry` may be deleted, if it is a directory. In a bucket with object lock its versions stay, so only a further
+/// such bucket in it is in the way.
+pub(crate) fn check_may_delete<T: ReadTables>(
+    tables: &T,
+    date_ms: i64,
+    (directory, name): (InodeId, &str),
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let counters = tables.counters()?;
+    let may_be_kept =
+        entry.is_directory() && counters.lock_clock.is_some() && counters.format >= WITH_SAFE_UNDO;
+    if !may_be_kept || bucket_of(tables, directory, name)?.is_none_or(|bucket| bucket.object_lock.is_none()) {
+        return check_none_below(tables, date_ms, entry, target);
+    }
+    let (now, mut waiting) = (now(tables, date_ms)?, vec![(entry.inode, String::new())]);
+    while let Some((directory, from)) = waiting.pop() {
+        let Some(record) = tables
+            .directory(directory)?
+            .filter(|it| it.locked_until.is_after(now))
+        else {
+            continue;
+        };
+        if record.object_lock.is_some() && has_locked(tables, now, directory)? {
+            return Ok(Err(refusals::locked_below(target).into()));
+        }
+        if record.object_lock.is_none() && record.subdirectories != Some(0) {
+            let mut children = tables.children(directory, &from, PAGE + 1)?;
+            if children.len() > PAGE {
+                waiting.extend(children.pop().map(|(next, _)| (directory, next)));
+            }
+            let below = children.into_iter().filter(|(_, child)| child.is_directory());
+            waiting.extend(below.map(|(_, child)| (child.inode, String::new())));
+        }
+    }
+    Ok(Ok(()))
+}
+
 /// Checks that all that a name stands for, and has stood for, may be removed.
 pub(crate) fn check_may_forget<T: ReadTables>(
     tables: &T,
@@ -139,7 +179,7 @@ pub(crate) fn check_may_forget<T: ReadTables>(
     if tables.counters()?.lock_clock.is_none() || !may_have_locked(tables, now, directory)? {
         return Ok(Ok(()));
     }
-    let is_locked = |entry: &Entry| entry.origin.lock.end().is_after(now);
+    let is_locked = |entry: &Entry| entry.origin.lock.holds(now);
     if tables.entry(directory, name)?.as_ref().is_some_and(is_locked) {
         return Ok(Err(refusals::locked(target).into()));
     }
@@ -171,7 +211,7 @@ fn was_deleted_at<T: ReadTables>(tables: &T, directory: InodeId, until: Stamp) -
 
 /// Whether a version below a directory is locked. A search that needs too much work refuses the change, too.
 fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<bool, T::Error> {
-    let is_locked = |entry: &Entry| entry.origin.lock.end().is_after(now);
+    let is_locked = |entry: &Entry| entry.origin.lock.holds(now);
     let mut waiting = vec![top];
     while let Some(directory) = waiting.pop() {
         if !may_have_locked(tables, now, directory)? {

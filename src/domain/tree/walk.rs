@@ -108,7 +108,15 @@ pub fn place_of<T: ReadTables>(
     let is_met = match &found {
         Err(Missing::Denied(_)) => return Ok(found),
         _ if demand.is_unlimited() => true,
-        Ok(place) => demand.is_met(tables, place.directory, &place.name, place.entry.as_ref())?,
+        Ok(Dentry {
+            directory,
+            name,
+            entry,
+        }) => {
+            demand.is_met(tables, *directory, name, entry.as_ref())?
+                && !(walk.links > 0
+                    && demand.evades_policy(tables, target, (*directory, name), entry.as_ref())?)
+        }
         // What is missing is told only to those who would see it.
         Err(_) => demand
             .to_see()

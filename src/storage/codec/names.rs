@@ -151,6 +151,9 @@ struct PastRecord {
     no_marker: bool,
     #[prost(bool, tag = "7")]
     null_marker: bool,
+    /// Since format 15.
+    #[prost(bool, tag = "8")]
+    by_restore: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -206,6 +209,9 @@ struct DirectoryRecord {
     object_lock: Option<v1::BucketLock>,
     #[prost(message, optional, tag = "24")]
     locked_until: Option<LockRecord>,
+    /// Since format 15.
+    #[prost(fixed64, tag = "25")]
+    arrived: u64,
 }
 
 fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
@@ -432,6 +438,7 @@ pub fn encode_past(past: &PastEntry) -> Vec<u8> {
         no_version: past.role.no_version,
         no_marker: past.role.no_marker,
         null_marker: past.role.null_marker,
+        by_restore: past.role.by_restore,
     })
 }
 
@@ -457,6 +464,7 @@ pub fn decode_past(until: Stamp, bytes: &[u8]) -> Result<PastEntry, StorageError
             no_version: record.no_version,
             no_marker: record.no_marker,
             null_marker: record.null_marker,
+            by_restore: record.by_restore,
         },
     })
 }
@@ -481,6 +489,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         horizon,
         object_lock,
         locked_until,
+        arrived,
     } = directory;
     encode(&DirectoryRecord {
         parent: parent.0,
@@ -507,6 +516,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         subdirectories: *subdirectories,
         object_lock: object_lock.map(bucket_lock_to_proto),
         locked_until: LockRecord::of_time(*locked_until),
+        arrived: arrived.0,
     })
 }
 
@@ -552,5 +562,6 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
             record.object_lock.map(bucket_lock_from_proto).transpose(),
         )?,
         locked_until: record.locked_until.unwrap_or_default().time(),
+        arrived: Stamp(record.arrived),
     })
 }

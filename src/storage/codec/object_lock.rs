@@ -17,6 +17,9 @@ pub(super) struct LockRecord {
     mode: i32,
     #[prost(bool, optional, tag = "4")]
     legal_hold: Option<bool>,
+    /// Since format 15.
+    #[prost(bool, tag = "5")]
+    is_default: bool,
 }
 
 impl LockRecord {
@@ -33,6 +36,7 @@ impl LockRecord {
         (lock != ObjectLock::default()).then(|| LockRecord {
             mode: retention_mode_to_proto(mode),
             legal_hold: lock.legal_hold,
+            is_default: lock.is_default,
             ..end.and_then(LockRecord::of_time).unwrap_or_default()
         })
     }
@@ -48,6 +52,7 @@ impl LockRecord {
         Ok(ObjectLock {
             retention: retention_mode_from_proto(self.mode)?.map(|mode| (mode, self.time())),
             legal_hold: self.legal_hold,
+            is_default: self.is_default,
         })
     }
 }

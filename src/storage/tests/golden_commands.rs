@@ -173,6 +173,7 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
                 at: AT.0,
                 to: b(),
                 replace: true,
+                purpose: Default::default(),
             },
             // 6 copy { 1 from, 2 at, 3 to, 4 replace }
             nested(

@@ -16,6 +16,7 @@ use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time,
 mod format_15;
 mod leases;
 mod random;
+mod undo;
 
 /// A state of the newest format, and a clock.
 struct Rig {

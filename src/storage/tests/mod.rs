@@ -228,6 +228,7 @@ fn copy(from: &str, at: Stamp, to: &str) -> Op {
         at,
         to: target(to),
         replace: false,
+        purpose: Default::default(),
     })
 }
 

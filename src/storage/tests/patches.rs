@@ -126,6 +126,7 @@ impl Mount {
             amends: true,
             compacts: false,
             clears_setuid: false,
+            is_same_save: false,
             expected: Vec::new(),
             plan: self.plan(),
         }

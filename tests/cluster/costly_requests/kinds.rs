@@ -173,6 +173,7 @@ fn copy() -> Operation {
         at: 0,
         to: Some("/anna/copy".into()),
         replace: true,
+        ..v1::Copy::default()
     })
 }
 

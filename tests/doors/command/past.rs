@@ -226,3 +226,142 @@ async fn pipes_are_written_and_read() {
     scene.minfs(&["mkdir", "/d"]).await;
     assert_eq!(scene.minfs(&["put", "-", "/d"]).await.0, Exit::Usage);
 }
+
+#[tokio::test]
+async fn a_restore_in_place_does_what_its_dry_run_says_and_a_second_one_nothing() {
+    let scene = TestEnv::unused();
+    let then = tree(&scene).await;
+    scene
+        .minfs(&["put", &scene.write("other", "other"), "/t/a"])
+        .await;
+    scene.minfs(&["mkdir", "/t/b/later", "/t/added"]).await;
+    scene.minfs(&["rm", "/t/b/c"]).await;
+    scene.minfs(&["rm", "-r", "/t/b"]).await;
+    let restore = async |options: &[&str]| {
+        let (exit, document) = scene
+            .json(&[&["restore", "--at", &then, "/t"], options].concat())
+            .await;
+        (
+            exit,
+            ["brought_back", "reverted", "deleted"].map(|count| document[count].as_u64()),
+        )
+    };
+    assert_eq!(restore(&[]).await.0, Exit::AlreadyExists);
+
+    let planned = (Exit::Ok, [3, 1, 1].map(Some));
+    assert_eq!(restore(&["--in-place", "--delete", "--dry-run"]).await, planned);
+    assert_eq!(scene.cluster.paths(), ["/t", "/t/a", "/t/added"]);
+    assert_eq!(restore(&["--in-place", "--delete"]).await, planned);
+    assert_eq!(scene.cluster.paths(), PATHS);
+    assert_eq!(scene.minfs(&["cat", "/t/a", "/t/b/c"]).await.1, "t/at/b/c");
+    assert_eq!(
+        restore(&["--in-place", "--delete"]).await,
+        (Exit::Ok, [Some(0); 3])
+    );
+}
+
+#[tokio::test]
+async fn a_restore_that_a_quota_refuses_is_foreseen_and_deletes_nothing() {
+    let scene = TestEnv::unused();
+    let then = tree(&scene).await;
+    scene.minfs(&["mv", "/t/b", "/t/moved"]).await;
+    scene.minfs(&["quota", "/t", "--bytes", "20"]).await;
+    let restore = ["restore", "--at", &then, "--in-place", "--delete", "/t"];
+    let before = scene.cluster.paths();
+    assert_eq!(
+        scene.minfs(&[&restore[..], &["--dry-run"]].concat()).await.0,
+        Exit::Mistake
+    );
+    assert_eq!(scene.cluster.paths(), before);
+    assert_eq!(scene.minfs(&restore).await.0, Exit::Mistake);
+    assert_eq!(
+        scene.minfs(&["cat", "/t/moved/c", "/t/moved/d"]).await.1,
+        "t/b/ct/b/d"
+    );
+}
+
+#[tokio::test]
+async fn a_restore_follows_no_link_that_has_taken_the_place_of_a_directory() {
+    let scene = TestEnv::unused();
+    let then = tree(&scene).await;
+    scene.minfs(&["mkdir", "/public"]).await;
+    scene.minfs(&["rm", "-r", "/t/b"]).await;
+    scene.minfs(&["ln", "-s", "/public", "/t/b"]).await;
+    assert_eq!(
+        scene.minfs(&["restore", "--at", &then, "/t/b/c"]).await.0,
+        Exit::Mistake
+    );
+    assert_eq!(
+        scene
+            .minfs(&["restore", "--at", &then, "--in-place", "/t"])
+            .await
+            .0,
+        Exit::Ok
+    );
+    assert_eq!(scene.cluster.paths(), [&["/public"], &PATHS[..]].concat());
+}
+
+#[tokio::test]
+async fn a_restore_names_what_it_makes_public() {
+    let scene = TestEnv::unused();
+    tree(&scene).await;
+    scene.minfs(&["public", "--on", "/t/b"]).await;
+    let then = scene.now().await;
+    scene.minfs(&["mv", "/t", "/away"]).await;
+    for options in [&["--dry-run"][..], &[]] {
+        let (exit, document) = scene
+            .json(&[&["restore", "--at", &then, "/t"], options].concat())
+            .await;
+        assert_eq!((exit, &document["public"][0]["path"]), (Exit::Ok, &"/t/b".into()));
+        assert_eq!(document["public"].as_array().map(Vec::len), Some(1));
+    }
+}
+
+#[tokio::test]
+async fn a_bucket_that_an_interrupted_restore_has_closed_opens_only_without_its_later_files() {
+    let scene = TestEnv::unused();
+    tree(&scene).await;
+    scene.minfs(&["public", "--on", "/t"]).await;
+    let (then, public) = (scene.now().await, scene.cluster.node("/t").access);
+    scene.minfs(&["public", "--off", "/t"]).await;
+    scene.minfs(&["mkdir", "/t/secret"]).await;
+    scene.minfs(&["snapshot", "create", "--at", &then, "then"]).await;
+    scene.minfs(&["rm", "-r", "/t"]).await;
+    let first_step = minfs_client::proto::v1::Copy {
+        from: Some("/t".into()),
+        at: scene.client().await.snapshots().await.unwrap().snapshots[0].at,
+        to: Some("/t".into()),
+        replace: false,
+        restores: true,
+        undeletes: true,
+    };
+    scene
+        .cluster
+        .change(vec![minfs_client::Operation::Copy(first_step)]);
+    let restore = ["restore", "--at", "then", "--in-place", "/t", "--delete"];
+    assert_eq!(scene.minfs(&restore[..5]).await.0, Exit::Mistake);
+    assert_eq!(
+        scene.cluster.node("/t").access,
+        minfs_client::proto::object_keys::RESTORING
+    );
+    assert_eq!(scene.minfs(&restore).await.0, Exit::Ok);
+    assert_eq!(scene.cluster.paths(), PATHS);
+    assert_eq!(scene.cluster.node("/t").access, public);
+}
+
+#[tokio::test]
+async fn a_file_gives_way_to_a_directory_only_if_asked_and_if_that_comes_back_whole() {
+    let scene = TestEnv::unused();
+    let then = tree(&scene).await;
+    scene.minfs(&["mv", "/t/b", "/t/moved"]).await;
+    scene.minfs(&["put", &scene.write("new", "new"), "/t/b"]).await;
+    scene.minfs(&["quota", "/t", "--bytes", "20"]).await;
+    let restore = ["restore", "--at", &then, "--in-place", "/t", "--delete"];
+    let (exit, skipped) = scene.json(&restore[..5]).await;
+    assert_eq!(
+        (exit, &skipped["skipped"], &skipped["brought_back"]),
+        (Exit::Mistake, &1.into(), &0.into())
+    );
+    assert_eq!(scene.minfs(&restore).await.0, Exit::Mistake);
+    assert_eq!(scene.cat("/t/b").await, "new");
+}

@@ -325,8 +325,9 @@ fn set_attributes(
             result = result
                 .and(set.map_err(|error| io::Error::new(ErrorKind::Unsupported, format!("{name}: {error}"))));
         }
-        let kept = if is_owned { 0o7777 } else { 0o1777 };
-        result = result.and(fs::set_permissions(local, Permissions::from_mode(mode & kept)));
+        let mode = minfs_proto::modes::plain_mode(*mode, extended.iter().map(|(name, value)| (name, value)))
+            & if is_owned { 0o7777 } else { 0o1777 };
+        result = result.and(fs::set_permissions(local, Permissions::from_mode(mode)));
     }
     let [last_access, last_modification] = times.map(|(ms, ns)| Timespec {
         tv_sec: ms.div_euclid(1000),

@@ -27,6 +27,7 @@ pub(crate) mod public;
 pub(crate) mod ready;
 pub(crate) mod rename;
 pub(crate) mod replicas;
+pub(crate) mod restore;
 pub(crate) mod s3;
 pub(crate) mod security;
 pub(crate) mod server;

@@ -1,18 +1,15 @@
-//! `log`, `restore`, `snapshot`: what happened to a path, and how it comes back.
+//! `log`, `snapshot`: what happened to a path, and moments that stay readable.
 
 use clap::{Args, Subcommand};
 use minfs_client::proto::v1::Change;
-use minfs_client::{Client, Error, Kind, Moment, Version};
+use minfs_client::{Client, Kind, Moment, Version};
 use minfs_daemon::times::is_never_a_name;
 use serde_json::json;
 
-use crate::commands::copy::copy_tree;
-use crate::shared::batch::Problem;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::listing::Entry;
 use crate::shared::moment::At;
-use crate::shared::output::{Output, print_error, printable, time};
-use crate::shared::paths::target;
+use crate::shared::output::{Output, printable, time};
 
 /// Show the history of a path: when it changed, how, and who did it
 #[derive(Debug, Args)]
@@ -103,70 +100,6 @@ impl Log {
             .collect();
         out.table(&rows);
         Ok(Exit::Ok)
-    }
-}
-
-/// Restore what was deleted, or an earlier version (point-in-time restore)
-///
-/// Without --at, what was deleted last under this name comes back in one step, with everything below it. If a file is
-/// there, its previous version comes back. With --at, the file or directory is copied as it was then; no data is moved.
-/// Restoring changes no past: you can undo it in the same way.
-#[derive(Debug, Args)]
-pub(crate) struct Restore {
-    #[command(flatten)]
-    at: At,
-    /// Restore it under this path [default: PATH]
-    #[arg(long, value_name = "PATH")]
-    pub(crate) to: Option<String>,
-    /// Absolute path that it had
-    pub(crate) path: String,
-}
-
-impl Restore {
-    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (from, to) = (&self.path, self.to.as_ref().unwrap_or(&self.path));
-        let (then, copy) = match self.at.is_given() {
-            false => {
-                let place = self.to.as_ref().map(|to| target(to)).transpose()?;
-                let restored = client.restore(from, place).await?;
-                (client.at(Moment::of_change(restored.at)), !restored.complete)
-            }
-            true => {
-                let then = self.at.client(client).await?;
-                let node = then.stat_link(from).await?;
-                let copied = then.copy(from, to, from == to).await;
-                copied.map_err(|error| explain(error, to))?;
-                (then, node.kind() == Kind::Directory)
-            }
-        };
-        let mut exit = Exit::Ok;
-        let mut failed = Vec::new();
-        if copy {
-            let done = copy_tree(&then, client, from, to, false).await?;
-            for (path, failure) in done.failed {
-                if exit == Exit::Ok {
-                    exit = failure.exit();
-                }
-                failed.push(Problem::new(path.clone(), &failure));
-                if !out.json() {
-                    print_error(&printable(&format!("{path}: {failure}")));
-                }
-            }
-        }
-        let at = out.style().time(then.moment().unix_ms());
-        let document = json!({"restored": to, "at": at, "failed": failed});
-        out.done(&document, printable(&format!("{to}: as it was at {at}")));
-        Ok(exit)
-    }
-}
-
-/// Something is at the place of a directory that should come back.
-fn explain(error: Error, to: &str) -> Error {
-    match error {
-        Error::AlreadyExists(_) => Error::AlreadyExists(format!(
-            "already exists: {to}; choose another place with --to, or rename what is there"
-        )),
-        error => error,
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod endpoint;
 pub(crate) mod environment;
 pub(crate) mod failure;
 pub(crate) mod glob;
+pub(crate) mod held_moment;
 pub(crate) mod listing;
 pub(crate) mod local;
 pub(crate) mod moment;

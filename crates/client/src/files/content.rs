@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use md5::{Digest, Md5};
+use minfs_proto::modes::{ACCESS_ACL, without_acl};
 use minfs_proto::v1::{AttributeChange, Condition};
 use tokio::task::spawn_blocking;
 
@@ -102,6 +103,7 @@ impl Content {
         let attributes = AttributeChange {
             uid: owner.then(|| metadata.uid()),
             gid: owner.then(|| metadata.gid()),
+            mode: Some(plain_mode_of(&local.path(), metadata.mode() & 0o7777)),
             ..attributes_of(metadata)
         };
         Self {
@@ -191,6 +193,16 @@ fn digest(mut file: File) -> io::Result<String> {
             0 => return Ok(hex(&md5.finalize())),
             length => md5.update(&buffer[..length]),
         }
+    }
+}
+
+/// The mode for a copy of the local file or directory that has `mode`. The copy gets no POSIX ACL, see [`without_acl`].
+pub fn plain_mode_of(path: &Path, mode: u32) -> u32 {
+    let mut acl = [0; 1024];
+    match rustix::fs::getxattr(path, ACCESS_ACL, &mut acl) {
+        Ok(length) => without_acl(mode, &acl[..length]),
+        Err(rustix::io::Errno::RANGE) => mode & !0o077,
+        Err(_) => mode,
     }
 }
 

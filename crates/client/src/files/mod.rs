@@ -41,9 +41,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use minfs_security::hex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, time_of};
+pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of, time_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;
 pub use self::local_path::{LocalPath, set_attributes};
@@ -188,14 +189,6 @@ impl Files {
             _of_all: acquire(self.permits.clone(), self.options.jobs).await?,
         })
     }
-}
-
-/// A digest in hex, as in `md5` fields.
-fn hex(digest: &[u8]) -> String {
-    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }
 
 /// The result of a blocking task. A panic becomes an error.

@@ -92,11 +92,12 @@ impl TemporaryFile {
     /// # Errors
     /// Those of the operating system. The temporary file is removed then, unless only its owner could not be set.
     pub(super) fn persist(mut self, node: &Node, preserve: Preserve) -> io::Result<()> {
+        let mode = minfs_proto::modes::plain_mode(node.mode, &node.extended);
         let (mode, owner) = match (preserve, self.replaced) {
-            (Preserve::Time, None) => (node.mode & 0o777, None),
+            (Preserve::Time, None) => (mode & 0o777, None),
             (Preserve::Time, Some(old)) => (permissions_of(&old), Some((old.st_uid, old.st_gid))),
-            (Preserve::Mode, _) => (node.mode, None),
-            (Preserve::Owner, _) => (node.mode, Some((node.uid, node.gid))),
+            (Preserve::Mode, _) => (mode, None),
+            (Preserve::Owner, _) => (mode, Some((node.uid, node.gid))),
         };
         let mut attributes = AttributeChange {
             mode: Some(mode),

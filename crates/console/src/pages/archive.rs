@@ -7,12 +7,16 @@ use futures::channel::mpsc;
 use futures::{SinkExt, Stream, TryStreamExt};
 use minfs_client::files::{Files, TransferError};
 use minfs_client::names::unescape;
+use minfs_client::proto::object_keys::UPLOADS;
 use minfs_client::proto::v1::Special;
+use minfs_client::tree::{Listing, Next};
 use minfs_client::{Error, Kind, Node};
 use tar::{Builder, EntryType, Header};
 
 use crate::place::Place;
-use crate::tree::Walk;
+
+/// The names that are listed at once.
+const BATCH: u32 = 500;
 
 const BLOCK: u64 = 512;
 static ZEROS: [u8; 2 * BLOCK as usize] = [0; 2 * BLOCK as usize];
@@ -25,12 +29,12 @@ pub(crate) async fn tar(
     place: &Place,
     top: &str,
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>, Error> {
-    let walk = Walk::new(files.client(), place.clone(), None).await?;
+    let first = (place.clone(), place.stat(files.client()).await?);
     let files = files.with_client(files.client().at(place.at));
     let (depth, top) = (place.path.names().count(), top.to_owned());
     let (mut sender, pieces) = mpsc::channel(4);
     tokio::spawn(async move {
-        if let Err(error) = write(&files, walk, (depth, &top), &mut sender).await {
+        if let Err(error) = write(&files, first, (depth, &top), &mut sender).await {
             log::info!(
                 "the download of a folder ended early: {}",
                 crate::text::shown(&error.to_string())
@@ -43,17 +47,27 @@ pub(crate) async fn tar(
 
 async fn write(
     files: &Files,
-    mut walk: Walk,
+    first: (Place, Node),
     (depth, top): (usize, &str),
     sender: &mut Sender,
 ) -> io::Result<()> {
     let mut send = async |piece: Bytes| sender.send(Ok(piece)).await.map_err(io::Error::other);
-    while let Some(step) = walk.next().await.map_err(io::Error::other)? {
-        let names: Vec<_> = [top]
-            .into_iter()
-            .chain(step.from.path.names().skip(depth))
-            .collect();
-        let (name, listed) = (names.join("/"), step.pair.node());
+    let (mut first, mut folders) = (Some(first), Vec::new());
+    while let Some((place, listed)) = match first.take() {
+        None => next(&mut folders).await.map_err(io::Error::other)?,
+        first => first,
+    } {
+        let names = Vec::from_iter([top].into_iter().chain(place.path.names().skip(depth)));
+        let (name, listed) = (names.join("/"), &listed);
+        if listed.kind() == Kind::Directory {
+            if let Some((_, above)) = folders.last_mut() {
+                above.pause();
+            }
+            folders.push((
+                place.clone(),
+                Listing::new([Some(place.side(files.client())), None], "", BATCH),
+            ));
+        }
         if listed.special() != Special::None {
             continue;
         }
@@ -61,7 +75,7 @@ async fn write(
             send(header(&name, listed)?).await?;
             continue;
         }
-        let opened = match files.open_paged(step.from.path.as_str()).await {
+        let opened = match files.open_paged(place.path.as_str()).await {
             // It was deleted after the listing.
             Err(TransferError::Meta(Error::NotFound(_))) => continue,
             opened => opened?,
@@ -78,6 +92,19 @@ async fn write(
         .await?;
     }
     send(Bytes::from_static(&ZEROS)).await
+}
+
+/// The next name in the innermost of these open folders.
+async fn next(folders: &mut Vec<(Place, Listing)>) -> Result<Option<(Place, Node)>, Error> {
+    while let Some((folder, listing)) = folders.last_mut() {
+        match listing.next(None).await? {
+            // The parts of multipart uploads belong to the S3 gateway.
+            Next::Pair(pair) if pair.node().name == UPLOADS => (),
+            Next::Pair(pair) => return Ok(Some((folder.child(&pair.node().name), pair.node().clone()))),
+            Next::Late(_) | Next::End => drop(folders.pop()),
+        }
+    }
+    Ok(None)
 }
 
 /// The blocks before the content of an entry. A long name takes several.

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use askama::Template;
 use minfs_client::proto::object_keys::key_of;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Snapshot};
+use minfs_client::tree::is_folder;
 use minfs_client::{Client, Error, Moment};
 
 use crate::failure::Result;
-use crate::listing::is_folder;
 use crate::place::Place;
 use crate::response::{self, Response};
 use crate::text::{Time, number};

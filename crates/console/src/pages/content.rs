@@ -4,18 +4,19 @@
 //! name and never by its attributes. All else is bytes to save.
 
 use std::ops::Range;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
 use http::{StatusCode, header};
 use minfs_client::Moment;
 use minfs_client::files::{Files, time_of};
 use minfs_client::names::unescape;
+use minfs_client::proto::limits::MAX_CLOCK_SKEW_MS;
+use minfs_client::tree::is_folder;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::archive;
 use crate::failure::Result;
-use crate::listing::is_folder;
 use crate::place::Place;
 use crate::response::{self, Response, set};
 use crate::visit::{Request, Visit};
@@ -122,8 +123,14 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     } else {
         node.stored
     };
-    let modified = time_of(Moment::of_change(stored).unix_ms() / 1000 * 1000);
-    if is_another(request, &tag, Some(modified)) {
+    let modified = time_of(Moment::of_change(stored.max(node.arrived)).unix_ms() / 1000 * 1000);
+    // While the stamps are ahead of the clock, all versions have the same date.
+    let is_ahead = modified > SystemTime::now() + Duration::from_millis(MAX_CLOCK_SKEW_MS.unsigned_abs());
+    if is_another(
+        request,
+        &tag,
+        Some(modified + Duration::from_secs(is_ahead.into())),
+    ) {
         return Ok(response::empty(StatusCode::PRECONDITION_FAILED));
     }
     // A download that goes on must not join two versions.

@@ -1,17 +1,18 @@
 //! New folder, rename, move, copy, delete and its undo. `path` is a folder, and the items are names in it.
 
 use askama::Template;
-use minfs_client::proto::v1::{Delete, Rename};
+use minfs_client::proto::v1::{Change, Delete, Rename};
+use minfs_client::tree::{Mode, Plan, is_folder};
 use minfs_client::{Client, Error, Kind, Moment, Operation, Replace};
+use minfs_s3::exposure::has_other_access;
 
 use super::notice::{self, selection};
+use super::restore::foresee;
 use crate::failure::{Failure, Result};
-use crate::listing::is_folder;
 use crate::params::one_name;
 use crate::place::Place;
 use crate::response::Response;
 use crate::text::{count, shown};
-use crate::tree::{Added, make_like, present_moment};
 use crate::visit::Visit;
 
 #[derive(Template)]
@@ -139,10 +140,15 @@ pub(crate) async fn copy(visit: &Visit) -> Result<Response> {
         check_free(client, &to.child(name)).await?;
     }
     for (item, name) in items.iter().zip(&names) {
-        // At one moment, a folder can be copied into itself, too.
-        let from = place.child(item);
-        let from = from.at(present_moment(client, &from).await?);
-        make_like(client, from, to.child(name), Added::Keep).await?;
+        let (from, to) = (place.child(item).path, to.child(name).path);
+        let mode = Mode::Copy {
+            replaces: false,
+            merges: false,
+        };
+        Plan::new(client, from.as_str(), to.as_str(), mode)
+            .apply(|_| ())
+            .await?
+            .into_result()?;
     }
     Ok(notice::after(&to, "copied", &names, None))
 }
@@ -153,7 +159,8 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
         visit.params().present_place()?,
         visit.params().items()?,
     );
-    let before = present_moment(client, &place.child(&items[0])).await?;
+    let first = place.child(&items[0]).path;
+    let earlier = client.present_moment(first.as_str()).await?.number();
     let deletes = items.iter().map(|item| {
         let target = Some(place.child(item).path.as_str().into());
         Operation::Delete(Delete {
@@ -162,26 +169,76 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
         })
     });
     client.change_all(deletes.collect()).await?;
-    Ok(notice::after(&place, "deleted", &items, Some(before)))
+    let mut before = None;
+    if has_history(client).await? {
+        // Only the delete's own moment is sure to have what it has removed.
+        let mut versions = client
+            .history(first.as_str())
+            .await
+            .unwrap_or_default()
+            .into_iter();
+        let deleted =
+            versions.find(|version| version.until > earlier && version.ended_by() == Change::Deleted);
+        before = deleted.map(|version| Moment::of_change(version.until).before());
+    }
+    // A writer may delete an empty bucket, but not bring its policy back.
+    if let Some(at) = before.filter(|_| place.path.as_str() == visit.request.console.settings.s3_root) {
+        for item in &items {
+            let mut plan = place.child(item).at(at).restore(client, Mode::Undelete);
+            plan.includes = &|_| false;
+            let is_possible = plan
+                .preview(|_| ())
+                .await
+                .is_ok_and(|summary| summary.failed.is_empty());
+            before = before.filter(|_| is_possible);
+        }
+    }
+    Ok(notice::after(&place, "deleted", &items, before))
 }
 
-/// `at` is the moment before the delete.
+/// Whether a change can be undone.
+pub(super) async fn has_history(client: &Client) -> Result<bool> {
+    Ok(client.snapshots().await?.keep_ms != Some(0))
+}
+
+/// `at` is the moment before the delete. Each item was one change of that.
 pub(crate) async fn undelete(visit: &Visit) -> Result<Response> {
     let (client, items) = (visit.client(), visit.params().items()?);
-    let place = visit.params().place(client).await?;
+    let place = visit.params().past_place(client).await?;
+    let root = &visit.request.console.settings.s3_root;
+    let may_expose = has_other_access(client, root, place.path.as_str(), place.at).await;
     for item in &items {
         check_free(client, &place.present().child(item)).await?;
+        if may_expose
+            && !foresee(visit, &place.child(item), Mode::Undelete, |_| ())
+                .await?
+                .1
+                .named
+                .is_empty()
+        {
+            let what = format!(
+                "the bucket's access settings have changed, and “{}” would be public",
+                shown(item)
+            );
+            return Err(Failure::new(
+                http::StatusCode::CONFLICT,
+                what,
+                "Drag the slider back, and restore it there.",
+            ));
+        }
     }
-    for item in &items {
-        let from = place.child(item);
-        // An administrator gets a tree back in one step, with its quotas. Others copy it from the past.
-        let at = match client.restore(from.path.as_str(), None).await {
-            Ok(restored) if restored.complete => continue,
-            Ok(restored) => Moment::of_change(restored.at),
-            Err(Error::Denied(_)) => from.at,
-            Err(error) => return Err(error.into()),
+    for (item, at) in items.iter().zip(place.at.number()..) {
+        let own = place.child(item).at(Moment::of_change(at));
+        // The URL may have only some of the items.
+        let from = if own.find(client).await?.is_some() {
+            own
+        } else {
+            place.child(item)
         };
-        make_like(client, from.at(at), from.present(), Added::Keep).await?;
+        from.restore(client, Mode::Undelete)
+            .apply(|_| ())
+            .await?
+            .into_result()?;
     }
     Ok(notice::after(&place, "undeleted", &items, None))
 }

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use askama::Template;
+use minfs_client::proto::path::CleanPath;
 use minfs_client::proto::v1::Change;
+use minfs_client::tree::Pair;
 use minfs_client::{Error, Kind, Moment, Node, Target, Version};
 use similar::{ChangeTag, TextDiff};
 
 use super::content::Media;
+use super::edit::has_history;
 use super::folder::icon_of;
 use super::notice::Notice;
 use super::public::Lookup;
 use crate::failure::{Failure, Result};
-use crate::listing::Pair;
 use crate::place::{Place, encode};
 use crate::response::Response;
 use crate::text::{Icon, Time, decode, shown, size};
@@ -63,6 +65,7 @@ struct File<'a> {
     attributes: Vec<(String, String)>,
     events: Vec<Event>,
     has_older: bool,
+    has_history: bool,
 }
 
 pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Response> {
@@ -76,7 +79,8 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
         }
     };
     let (text, versions) = tokio::join!(text, history(visit, place));
-    let mut events = events(place, node, &versions?, &users(visit).await);
+    let (present, versions) = versions?;
+    let mut events = events(&present, node, &versions, &users(visit).await);
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
     // The versions are needed most when the content cannot be read.
@@ -103,6 +107,7 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
         attributes: attributes(node),
         events,
         has_older,
+        has_history: has_history(visit.client()).await?,
     };
     visit.page("files", &place.title(), &page)
 }
@@ -114,20 +119,37 @@ async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
 }
 
-async fn history(visit: &Visit, place: &Place) -> Result<Vec<Version>> {
-    let client = visit.client();
-    // The folder may have another name by now.
-    let directory = client
-        .at(place.at)
-        .stat(place.parent().path.as_str())
-        .await?
-        .inode;
+/// The place that the name has in the present, and its versions.
+async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> {
+    let (client, folder) = (visit.client(), place.parent());
+    let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
     let path = place.name().to_owned();
-    match client.history(Target { directory, path }).await {
+    let versions = match client.history(Target { directory, path }).await {
         // A deleted folder has no history.
-        Err(Error::NotFound(_) | Error::Denied(_)) => Ok(Vec::new()),
-        versions => Ok(versions?),
+        Err(Error::NotFound(_) | Error::Denied(_)) => return Ok((place.present(), Vec::new())),
+        versions => versions?,
+    };
+    if !folder.is_past() {
+        return Ok((place.present(), versions));
     }
+    // The folder may have another name by now.
+    let mut names = vec![place.name().to_owned()];
+    while directory != 0 {
+        let above = client
+            .stat(Target {
+                directory,
+                path: String::new(),
+            })
+            .await?;
+        directory = above.parent;
+        names.push(above.name);
+    }
+    names.reverse();
+    let (path, at) = (
+        CleanPath::parse(&format!("/{}", names.join("/")))?,
+        Moment::PRESENT,
+    );
+    Ok((Place { path, at }, versions))
 }
 
 /// The users by their uids, as far as this user may know them.
@@ -139,10 +161,19 @@ async fn users(visit: &Visit) -> Vec<(u32, String)> {
 /// What happened to a name, the newest first. The servers note who ended a version: that is who made the next one.
 fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32, String)]) -> Vec<Event> {
     let (mut events, mut before) = (Vec::new(), None::<(&Version, Place)>);
+    // Since when a mount was writing the next version.
+    let mut interim = None;
     for (number, version) in versions.iter().enumerate() {
         let Some(node) = &version.node else { continue };
-        // The last moment of a version is the one that stays readable longest.
-        let last = place.at(Moment::of_change(version.until).before());
+        if version.is_interim {
+            interim.get_or_insert(node.version);
+            continue;
+        }
+        let began = interim.take().unwrap_or(node.version);
+        let last = place.at(version
+            .until
+            .checked_sub(1)
+            .map_or(Moment::PRESENT, Moment::of_version));
         let ended = before
             .as_ref()
             .filter(|(before, _)| before.until <= node.version && !is_gone(before));
@@ -157,16 +188,18 @@ fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32,
             },
             // Between two versions there may have been others, which are not kept.
             who: match (ended, owner) {
-                (Some((before, _)), _) if before.until == node.version => shown(&before.caller).into_owned(),
+                (Some((before, _)), _) if before.until == began => shown(&before.caller).into_owned(),
                 (None, Some((_, name))) => format!("owner {name}"),
                 _ => String::new(),
             },
             size: if is_file { size(node.size) } else { String::new() },
             diff: before
                 .as_ref()
-                .filter(|_| is_file)
+                .filter(|(before, _)| {
+                    is_file && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
+                })
                 .map(|(_, from)| format!("{}&from={}", last.url("diff"), from.at.number())),
-            place: Some(last.clone()),
+            place: is_file.then(|| last.clone()),
             is_shown: node.version == shown_node.version,
         });
         if version.until != 0 && (is_gone(version) || number + 1 == versions.len()) {

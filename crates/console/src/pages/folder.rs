@@ -4,18 +4,18 @@ use std::time::{Duration, Instant};
 
 use askama::Template;
 use minfs_client::proto::path::CleanPath;
+use minfs_client::tree::{Listing, Mode, Next, Pair, Since, is_folder};
 use minfs_client::{Kind, Node};
 
 use super::content::Media;
+use super::edit::has_history;
 use super::file;
 use super::notice::Notice;
 use super::public::Lookup;
 use crate::failure::Result;
-use crate::listing::{Listing, Next, Pair, Since, is_folder};
 use crate::place::{Place, encode};
 use crate::response::{self, Response, redirect};
 use crate::text::{Icon, Time, count, folded, shown, size};
-use crate::tree::Walk;
 use crate::visit::Visit;
 
 /// The rows of a page.
@@ -73,7 +73,13 @@ impl Row {
                 String::new()
             },
             modified: (node.version != 0).then_some(Time(node.mtime_ms)),
-            since: if folder.is_past() { pair.since().word() } else { "" },
+            since: match pair.since() {
+                _ if !folder.is_past() => "",
+                Since::Same => "",
+                Since::Added => "added",
+                Since::Changed => "changed",
+                Since::Deleted => "deleted",
+            },
             is_stand_in: place.at.stand_in(node).is_some(),
             public: if folder.is_past() {
                 String::new()
@@ -102,6 +108,7 @@ struct Folder<'a> {
     notice: Option<Notice>,
     existed: bool,
     exists: bool,
+    has_history: bool,
     summary: String,
     public: String,
     filter: &'a str,
@@ -157,7 +164,11 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
         false => (SEARCH.1, FILTERED),
     };
     let (mut listing, deadline) = (
-        Listing::new(visit.client(), sides, after, batch),
+        Listing::new(
+            sides.map(|side| side.map(|side| side.side(visit.client()))),
+            after,
+            batch,
+        ),
         Instant::now() + search,
     );
     let lookup = Lookup::at(visit, place).await?;
@@ -192,6 +203,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
         notice: Notice::of(params, place),
         existed,
         exists,
+        has_history: has_history(visit.client()).await?,
         summary: pair.now().map(summary).unwrap_or_default(),
         filter,
         only_changes,
@@ -243,26 +255,26 @@ struct Inside {
 /// The size that a subfolder had, and how much has changed in it. The servers keep neither, so this walks it.
 pub(crate) async fn inside(visit: &Visit) -> Result<Response> {
     let place = visit.params().place(visit.client()).await?;
-    let mut walk = Walk::new(visit.client(), place.clone(), Some(place.present())).await?;
-    let (mut bytes, mut items, mut changes) = (0_u64, 0, 0);
-    let is_there = walk
-        .next()
-        .await?
-        .is_some_and(|top| top.pair.now().is_some_and(is_folder));
-    let all = async {
-        while let Some(step) = walk.next().await? {
-            if let Some(then) = step.pair.then() {
-                (bytes, items) = (bytes.saturating_add(then.size), items + 1);
-            }
-            changes += u64::from(is_there && step.pair.since() != Since::Same);
+    let mut plan = place.restore(
+        visit.client(),
+        Mode::Restore {
+            deletes: true,
+            stand_ins: true,
+        },
+    );
+    (plan.time_limit, plan.tries) = (Some(COMPARISON), false);
+    let (mut bytes, mut items, mut changes, mut is_there) = (0_u64, 0, 0, false);
+    let summary = plan.preview(|step| {
+        if step.to.path.len() <= place.path.as_str().len() {
+            is_there = step.pair.now().is_some_and(is_folder);
+            return;
         }
-        Ok::<_, minfs_client::Error>(())
-    };
-    let is_complete = tokio::time::timeout(COMPARISON, all)
-        .await
-        .ok()
-        .transpose()?
-        .is_some();
+        if let Some(then) = step.pair.then() {
+            (bytes, items) = (bytes.saturating_add(then.size), items + 1);
+        }
+        changes += u64::from(is_there && step.pair.since() != Since::Same);
+    });
+    let is_complete = !summary.await?.into_result()?.is_cut;
     let inside = Inside {
         size: size(bytes),
         items: count(items, "item"),

@@ -64,9 +64,14 @@ impl Notice {
                 }
                 format!("Deleted {what}.")
             }
-            "restored" => {
+            done @ ("restored" | "partly-restored") => {
                 review = before.map(|before| before.url("restore"));
-                format!("Restored “{}”.", place.title())
+                let rest = if done == "restored" {
+                    ""
+                } else {
+                    ", except what the restore has skipped"
+                };
+                format!("Restored “{}”{rest}.", place.title())
             }
             "undeleted" => format!("Brought back {what}."),
             "made" => format!("Made the folder {what}."),

@@ -1,18 +1,19 @@
 //! Makes a file or a folder what it was, after a preview.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use askama::Template;
-use tokio::time::timeout;
+use minfs_client::tree::{Action, Mode, Pair, Step, Summary, is_folder};
+use minfs_s3::exposure::Exposure;
 
+use super::edit::has_history;
 use super::folder::icon_of;
 use super::notice;
 use crate::failure::{Failure, Result};
-use crate::listing::{Since, is_folder};
 use crate::place::Place;
 use crate::response::Response;
 use crate::text::{Icon, count, shown};
-use crate::tree::{Added, Walk, make_like, present_moment};
 use crate::visit::Visit;
 
 /// The changes that a preview lists, and how long it counts the others.
@@ -20,19 +21,9 @@ const LISTED: usize = 200;
 const COUNTING: Duration = Duration::from_secs(10);
 
 struct Line {
-    since: Since,
+    action: Action,
     icon: Icon,
     path: String,
-}
-
-impl Line {
-    fn action(&self) -> &'static str {
-        match self.since {
-            Since::Deleted => "bring back",
-            Since::Added => "delete",
-            Since::Changed | Since::Same => "revert",
-        }
-    }
 }
 
 #[derive(Template)]
@@ -41,99 +32,130 @@ struct Preview<'a> {
     place: &'a Place,
     token: &'a str,
     keeps: bool,
+    has_history: bool,
     lines: Vec<Line>,
-    deleted: u64,
-    changed: u64,
-    added: u64,
-    stand_ins: u64,
     unlisted: u64,
-    is_complete: bool,
+    /// See [`digest_of_delete`].
+    deletes: u64,
+    summary: Summary,
+    exposure: Exposure,
+    /// Why it cannot work.
+    problem: Option<Failure>,
 }
 
 impl Preview<'_> {
     fn items(number: u64) -> String {
         count(number, "item")
     }
-}
 
-async fn past_place(visit: &Visit) -> Result<Place> {
-    let place = visit.params().place(visit.client()).await?;
-    match place.is_past() {
-        true => Ok(place),
-        false => Err(Failure::invalid("a restore needs a time in the past")),
+    fn shown(path: &str) -> String {
+        shown(path).into_owned()
     }
 }
 
+/// Previews a restore. Also returns who gets access by it.
+pub(super) async fn foresee(
+    visit: &Visit,
+    place: &Place,
+    mode: Mode,
+    mut observe: impl FnMut(&Step),
+) -> Result<(Summary, Exposure)> {
+    let (mut plan, mut exposure) = (place.restore(visit.client(), mode), Exposure::default());
+    plan.time_limit = Some(COUNTING);
+    let summary = plan.preview(|step| {
+        exposure.add(&visit.request.console.settings.s3_root, step);
+        observe(step);
+    });
+    Ok((summary.await?, exposure))
+}
+
+/// Combined by XOR, these tell whether two walks delete the same. 0: the step deletes nothing.
+fn digest_of_delete(step: &Step) -> u64 {
+    match (step.effect(), &step.pair) {
+        (Action::Replace, Pair::Both(then, now)) if is_folder(then) == is_folder(now) => 0,
+        (Action::Replace | Action::Delete, Pair::Both(_, now) | Pair::Now(now)) => {
+            BuildHasherDefault::<DefaultHasher>::new().hash_one((&step.to.path, now.files))
+        }
+        _ => 0,
+    }
+}
+
+/// The form can choose to keep what was added, and to use stand-ins.
+const PREVIEWED: Mode = Mode::Restore {
+    deletes: true,
+    stand_ins: false,
+};
+
 pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
-    let place = past_place(visit).await?;
-    let mut walk = Walk::new(visit.client(), place.clone(), Some(place.present())).await?;
-    let mut page = Preview {
+    let (client, place) = (visit.client(), visit.params().past_place(visit.client()).await?);
+    let (mut lines, mut unlisted) = (Vec::new(), 0);
+    let mut deletes = 0;
+    let foreseen = foresee(visit, &place, PREVIEWED, |step| {
+        deletes ^= digest_of_delete(step);
+        let (action, icon) = (step.effect(), icon_of(step.pair.node()));
+        let path = match step.to.path.strip_prefix(place.path.as_str()) {
+            Some("") => place.title(),
+            below => shown(below.map_or(&step.to.path, |below| below.trim_start_matches('/'))).into_owned(),
+        };
+        match (action, lines.len()) {
+            (Action::Keep, _) => {}
+            (_, LISTED) => unlisted += 1,
+            _ => lines.push((step.to.path.clone(), Line { action, icon, path })),
+        }
+    });
+    let (summary, exposure) = foreseen.await?;
+    lines.sort_by(|(one, _), (other, _)| one.split('/').cmp(other.split('/')));
+    let page = Preview {
         place: &place,
         token: visit.token(),
         keeps: visit.params().has("keep"),
-        lines: Vec::new(),
-        deleted: 0,
-        changed: 0,
-        added: 0,
-        stand_ins: 0,
-        unlisted: 0,
-        is_complete: false,
+        has_history: has_history(client).await?,
+        lines: lines.into_iter().map(|(_, line)| line).collect(),
+        unlisted,
+        deletes,
+        problem: summary.failed.first().map(|(_, error)| error.clone().into()),
+        summary,
+        exposure,
     };
-    let depth = place.path.names().count();
-    let all = async {
-        while let Some(step) = walk.next().await? {
-            let (since, node) = (step.pair.since(), step.pair.node());
-            page.stand_ins += u64::from(
-                step.pair
-                    .then()
-                    .is_some_and(|then| place.at.stand_in(then).is_some()),
-            );
-            match since {
-                Since::Same => continue,
-                Since::Added => page.added += 1 + node.files,
-                Since::Changed => page.changed += 1,
-                Since::Deleted => page.deleted += 1,
-            }
-            // A file takes the place of a folder with all that is in it.
-            if let (Since::Changed, Some(now)) = (since, step.pair.now().filter(|_| !is_folder(node))) {
-                page.changed += now.files;
-            }
-            if page.lines.len() == LISTED {
-                page.unlisted += 1;
-                continue;
-            }
-            let path = match step.from.path.names().skip(depth).collect::<Vec<_>>().join("/") {
-                below if below.is_empty() => place.title(),
-                below => shown(&below).into_owned(),
-            };
-            let icon = icon_of(node);
-            page.lines.push(Line { since, icon, path });
-        }
-        Ok::<_, minfs_client::Error>(())
-    };
-    page.is_complete = timeout(COUNTING, all).await.ok().transpose()?.is_some();
     visit.page("files", &format!("Restore {}", place.title()), &page)
 }
 
 pub(crate) async fn restore(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), past_place(visit).await?);
-    let added = if visit.params().has("keep") {
-        Added::Keep
-    } else {
-        Added::Delete
-    };
+    let (client, place) = (visit.client(), visit.params().past_place(visit.client()).await?);
     let before = match place.present().find(client).await? {
-        Some(_) => Some(present_moment(client, &place).await?),
-        None => None,
+        Some(_) if has_history(client).await? => Some(client.present_moment(place.path.as_str()).await?),
+        Some(_) | None => None,
     };
-    let restored = make_like(client, place.clone(), place.present(), added).await;
-    restored.map_err(|error| {
+    let (deletes, stand_ins) = (!visit.params().has("keep"), visit.params().has("stand-ins"));
+    if let (Ok(deleted), Ok(exposed)) = (visit.params().number("deleted"), visit.params().number("exposed")) {
+        let mut digest = 0;
+        let (summary, exposure) =
+            foresee(visit, &place, PREVIEWED, |step| digest ^= digest_of_delete(step)).await?;
+        if !summary.is_cut && (deletes && digest != deleted || exposure.digest != exposed) {
+            let what = "the restore would delete or open something else than its preview has shown";
+            return Err(Failure::new(
+                http::StatusCode::CONFLICT,
+                what,
+                "Nothing was changed. Open the preview again.",
+            ));
+        }
+    }
+    let summary = place
+        .restore(client, Mode::Restore { deletes, stand_ins })
+        .apply(|_| ())
+        .await?;
+    if let Some((path, error)) = summary.failed.into_iter().next() {
         let failure = Failure::from(error);
         let what = format!(
-            "the restore has stopped, and may be done in part: {}",
+            "the restore is done only in part, and has failed at {path}: {}",
             failure.what
         );
-        Failure { what, ..failure }
-    })?;
-    Ok(notice::after(&place, "restored", &[], before))
+        return Err(Failure { what, ..failure });
+    }
+    let done = if summary.skipped > 0 {
+        "partly-restored"
+    } else {
+        "restored"
+    };
+    Ok(notice::after(&place, done, &[], before))
 }

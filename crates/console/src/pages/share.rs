@@ -14,7 +14,6 @@ use crate::place::{Place, encode};
 use crate::response::Response;
 use crate::signature::{Purpose, Signer};
 use crate::text::{Time, quoted};
-use crate::tree::present_moment;
 use crate::visit::{Request, Visit};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -78,7 +77,7 @@ fn signed(place: &Place, key: &str, until_ms: i64) -> String {
 async fn without_links(client: &Client, place: &Place) -> Result<Place> {
     let place = match place.is_past() {
         true => place.clone(),
-        false => place.at(present_moment(client, place).await?),
+        false => place.at(client.present_moment(place.path.as_str()).await?),
     };
     for part in place.ancestors().iter().chain([&place]) {
         if part.stat(client).await?.kind() == Kind::Symlink {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use askama::Template;
 use futures::StreamExt;
 use minfs_client::proto::path::CleanPath;
+use minfs_client::tree::is_folder;
 use minfs_client::{Client, Moment, Node, Quota};
 use minfs_daemon::{times, values};
 
 use crate::failure::{Failure, Result};
-use crate::listing::is_folder;
 use crate::place::Place;
 use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, number, shown, size};

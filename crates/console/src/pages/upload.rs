@@ -8,11 +8,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use minfs_client::proto::refusals;
 use minfs_client::proto::v1::{Abandon, Condition};
+use minfs_client::tree::is_folder;
 use minfs_client::{AttributeChange, Error, Kind, Operation};
 use tokio::time::timeout;
 
 use crate::failure::{Failure, Result};
-use crate::listing::is_folder;
 use crate::place::Place;
 use crate::response::{self, Response};
 use crate::visit::Visit;

@@ -240,7 +240,10 @@ impl File {
         match answer {
             Ok(node) => state.accept(&node, asked),
             // Without a pin, the past still has the blocks that were located.
-            Err(Errno::ESTALE) if state.view.is_some() => {
+            // A pinned file that is not found has left the user's rights, or was deleted for ever.
+            Err(Errno::ESTALE)
+                if state.view.is_some() && state.pinned.as_ref().is_none_or(Session::has_ended) =>
+            {
                 (state.node.links, state.as_of) = (Some(0), Some(asked))
             }
             Err(errno) => return Err(errno),

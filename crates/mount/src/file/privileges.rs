@@ -1,15 +1,15 @@
-//! Takes setuid, setgid and capabilities from a file that is written directly. For other writes the kernel does that.
+//! Takes setuid, setgid and capabilities from a file whose content changes. The kernel does that only by the attributes that it has.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use minfs_client::proto::modes::without_setuid;
+use minfs_client::proto::modes::{CAPABILITY, without_setuid};
 use minfs_client::{AttributeChange, Node};
 
 use super::File;
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::metadata::Changes;
-use crate::xattrs::CAPABILITY;
 
 impl File {
     /// Whether there is something to take. `clears_setuid`: the writer has none itself.
@@ -18,9 +18,12 @@ impl File {
     }
 
     pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_setuid: bool) -> Result<()> {
-        fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
-            .await?;
-        fs.notices.drop_attributes(self.number);
+        self.refresh(fs, Duration::ZERO).await?;
+        if self.has_privileges(clears_setuid) {
+            fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
+                .await?;
+            fs.notices.drop_attributes(self.number);
+        }
         Ok(())
     }
 }

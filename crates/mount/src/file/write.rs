@@ -68,6 +68,8 @@ pub(super) struct Pending {
     collecting: Option<Batch>,
     /// Whether the next `Write` may replace the last one in the past.
     pub(super) amends: bool,
+    /// A program has synced the last one, so the next one begins another save.
+    pub(super) is_synced: bool,
     /// How often writes were lost.
     failures: u64,
 }
@@ -166,6 +168,7 @@ impl State {
     fn address_patch(&mut self, patch: &mut Patch) {
         patch.write.file = Some(self.address.handle());
         patch.write.amends = std::mem::replace(&mut self.pending.amends, true);
+        patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
     }
 
     fn committed(&mut self, fs: &Fs, patch: &Patch, written: Written, sent: Instant) {

@@ -195,11 +195,12 @@ impl Filesystem for Requests {
             mtime,
             ..Changes::default()
         };
+        let by = setter(req);
         let work = |call: Call| async move {
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
                 open.check()?;
             }
-            call.fs.setattr(call.pid, ino.0, changes).await
+            call.fs.setattr(by, ino.0, changes).await
         };
         self.serve(("setattr", req), reply, work, self.attributes(req, ino));
     }
@@ -566,9 +567,11 @@ impl Filesystem for Requests {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let range = offset..offset + length;
+        let (range, by) = (offset..offset + length, setter(req));
         let work = |Call { fs, pid, .. }| async move {
-            fs.open_files.get(fh.0)?.allocate(&fs, pid, range, mode).await
+            let open = fs.open_files.get(fh.0)?;
+            by.drop_setuid(&fs, &open.file).await?;
+            open.allocate(&fs, pid, range, mode).await
         };
         self.serve(("fallocate", req), reply, work, done);
     }
@@ -600,8 +603,10 @@ impl Filesystem for Requests {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        let by = setter(req);
         let work = |Call { fs, pid, .. }| async move {
             let (from, to) = (fs.open_files.get(from.0)?, fs.open_files.get(to.0)?);
+            by.drop_setuid(&fs, &to.file).await?;
             to.copy(&fs, pid, offset, &from, start..start.saturating_add(length))
                 .await
         };

@@ -159,8 +159,11 @@ impl Effect {
 
     /// Whether the cache shows what is `expected`. Otherwise the servers decide.
     pub(super) fn meets(&self, cache: &Cache, expected: Expected) -> bool {
-        if let (Effect::Set(inode, ..), Some(mode)) = (self, expected.mode) {
-            return cache.node(*inode).is_some_and(|(_, node)| node.mode == mode);
+        if let (Effect::Set(inode, ..), Some(_)) = (self, expected.mode.or(expected.owner)) {
+            return cache.node(*inode).is_some_and(|(_, node)| {
+                expected.mode.is_none_or(|mode| mode == node.mode)
+                    && expected.owner.is_none_or(|uid| uid == node.uid)
+            });
         }
         let names = self.names();
         let [first, second] = [0, 1].map(|n| names.get(n).and_then(|name| name.entry(cache)?));

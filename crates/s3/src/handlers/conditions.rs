@@ -2,6 +2,7 @@
 
 use http::HeaderMap;
 use minfs_client::ByteRange;
+use minfs_client::proto::limits::MAX_CLOCK_SKEW_MS;
 use s3s::dto::{Range, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
@@ -81,7 +82,10 @@ pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
 /// `PreconditionFailed`
 pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<bool> {
     let text = |name: &str| text_of(headers, &format!("{prefix}{name}"));
-    let is_later_than = |date: String| Some(seconds(last_modified(&object.node)) > seconds_in(&date)?);
+    // While the stamps are ahead of the clock, all versions have the same date.
+    let modified = seconds(last_modified(&object.node));
+    let latest = modified + i64::from(modified > (now_ms() + MAX_CLOCK_SKEW_MS) / 1000);
+    let is_later_than = |date: String| Some(latest > seconds_in(&date)?);
     let is_another = match text("if-match") {
         Some(list) => !etags_in(&list, Comparison::Strong).includes(&object.etag()),
         None => text("if-unmodified-since")

@@ -12,6 +12,7 @@ use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use md5::{Digest, Md5};
 use minfs_client::files::Files;
+use minfs_security::hex;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError, s3_error};
@@ -21,7 +22,7 @@ use crate::handlers::call::{Call, Trailers};
 use crate::handlers::checksums::{algorithm_of, checksums_in};
 use crate::handlers::errors::{Failed, custom_error, error};
 use crate::handlers::fields::text_of;
-use crate::store::checksums::{StoredChecksum, Summing, hex};
+use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::write::{Content, MAX_PUT};
 
 /// What the client says about the content, in headers before or behind it.

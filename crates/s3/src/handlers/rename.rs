@@ -1,6 +1,7 @@
 //! Renames objects. s3s does not know the operation, and takes it for a put.
 
 use md5::{Digest, Md5};
+use minfs_security::hex;
 use percent_encoding::percent_decode_str;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
 use s3s::{S3Request, S3Response, S3Result, s3_error};
@@ -9,7 +10,6 @@ use crate::handlers::asker::Asker;
 use crate::handlers::conditions::{check_all, if_match};
 use crate::handlers::fields::text_of;
 use crate::policy::actions::Action;
-use crate::store::checksums::hex;
 use crate::store::error::StoreError;
 use crate::store::objects::{self, Find};
 use crate::store::session::TRIES;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::{TryStreamExt, stream};
 use http::{HeaderMap, header};
+use minfs_security::hex;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{Body, S3Result, s3_error};
@@ -18,7 +19,6 @@ use crate::handlers::fields::text_of;
 use crate::http::caller::Caller;
 use crate::http::chunks;
 use crate::memory::Memory;
-use crate::store::checksums::hex;
 
 const SHA256: &str = "x-amz-content-sha256";
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";

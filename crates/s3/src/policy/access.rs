@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use minfs_client::Node;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -46,6 +47,10 @@ pub(crate) struct Stored {
     /// ended there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) closed: BTreeMap<String, u64>,
+    /// The bucket's directory. An ACL of an object holds in no other, which may lack its block. `None`: it is older than state
+    /// format 15, and its objects' ACLs do not name it.
+    #[serde(skip)]
+    pub(crate) inode: Option<u64>,
 }
 
 /// Whether `key` is `place`, or in it. A folder ends with a slash, and the bucket is empty.
@@ -63,10 +68,10 @@ impl Stored {
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
-        match *self == Self::default() {
-            true => Vec::new(),
-            false => serde_json::to_vec(self).unwrap_or_default(),
-        }
+        serde_json::to_vec(self)
+            .ok()
+            .filter(|json| json != b"{}")
+            .unwrap_or_default()
     }
 
     pub(crate) fn has_acls(&self) -> bool {
@@ -92,14 +97,14 @@ impl Stored {
     pub(crate) fn for_object(&self, bucket: &str, key: &str, grants: Acl) -> Option<ObjectAcl> {
         (self.has_acls() && !grants.is_private()).then(|| ObjectAcl {
             grants,
-            of: name_of(bucket, key),
+            of: self.name_of(bucket, key),
             epoch: self.epoch(),
         })
     }
 
     /// What holds of the ACL that an object has stored.
     pub(crate) fn of_object(&self, bucket: &str, key: &str, stored: Option<&ObjectAcl>) -> Acl {
-        let Some(stored) = stored.filter(|acl| self.has_acls() && acl.of == name_of(bucket, key)) else {
+        let Some(stored) = stored.filter(|acl| self.has_acls() && acl.of == self.name_of(bucket, key)) else {
             return Acl::default();
         };
         let mut closed = self.closed.iter();
@@ -108,10 +113,11 @@ impl Stored {
             false => stored.grants.clone(),
         }
     }
-}
 
-fn name_of(bucket: &str, key: &str) -> String {
-    format!("{:032x}", xxh3_128(format!("{bucket}/{key}").as_bytes()))
+    fn name_of(&self, bucket: &str, key: &str) -> String {
+        let inode = self.inode.map(|inode| format!("/{inode}/")).unwrap_or_default();
+        format!("{:032x}", xxh3_128(format!("{inode}{bucket}/{key}").as_bytes()))
+    }
 }
 
 /// What a bucket says about a request.
@@ -134,6 +140,13 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    /// That of the bucket with this directory.
+    pub(crate) fn of_bucket(bucket: &Node) -> Self {
+        let mut access = Self::of(&bucket.access);
+        access.stored.inode = bucket.created.map(|_| bucket.inode);
+        access
+    }
+
     /// From `Node::access`.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let read = Stored::of(bytes).and_then(|stored| {

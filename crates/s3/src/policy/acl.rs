@@ -128,7 +128,7 @@ impl Acl {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectAcl {
     pub(super) grants: Acl,
-    /// A hash of `bucket/key`.
+    /// A hash of `bucket/key`, and of [`Stored::inode`](super::access::Stored::inode).
     pub(super) of: String,
     /// See [`Stored::closed`](super::access::Stored::closed).
     pub(super) epoch: u64,

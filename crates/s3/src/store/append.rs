@@ -4,9 +4,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use md5::{Digest, Md5};
 use minfs_client::files::TransferError;
 use minfs_client::{AttributeChange, Kind};
+use minfs_security::hex;
 
 use crate::store::attributes::{Attributes, OfContent};
-use crate::store::checksums::hex;
 use crate::store::clock::now_ms;
 use crate::store::error::StoreError;
 use crate::store::objects::{self, Find, Object};

@@ -1,7 +1,7 @@
 //! What S3 knows about an object beside its content: headers, metadata, tags, checksums. It is one extended attribute of the
 //! file, as JSON, so each put replaces all of it.
 //!
-//! Other programs may write the file, and the attribute stays. So what depends on the content says which content that was.
+//! Before state format 15, other programs could write the file, and the attribute stayed. So what depends on the content says which content that was.
 //!
 //! Each writer can store any value there. Invariant: [`Attributes::of`] leaves out what a gateway cannot have stored, if it would
 //! reach a listing or cost more than its bytes.
@@ -9,16 +9,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use minfs_client::proto::object_keys::ATTRIBUTES;
+use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
 use crate::policy::acl::ObjectAcl;
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
-
-/// The attribute with the sizes of the parts, if they are too many for JSON: each as an unsigned LEB128. 10,000 parts of up to
-/// 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
-pub(crate) const PART_SIZES: &str = "s3.parts";
 
 /// The most entries of [`OfContent::parts`] in JSON.
 const MAX_LISTED_SIZES: usize = 500;

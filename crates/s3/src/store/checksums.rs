@@ -120,11 +120,6 @@ impl Summing {
     }
 }
 
-/// A digest in hexadecimal digits.
-pub(crate) fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The checksum of some bytes.
 pub(crate) fn checksum_of(algorithm: &str, bytes: &[u8]) -> Option<StoredChecksum> {
     let mut summing = Summing::new(algorithm)?;
@@ -192,7 +187,7 @@ mod tests {
         ] {
             let value = checksum_of(algorithm, b"123456789").unwrap().value;
             let bytes = BASE64_STANDARD.decode(value).unwrap();
-            assert_eq!(super::hex(&bytes), hex, "{algorithm}");
+            assert_eq!(minfs_security::hex(&bytes), hex, "{algorithm}");
         }
         assert!(checksum_of("CRC31", b"").is_none());
         assert_eq!(algorithm_named("Sha512"), Some("SHA512"));

@@ -8,9 +8,10 @@ use md5::{Digest, Md5};
 use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
 use minfs_client::{AttributeChange, Error, Operation, Reason};
+use minfs_security::hex;
 
 use crate::store::attributes::{Attributes, Copied, OfContent, stored_at};
-use crate::store::checksums::{StoredChecksum, checksum_of, hex};
+use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
 use crate::store::directories;

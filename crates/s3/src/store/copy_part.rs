@@ -5,9 +5,9 @@ use std::ops::Range;
 use md5::{Digest, Md5};
 use minfs_client::AttributeChange;
 use minfs_client::proto::v1::{Compose, FilePart};
+use minfs_security::hex;
 
 use crate::store::attributes::{Attributes, Copied, OfContent};
-use crate::store::checksums::hex;
 use crate::store::clock::now_ms;
 use crate::store::copy;
 use crate::store::error::{Result, StoreError};

@@ -6,6 +6,7 @@ use minfs_client::proto::v1::{ChangeVersion, ObjectLock, Retention};
 use serde::{Deserialize, Serialize};
 
 use crate::store::attributes::stored_at;
+use crate::store::clock::now_ms;
 use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
 use crate::store::session::Session;
@@ -38,6 +39,7 @@ impl Lock {
                     .map(|(mode, until_ms)| Retention { mode, until_ms }),
                 legal_hold: self.legal_hold,
             }),
+            sent_ms: Some(now_ms()),
             ..ChangeVersion::default()
         }
     }

@@ -67,7 +67,7 @@ impl Object {
 /// `Last-Modified` of an object, a version or a part, in Unix milliseconds. Its age counts from then. It is not the mtime,
 /// which a writer can set to anything.
 pub(crate) fn last_modified_ms(node: &Node) -> i64 {
-    Moment::of_change(stored_at(node)).unix_ms()
+    Moment::of_change(stored_at(node).max(node.arrived)).unix_ms()
 }
 
 /// The size of an object in bytes. A directory has no content.

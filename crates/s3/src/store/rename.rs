@@ -50,6 +50,7 @@ pub(crate) async fn rename(
     if is_readable && !session.bucket(bucket).await?.has_object_lock {
         let attributes = Attributes {
             renamed,
+            acl: None,
             ..source.attributes.clone()
         };
         steps.push(set_attributes(&path, attributes.change()));

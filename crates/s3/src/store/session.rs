@@ -74,7 +74,11 @@ impl Store {
     /// What a user does. The MetaServers check the user's rights.
     pub(crate) fn session(self: &Arc<Self>, user: &str) -> Session {
         let new = || {
-            let files = self.files.with_client(self.files.client().acting_for(user));
+            let client = self.files.client().acting_for(user);
+            let files = self.files.with_client(match user {
+                GATEWAY_ITSELF => client,
+                _ => client.judged_by_key(&self.root),
+            });
             (
                 Arc::new(files.with_share(self.share)),
                 Arc::new(Semaphore::new(MAX_COPIES - 1)),

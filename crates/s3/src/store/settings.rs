@@ -11,9 +11,7 @@ use crate::store::rules::RawRules;
 
 /// The extended attributes of a bucket's directory, as JSON.
 pub(crate) mod bucket_attributes {
-    pub(crate) const CORS: &str = "s3.cors";
-    pub(crate) const TAGS: &str = "s3.tags";
-    pub(crate) use minfs_client::proto::object_keys::{LIFECYCLE, VERSIONING};
+    pub(crate) use minfs_client::proto::object_keys::{BUCKET_TAGS as TAGS, CORS, LIFECYCLE, VERSIONING};
 }
 
 /// Whether a bucket has versions, as S3 sees it. Every bucket has a past.
@@ -76,7 +74,7 @@ impl BucketSettings {
             cors: setting(node, bucket_attributes::CORS),
             lifecycle: setting(node, bucket_attributes::LIFECYCLE),
             tags: setting(node, bucket_attributes::TAGS),
-            access: Access::of(&node.access),
+            access: Access::of_bucket(node),
             has_object_lock: node.bucket_lock.is_some(),
             uid: node.uid,
         }

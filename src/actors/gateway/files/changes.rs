@@ -1,7 +1,7 @@
 //! Change: one command for all operations of a request. If they are not atomic and need much work, several commands.
 
 use minfs_proto::ids::BlockId;
-use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_OPERATIONS};
+use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_CLOCK_SKEW_MS, MAX_OPERATIONS};
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
 
@@ -14,6 +14,7 @@ use crate::actors::gateway::locator::allocated_bytes;
 use crate::actors::gateway::lowering;
 use crate::actors::gateway::status::Failure;
 use crate::actors::raft_node::messages::ProposeError;
+use crate::actors::unix_ms;
 use crate::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
 use crate::domain::tables::ReadTables;
 use crate::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
@@ -29,6 +30,7 @@ pub(super) async fn change(
         let why = format!("a request must have 1 to {MAX_OPERATIONS} operations, has {count}");
         return Err(Refusal::invalid_argument(why).into());
     }
+    request.operations.iter().try_for_each(check_clock)?;
     let ops = request.operations.into_iter().map(operation_from_proto);
     let ops = ops.collect::<Result<Vec<_>, _>>()?;
     check_ops(backend, &ops)?;
@@ -36,6 +38,22 @@ pub(super) async fn change(
     let sizes = ops.iter().map(allocated_size).collect();
     let outcomes = carry_out(backend, call, ops, request.atomic).await?;
     results_of(backend, call, outcomes, sizes).await
+}
+
+/// The length of a retention is its date by the sender's clock, less the leader's clock. Nobody could correct a wrong one.
+fn check_clock(operation: &v1::Operation) -> Result<(), Refusal> {
+    if let Some(v1::operation::Operation::ChangeVersion(change)) = &operation.operation
+        && change.lock.is_some_and(|lock| lock.retention.is_some())
+        && let Some(skew) = change.sent_ms.map(|sent_ms| sent_ms.abs_diff(unix_ms()))
+        && skew > MAX_CLOCK_SKEW_MS.unsigned_abs()
+    {
+        let minutes = skew / 60_000;
+        let why = format!(
+            "no retention is set: the clocks of the gateway and the MetaServer differ by {minutes} minutes"
+        );
+        return Err(Refusal::invalid_argument(why));
+    }
+    Ok(())
 }
 
 /// Refuses a request that is beyond a limit.

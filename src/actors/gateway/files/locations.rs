@@ -111,7 +111,7 @@ async fn locate_now(
     let (contents, extents) = (request.contents, request.extents);
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
-        let (name, entry) = by_name_or_inode(
+        let (name, entry, arrived) = by_name_or_inode(
             view,
             look.demand(),
             (&target, request.inode),
@@ -162,7 +162,10 @@ async fn locate_now(
                 break;
             }
         }
-        located.node = Some(node(view, name, entry, at)?);
+        located.node = Some(v1::Node {
+            arrived,
+            ..node(view, name, entry, at)?
+        });
         answer.merge(&located)?;
         Ok((answer, count))
     });

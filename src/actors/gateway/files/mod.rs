@@ -91,14 +91,11 @@ impl FileSystem for FileService {
     }
 
     async fn locate_patched(&self, request: Request<Block>) -> Result<Response<Block>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, readable::locate_patched(&self.0, &call, message).await)
+        self.0.dispatch(request, readable::locate_patched).await
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<Node>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0.respond(&call, reads::stat(&self.0, &call, message).await)
+        self.0.dispatch(request, reads::stat).await
     }
 
     type ListStream = BoxStream<ListPage>;
@@ -127,15 +124,11 @@ impl FileSystem for FileService {
         &self,
         request: Request<LocatePageRequest>,
     ) -> Result<Response<LocatePageResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, locations::locate_page(&self.0, &call, message).await)
+        self.0.dispatch(request, locations::locate_page).await
     }
 
     async fn renew_ticket(&self, request: Request<Block>) -> Result<Response<Block>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, reads::renew_ticket(&self.0, &call, message).await)
+        self.0.dispatch(request, reads::renew_ticket).await
     }
 
     type HistoryStream = BoxStream<HistoryPage>;
@@ -161,27 +154,21 @@ impl FileSystem for FileService {
         &self,
         request: Request<ListObjectsRequest>,
     ) -> Result<Response<ListObjectsResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, objects::list_objects(&self.0, &call, message).await)
+        self.0.dispatch(request, objects::list_objects).await
     }
 
     async fn list_versions(
         &self,
         request: Request<ListObjectsRequest>,
     ) -> Result<Response<ListVersionsResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, objects::list_versions(&self.0, &call, message).await)
+        self.0.dispatch(request, objects::list_versions).await
     }
 
     async fn stat_version(
         &self,
         request: Request<StatVersionRequest>,
     ) -> Result<Response<ObjectVersion>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, objects::stat_version(&self.0, &call, message).await)
+        self.0.dispatch(request, objects::stat_version).await
     }
 
     type WatchStream = BoxStream<WatchPage>;

@@ -17,9 +17,11 @@ use crate::domain::history::read_versions::{Version, View};
 use crate::domain::objects::keys::Key;
 use crate::domain::objects::listing::{Found, Position, Question, What, list};
 use crate::domain::state::{Entry, Right, Stamp};
+use crate::domain::tree::buckets::arrival;
 use crate::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
 use crate::storage::tables::StateView;
 use crate::storage::tables::meter::ReadBudget;
+use minfs_proto::ids::InodeId;
 
 /// The most objects of one page.
 const MAX_FOUND: u32 = 1000;
@@ -50,7 +52,11 @@ pub(super) async fn list_objects(
                 ..question
             },
         )?;
-        let found = page.found.into_iter().map(|found| to_proto(view, found, at));
+        let mut last = (InodeId::NONE, Stamp::default());
+        let found = page
+            .found
+            .into_iter()
+            .map(|found| to_proto(view, found, at, &mut last));
         Ok(v1::ListObjectsResponse {
             found: found.collect::<Result<_, ScanError>>()?,
             next: page.next.map(position_to_proto),
@@ -191,25 +197,42 @@ fn version_to_proto(
     let node = version
         .entry()
         .map(|entry| node(view, String::new(), entry.clone(), version.stored));
+    let arrived = version
+        .present_in()
+        .map_or(Ok(Stamp::default()), |directory| arrival(view, directory))?
+        .0;
     Ok(v1::ObjectVersion {
         key,
         id: version.id.clone(),
-        node: node.transpose()?,
+        node: node.transpose()?.map(|node| v1::Node { arrived, ..node }),
         stored: version.stored.0,
         is_latest: version.is_latest,
     })
 }
 
-fn to_proto(view: &StateView<'_>, found: Found, at: Stamp) -> Result<v1::FoundObject, ScanError> {
+/// `last`: the directory of the object before, and its [`arrival`].
+fn to_proto(
+    view: &StateView<'_>,
+    found: Found,
+    at: Stamp,
+    last: &mut (InodeId, Stamp),
+) -> Result<v1::FoundObject, ScanError> {
     let What::Stood(version) = found.what else {
         return Ok(v1::FoundObject {
             key: found.key,
             ..v1::FoundObject::default()
         });
     };
+    if at == Stamp::PRESENT && last.0 != version.directory {
+        *last = (version.directory, arrival(view, version.directory)?);
+    }
+    let arrived = if version.entry.is_file() { last.1.0 } else { 0 };
     Ok(v1::FoundObject {
         key: found.key,
-        node: Some(node(view, String::new(), version.entry, at)?),
+        node: Some(v1::Node {
+            arrived,
+            ..node(view, String::new(), version.entry, at)?
+        }),
         since: version.since.0,
         until: moment_to_proto(version.until),
     })

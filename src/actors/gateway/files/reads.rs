@@ -12,6 +12,7 @@ use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
 use prost::Message;
 use tonic::codegen::BoxStream;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
@@ -21,6 +22,7 @@ use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER};
 use crate::actors::gateway::rights::Reader;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
+use crate::actors::unix_ms;
 use crate::domain::access::rights::{Demand, Sight};
 use crate::domain::blocks::extents::names_block;
 use crate::domain::blocks::replicas::replicas_of;
@@ -30,9 +32,11 @@ use crate::domain::history::held_space::snapshots_holding_space;
 use crate::domain::history::inode_names::link_count;
 use crate::domain::history::past::{Page, children_at, last_that_stood};
 use crate::domain::history::read_versions::place_at;
-use crate::domain::names::inodes::resolve;
+use crate::domain::names::inodes::{Found, resolve};
 use crate::domain::state::{Change, Entry, EntryKind, OpenWrite, PastEntry, Right, Stamp, WriteState};
 use crate::domain::tables::ReadTables;
+use crate::domain::tree::buckets::arrival;
+use crate::domain::tree::object_lock::now;
 use crate::domain::tree::walk::{Dentry, LastLink, entry_before_rename, place_of};
 use crate::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
@@ -56,13 +60,15 @@ pub(super) async fn stat(
     let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
-        let (name, entry) = by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
+        let (name, entry, arrived) =
+            by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
         if entry.is_directory() && sight == Some(Sight::Whole) {
             view.note_read(entry.inode, None)?;
         }
-        Ok(node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?)
+        let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
+        Ok(v1::Node { arrived, ..node })
     };
     backend.scanner.scan(call, stat).await
 }
@@ -202,6 +208,7 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
         snapshots: snapshots.collect(),
         horizon: counters.horizon.0,
         holding_space,
+        keep_ms: backend.settings.history_keep.as_millis().try_into().ok(),
     })
 }
 
@@ -374,6 +381,7 @@ fn deleted(
 fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Version, ScanError> {
     let until = past.until;
     Ok(v1::Version {
+        is_interim: past.is_interim(),
         node: Some(node(view, name, past.entry, until.before())?),
         until: until.0,
         ended_by: match past.ended_by {
@@ -387,36 +395,50 @@ fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Ve
     })
 }
 
-/// What is at `target`, with its name.
-pub(super) fn existing(
+/// What is at `target`, and where.
+fn existing(
     view: &StateView<'_>,
     demand: Demand<'_>,
     target: &Target,
     at: Stamp,
     last_link: LastLink,
-) -> Result<(String, Entry), ScanError> {
-    let Dentry { name, mut entry, .. } = place_at(view, demand, target, at, last_link)??;
+) -> Result<Found, ScanError> {
+    let Dentry {
+        directory,
+        name,
+        mut entry,
+    } = place_at(view, demand, target, at, last_link)??;
     if entry.is_none() && target.path.names().next().is_none() {
         entry = entry_before_rename(view, demand, target.directory, at)?;
     }
     let entry = entry.ok_or_else(|| Refusal::not_found(format!("not found: {target}")))?;
-    Ok((name, entry))
+    Ok(Found {
+        directory,
+        name,
+        entry,
+    })
 }
 
-/// The same for a request that may have an inode. Then it names a [`Handle`].
+/// The same for a request that may have an inode. Then it names a [`Handle`]. Returns the name, the entry, and `Node::arrived`.
 pub(super) fn by_name_or_inode(
     view: &StateView<'_>,
     demand: Demand<'_>,
     (target, inode): (&Target, u64),
     at: Stamp,
     last_link: LastLink,
-) -> Result<(String, Entry), ScanError> {
+) -> Result<(String, Entry, u64), ScanError> {
     if inode == 0 {
-        return existing(view, demand, target, at, last_link);
+        let Found {
+            directory,
+            name,
+            entry,
+        } = existing(view, demand, target, at, last_link)?;
+        let has_key = at == Stamp::PRESENT && entry.is_file();
+        return Ok((name, entry, if has_key { arrival(view, directory)?.0 } else { 0 }));
     }
     let (target, inode) = (target.clone(), InodeId(inode));
     let found = resolve(view, demand, &Handle { target, inode }, at)??;
-    Ok((found.name, found.entry))
+    Ok((found.name, found.entry, 0))
 }
 
 pub(super) fn directory_at(
@@ -426,7 +448,7 @@ pub(super) fn directory_at(
     at: Stamp,
 ) -> Result<Entry, ScanError> {
     let look = reader.look(view)?;
-    let (_, entry) = existing(view, look.demand(), target, at, LastLink::Follow)?;
+    let entry = existing(view, look.demand(), target, at, LastLink::Follow)?.entry;
     match entry.is_directory() {
         true => Ok(entry),
         false => Err(refusals::not_a_directory(target).into()),
@@ -484,7 +506,10 @@ pub(super) fn node(
         stored: entry.origin.stored.map_or(0, |stored| stored.0),
         has_version_id: entry.origin.has_id,
         access: entry.attributes.access,
-        object_lock: object_lock_to_proto(entry.origin.lock),
+        object_lock: object_lock_to_proto(match entry.origin.lock {
+            lock if lock.is_default => lock.at(now(view, unix_ms())?),
+            lock => lock,
+        }),
         ..v1::Node::default()
     };
     if at == Stamp::PRESENT
@@ -494,7 +519,13 @@ pub(super) fn node(
         (node.links, node.ctime) = (Some(links), Some(time_to_proto(ctime.max(changed))));
     }
     match entry.kind {
-        EntryKind::File { checksums, .. } => {
+        EntryKind::File {
+            checksums, pieces, ..
+        } => {
+            if checksums.md5.is_empty() {
+                let numbers = pieces.iter().flat_map(|piece| [piece.first.0, piece.count]);
+                node.content_id = xxh3_64(&Vec::from_iter(numbers.flat_map(u64::to_le_bytes)));
+            }
             node.md5 = checksums.md5;
             node.crc32c = checksums.crc32c;
         }

@@ -87,9 +87,7 @@ impl AdminService for OperatorService {
         &self,
         request: Request<admin::LocateBlocksRequest>,
     ) -> Result<Response<admin::LocateBlocksResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, backups::locate_blocks(&self.0, &call, message).await)
+        self.0.dispatch(request, backups::locate_blocks).await
     }
 
     async fn list_backups(
@@ -105,20 +103,14 @@ impl AdminService for OperatorService {
         &self,
         request: Request<admin::PlaceLostBlocksRequest>,
     ) -> Result<Response<admin::PlaceLostBlocksResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0.respond(
-            &call,
-            lost_blocks::place_lost_blocks(&self.0, &call, message).await,
-        )
+        self.0.dispatch(request, lost_blocks::place_lost_blocks).await
     }
 
     async fn change_user(
         &self,
         request: Request<ChangeUserRequest>,
     ) -> Result<Response<ChangeUserResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, users::change_user(&self.0, &call, message).await)
+        self.0.dispatch(request, users::change_user).await
     }
 
     async fn list_users(
@@ -130,33 +122,25 @@ impl AdminService for OperatorService {
     }
 
     async fn add_key(&self, request: Request<AddKeyRequest>) -> Result<Response<AddKeyResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, users::add_key(&self.0, &call, message).await)
+        self.0.dispatch(request, users::add_key).await
     }
 
     async fn get_key(&self, request: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, users::get_key(&self.0, &call, message).await)
+        self.0.dispatch(request, users::get_key).await
     }
 
     async fn get_block_sizes(
         &self,
         request: Request<admin::GetBlockSizesRequest>,
     ) -> Result<Response<admin::GetBlockSizesResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, block_sizes::block_sizes(&self.0, &call, message).await)
+        self.0.dispatch(request, block_sizes::block_sizes).await
     }
 
     async fn check_files(
         &self,
         request: Request<CheckFilesRequest>,
     ) -> Result<Response<CheckFilesResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, check_files::check_files(&self.0, &call, message).await)
+        self.0.dispatch(request, check_files::check_files).await
     }
 
     async fn get_upkeep(
@@ -228,29 +212,21 @@ impl AdminService for OperatorService {
         &self,
         request: Request<ChangeMembersRequest>,
     ) -> Result<Response<ChangeMembersResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, change_members(&self.0, &call, message).await)
+        self.0.dispatch(request, change_members).await
     }
 
     async fn change_data_server(
         &self,
         request: Request<ChangeDataServerRequest>,
     ) -> Result<Response<ChangeDataServerResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0.respond(
-            &call,
-            data_servers::change_data_server(&self.0, &call, message).await,
-        )
+        self.0.dispatch(request, data_servers::change_data_server).await
     }
 
     async fn check_stop(
         &self,
         request: Request<CheckStopRequest>,
     ) -> Result<Response<CheckStopResponse>, Status> {
-        let (call, message) = self.0.accept(request);
-        self.0
-            .respond(&call, check_stop::check_stop(&self.0, &call, message).await)
+        self.0.dispatch(request, check_stop::check_stop).await
     }
 }
 

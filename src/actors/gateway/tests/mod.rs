@@ -503,6 +503,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         max_file_size: LARGEST,
         block_size: BLOCK,
         member_since_ms: 0,
+        history_keep: Duration::ZERO,
         security: Default::default(),
     }
 }

@@ -19,7 +19,7 @@ use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::Refusal;
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
-    WITH_VERSIONS,
+    WITH_CREATION_TIMES, WITH_SAFE_UNDO, WITH_VERSIONS,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{Versioning, has_objects, versioning_at};
@@ -38,8 +38,8 @@ pub(crate) struct Cause<'c> {
     pub(crate) now_ms: i64,
     /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.
     pub(crate) time: Time,
-    /// The same, if the format has creation times.
-    pub(crate) created: Option<Time>,
+    /// That of the state.
+    pub(crate) format: u32,
     pub(crate) session: Option<SessionId>,
     /// The reserved number of what it creates.
     pub(crate) inode: Option<InodeId>,
@@ -59,10 +59,20 @@ impl<'c> Cause<'c> {
         self.session.map(|_| self.time)
     }
 
+    /// [`Attributes::created`] of what it creates.
+    pub(crate) fn created(self) -> Option<Time> {
+        (self.format >= WITH_CREATION_TIMES).then_some(self.time)
+    }
+
+    /// See [`WITH_SAFE_UNDO`].
+    pub(crate) fn has_safe_undo(self) -> bool {
+        self.format >= WITH_SAFE_UNDO
+    }
+
     /// The attributes of what it creates, before those that were asked for.
     pub(crate) fn new_attributes(self, kind: &EntryKind) -> Attributes {
         Attributes {
-            created: self.created,
+            created: self.created(),
             ..Attributes::new_for(kind).owned_by(self.access.owner())
         }
     }
@@ -113,7 +123,7 @@ pub(crate) fn retire_as<T: Tables>(
     } else if has_versions(tables)? {
         // At most the same content with other attributes, and the content before it.
         for _ in 0..2 {
-            let Some(before) = unseen_before(tables, (directory, name), &past.entry, past.ended_by)? else {
+            let Some(before) = unseen_before(tables, now, (directory, name), &past)? else {
                 break;
             };
             remove_past(tables, now, directory, name, &before)?;

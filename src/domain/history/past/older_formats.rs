@@ -20,11 +20,17 @@ pub(super) fn replace<T: Tables>(
 ) -> Result<(), T::Error> {
     // Old clients create a file before they write it.
     let is_new_file = matches!(&entry.kind, EntryKind::File { pieces, .. } if pieces.is_empty());
-    if is_new_file && is_unseen(tables, (directory, name), entry.since, cause.stamp)? {
+    if is_new_file && is_unseen(tables, cause.now_ms, (directory, name), &entry, cause.stamp)? {
         return close_gap(tables, cause, directory, name, entry.since, Change::Replaced);
     }
     if let Some(before) = version_before(tables, directory, name, entry.since)?
-        && is_unseen(tables, (directory, name), before.entry.since, before.until)?
+        && is_unseen(
+            tables,
+            cause.now_ms,
+            (directory, name),
+            &before.entry,
+            before.until,
+        )?
     {
         tables.remove_past(directory, name, before.until)?;
         remove_references(tables, cause.now_ms, &before.entry)?;
@@ -42,7 +48,7 @@ pub(super) fn keep_as_it_was<T: Tables>(
     entry: &Entry,
     ended_by: Change,
 ) -> Result<(), T::Error> {
-    if is_unseen(tables, (directory, name), entry.since, cause.stamp)? {
+    if is_unseen(tables, cause.now_ms, (directory, name), entry, cause.stamp)? {
         return close_gap(tables, cause, directory, name, entry.since, ended_by);
     }
     add_references(tables, entry)?;

@@ -354,8 +354,13 @@ fn names_from<T: ReadTables>(
     if let (Some(at), [place]) = (question.at, places) {
         let page = children_at(tables, place.directory, from, at, most)?;
         let version = |(name, entry): (String, Entry)| {
-            let (since, until) = (entry.since, Stamp::PRESENT);
-            (name, vec![Version { entry, since, until }])
+            let version = Version {
+                directory: place.directory,
+                since: entry.since,
+                until: Stamp::PRESENT,
+                entry,
+            };
+            (name, vec![version])
         };
         return Ok((page.children.into_iter().map(version).collect(), page.next));
     }
@@ -394,9 +399,11 @@ pub(super) fn versions_of<T: ReadTables>(
 ) -> Result<Vec<Version>, T::Error> {
     let mut versions = Vec::new();
     for place in places {
+        let directory = place.directory;
         if let Some(at) = question.at {
             let entry = entry_at(tables, place.directory, name, at)?;
             versions.extend(entry.map(|entry| Version {
+                directory,
                 since: entry.since,
                 until: Stamp::PRESENT,
                 entry,
@@ -406,13 +413,23 @@ pub(super) fn versions_of<T: ReadTables>(
         if let Some(view) = question.view {
             let entries = view.leads(tables, place.directory, name)?.into_iter();
             let (since, until) = (Stamp::default(), Stamp::PRESENT);
-            versions.extend(entries.map(|entry| Version { entry, since, until }));
+            versions.extend(entries.map(|entry| Version {
+                entry,
+                directory,
+                since,
+                until,
+            }));
             continue;
         }
         let mut add = |entry: Entry, until: Stamp| {
             let (since, until) = (entry.first().max(place.since), until.min(place.until));
             if since < until {
-                versions.push(Version { entry, since, until });
+                versions.push(Version {
+                    entry,
+                    directory,
+                    since,
+                    until,
+                });
             }
         };
         let mut before = Stamp::PRESENT;

@@ -92,6 +92,8 @@ impl What {
 pub struct Version {
     /// The file, or the directory.
     pub entry: Entry,
+    /// The directory that it is in.
+    pub directory: InodeId,
     /// The first moment.
     pub since: Stamp,
     /// The first moment at which it was not there any more.

@@ -173,6 +173,7 @@ impl Paths<'_> {
                     at,
                     to: self.target(&to),
                     replace,
+                    purpose: Default::default(),
                 }
             }
             Draft::Restore { from, to } => ClientOp::Restore {

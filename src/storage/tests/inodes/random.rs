@@ -126,6 +126,7 @@ impl Model {
                     amends: !number.is_multiple_of(3),
                     compacts: false,
                     clears_setuid: false,
+                    is_same_save: false,
                     expected: Vec::new(),
                     plan: Some(AllocationPlan {
                         block_size: 8,

@@ -72,6 +72,7 @@ impl Model {
                 at,
                 to,
                 replace,
+                ..
             } => self.copy(moment, from, *at, to, *replace),
             ClientOp::Restore { from, to } => self.restore(moment, from, to, given, restored),
             ClientOp::CreateSnapshot { name, at } => self.create_snapshot(moment, name, *at),

@@ -95,6 +95,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         amends: true,
         compacts: true,
         clears_setuid: false,
+        is_same_save: false,
         expected: vec![(1, BlockId(2))],
         plan: plan.clone(),
     };

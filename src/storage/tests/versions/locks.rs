@@ -8,10 +8,12 @@ use super::super::golden_commands::{joined, nested};
 use super::super::limits::raise;
 use super::*;
 use crate::domain::blocks::pieces::runs_of_file;
-use crate::domain::command::{Handle, MountOp, SessionGroup, Source, VersionChange, Write, WriteRange};
+use crate::domain::command::{
+    Handle, MountOp, Purpose, SessionGroup, Source, VersionChange, Write, WriteRange,
+};
 use crate::domain::state::{
     BucketLock, Directory, LockClock, LockTime, ObjectLock, Period, RetentionMode, SessionId, Tenure, Time,
-    WITH_OBJECT_LOCK,
+    WITH_OBJECT_LOCK, WITH_SAFE_UNDO,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -43,6 +45,8 @@ struct Protected {
     /// The mode, its date, and for how long leaders must have led.
     retention: Option<(RetentionMode, i64, i64)>,
     has_hold: bool,
+    /// A default retention of the newest format, which a wrong clock cannot make longer.
+    ends_with_length: bool,
 }
 
 struct World {
@@ -85,7 +89,10 @@ fn configure(default: Option<RetentionMode>) -> Op {
 impl World {
     fn new(seed: u64) -> Self {
         let mut bucket = Bucket::enabled();
-        raise(&mut bucket.storage, WITH_OBJECT_LOCK);
+        raise(
+            &mut bucket.storage,
+            [WITH_OBJECT_LOCK, WITH_SAFE_UNDO][seed as usize % 2],
+        );
         for op in [
             mkdir("/out"),
             link("/link", "/b"),
@@ -120,6 +127,10 @@ impl World {
     fn retention_of(&self, version: &Protected) -> Option<(RetentionMode, i64, i64)> {
         version
             .retention
+            .map(|(mode, date, led)| match version.ends_with_length {
+                true => (mode, date.min(self.date_ms + led - self.led_ms), led),
+                false => (mode, date, led),
+            })
             .filter(|(_, date, led)| *date > self.date_ms || *led > self.led_ms)
     }
 
@@ -235,6 +246,7 @@ impl World {
                 amends: self.random.random_bool(0.7),
                 compacts: false,
                 clears_setuid: false,
+                is_same_save: false,
                 expected: Vec::new(),
                 plan: Some(AllocationPlan {
                     block_size: 8,
@@ -301,6 +313,10 @@ impl World {
                 at: Stamp::PRESENT,
                 to: target(other),
                 replace: true,
+                purpose: match counters(&self.bucket.storage).format {
+                    WITH_OBJECT_LOCK => Purpose::Copy,
+                    _ => self.pick(&[Purpose::Copy, Purpose::Restore, Purpose::Undelete]),
+                },
             }
             .into(),
             20 => self.pick(&[restore(raw, raw), restore(raw, other)]),
@@ -370,7 +386,7 @@ impl World {
                             "{op:?}"
                         ),
                     }
-                    version.retention = wanted;
+                    (version.retention, version.ends_with_length) = (wanted, false);
                 }
                 self.protected.insert(name, version);
             }
@@ -435,6 +451,7 @@ impl World {
                     substance,
                     retention,
                     has_hold: false,
+                    ends_with_length: counters(&self.bucket.storage).format >= WITH_SAFE_UNDO,
                 },
             );
         }
@@ -504,6 +521,7 @@ fn the_encoding_of_locks_does_not_change() {
     entry.origin.lock = ObjectLock {
         retention: Some((RetentionMode::Compliance, end)),
         legal_hold: Some(false),
+        is_default: false,
     };
     entry.attributes.access = b"{}".to_vec();
     // 28 lock { 1 date_ms, 2 clock_ms, 3 mode, 4 legal_hold }, 29 access

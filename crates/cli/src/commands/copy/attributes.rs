@@ -41,7 +41,12 @@ impl Copying<'_> {
     ) -> Result<(), Failure> {
         let allowed = if self.archive { source.mode } else { 0o7777 };
         if self.archive {
-            self.set_at_end(directory, source.attributes(self.owners));
+            let mut attributes = source.attributes(self.owners);
+            // Otherwise it would narrow the mask of an ACL that both have.
+            attributes
+                .mode
+                .take_if(|mode| has == Some(*mode) && !directory.is_local());
+            self.set_at_end(directory, attributes);
         }
         match directory {
             Location::Local(local) => {

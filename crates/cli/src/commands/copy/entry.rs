@@ -247,7 +247,10 @@ impl Copying<'_> {
                 }
             }
         };
-        self.set_at_end(&made, source.attributes(self.owners));
+        let mut attributes = source.attributes(self.owners);
+        // In the cluster it has its mode already, and may have inherited the setgid bit.
+        attributes.mode.take_if(|_| !made.is_local() && !self.owners);
+        self.set_at_end(&made, attributes);
         Ok((made, There::Seen(None)))
     }
 

@@ -1,5 +1,6 @@
 //! What a copy finds at a path.
 
+use minfs_client::proto::modes::plain_mode;
 use minfs_client::{AttributeChange, Node};
 
 use crate::shared::failure::Failure;
@@ -15,6 +16,7 @@ pub(super) struct Found {
     pub(super) kind: Kind,
     /// In bytes. For a directory in the cluster: of everything below it; for a local one it means nothing.
     pub(super) size: u64,
+    /// That for a copy without the POSIX ACL.
     pub(super) mode: u32,
     /// The user and the group.
     pub(super) owner: (u32, u32),
@@ -48,7 +50,7 @@ impl From<Node> for Found {
             kind: Kind::of_node(&node),
             has_hard_links: hard_links(&node).is_some(),
             size: node.size,
-            mode: node.mode,
+            mode: plain_mode(node.mode, &node.extended),
             owner: (node.uid, node.gid),
             mtime_ms: node.mtime_ms,
             link_to: node.link_to,

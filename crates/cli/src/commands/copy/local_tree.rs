@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use minfs_client::AttributeChange;
@@ -44,8 +45,15 @@ pub(super) fn stat(local: &LocalPath) -> io::Result<Option<Found>> {
     };
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
+        found => Ok(Some(without_acl(found?, &local.path()))),
     }
+}
+
+fn without_acl(mut found: Found, path: &Path) -> Found {
+    if found.kind != Kind::Symlink {
+        found.mode = files::plain_mode_of(path, found.mode);
+    }
+    found
 }
 
 fn stat_in(directory: impl AsFd, name: &OsStr) -> io::Result<Found> {
@@ -97,7 +105,10 @@ pub(super) fn list(local: &LocalPath) -> io::Result<Vec<Listed>> {
             // It was deleted meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => (),
             found => {
-                let found = found.map_err(|error| local_failure(local.path().join(name), error));
+                let path = local.path().join(name);
+                let found = found
+                    .map(|found| without_acl(found, &path))
+                    .map_err(|error| local_failure(path, error));
                 entries.push((escape(name), found));
             }
         }

@@ -9,13 +9,14 @@ use std::io;
 use minfs_client::files::{Destination, LocalPath};
 use minfs_client::names::{escape, escape_typed, unescape};
 use minfs_client::proto::refusals;
-use minfs_client::{self as client, Client, Error, Node, Target};
+pub(super) use minfs_client::tree::Place;
+use minfs_client::{self as client, Client, Error, Node};
 
 use super::found::{Found, Listed};
 use super::local_tree::{self, blocking};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
-use crate::shared::output::{join, name_of};
+use crate::shared::output::name_of;
 use crate::shared::paths::{REMOTE, clean, existing};
 
 /// A local path or a cluster path.
@@ -23,51 +24,6 @@ use crate::shared::paths::{REMOTE, clean, existing};
 pub(super) enum Location {
     Local(LocalPath),
     Remote(Place),
-}
-
-/// Where something is in the cluster.
-#[derive(Debug, Clone)]
-pub(super) struct Place {
-    /// For changes.
-    pub(super) target: Target,
-    /// A clean path: for messages, and to read a source.
-    pub(super) path: String,
-}
-
-impl From<&str> for Place {
-    fn from(path: &str) -> Self {
-        let (target, path) = (path.into(), path.to_owned());
-        Place { target, path }
-    }
-}
-
-impl Place {
-    /// The directory with this inode, which is at this place now.
-    pub(super) fn entered(&self, directory: u64) -> Self {
-        let path = String::new();
-        Place {
-            target: Target { directory, path },
-            path: self.path.clone(),
-        }
-    }
-
-    pub(super) fn child(&self, name: &str) -> Self {
-        let path = match self.target.path.as_str() {
-            "" => name.to_owned(),
-            above => join(above, name),
-        };
-        let directory = self.target.directory;
-        Place {
-            target: Target { directory, path },
-            path: join(&self.path, name),
-        }
-    }
-
-    /// A message of the servers, with the path in place of the directory's inode.
-    pub(super) fn explain(&self, message: &str) -> String {
-        let Target { directory, path } = &self.target;
-        message.replace(&format!("{path} in directory {directory}"), &self.path)
-    }
 }
 
 /// A path as it was given.

@@ -46,7 +46,6 @@ use tokio::sync::Semaphore;
 pub(crate) use self::cp::Cp;
 use self::filter::{Filter, Patterns};
 use self::found::Found;
-pub(crate) use self::inside::copy_tree;
 pub(crate) use self::location::names_content;
 use self::location::{Location, PathArgument};
 pub(crate) use self::migrate::Migrate;

@@ -12,7 +12,7 @@ use crate::shared::progress::Rate;
 
 /// The result for one file or directory, or for a tree that was copied as a whole.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
+pub(super) struct Done {
     pub(super) files: u64,
     pub(super) directories: u64,
     /// Files that existed and were not replaced.
@@ -23,7 +23,7 @@ pub(crate) struct Done {
     pub(super) below: Vec<Task>,
     pub(super) skipped: Skipped,
     /// What could not be copied, with its path.
-    pub(crate) failed: Vec<(String, Failure)>,
+    pub(super) failed: Vec<(String, Failure)>,
 }
 
 impl Done {

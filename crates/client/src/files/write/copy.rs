@@ -80,7 +80,7 @@ impl Files {
             to: to.clone(),
             size: Some(size),
             attributes: AttributeChange {
-                mode: Some(node.mode),
+                mode: Some(minfs_proto::modes::plain_mode(node.mode, &node.extended)),
                 mtime_ms: Some(node.mtime_ms),
                 ..AttributeChange::default()
             },

@@ -255,6 +255,7 @@ impl Files {
             None => Write {
                 file: patch.write.file.clone(),
                 amends: patch.write.amends,
+                is_same_save: patch.write.is_same_save,
                 compacts: true,
                 ..Write::default()
             },

@@ -6,55 +6,51 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use minfs_client::{Client, Error, Kind, Node, Pages};
+use minfs_proto::object_keys::{BUCKET_SETTINGS, IMPLICIT};
 
-use crate::place::Place;
+use crate::{Client, Error, Kind, Node, Pages, Target};
 
 /// What happened to a name between a moment of the past and the present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Since {
+#[expect(missing_docs, reason = "the names say it")]
+pub enum Since {
     Same,
     Added,
     Changed,
     Deleted,
 }
 
-impl Since {
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Since::Same => "",
-            Since::Added => "added",
-            Since::Changed => "changed",
-            Since::Deleted => "deleted",
-        }
-    }
-}
-
 /// What a name stood for, and what it stands for.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most names are on both sides")]
-pub(crate) enum Pair {
+pub enum Pair {
+    /// It exists only at the first moment.
     Then(Node),
+    /// It exists only at the second one.
     Now(Node),
+    /// At the first one, and at the second one.
     Both(Node, Node),
 }
 
 impl Pair {
-    pub(crate) fn of(then: Option<Node>, now: Option<Node>) -> Option<Pair> {
+    /// `None`: it exists at neither moment.
+    pub fn of(then: Option<Node>, now: Option<Node>) -> Option<Pair> {
         match (then, now) {
             (Some(then), Some(now)) => Some(Pair::Both(then, now)),
             (then, now) => then.map(Pair::Then).or(now.map(Pair::Now)),
         }
     }
 
-    pub(crate) fn then(&self) -> Option<&Node> {
+    /// What it stood for at the first moment.
+    pub fn then(&self) -> Option<&Node> {
         match self {
             Pair::Then(then) | Pair::Both(then, _) => Some(then),
             Pair::Now(_) => None,
         }
     }
 
-    pub(crate) fn now(&self) -> Option<&Node> {
+    /// What it stands for at the second one.
+    pub fn now(&self) -> Option<&Node> {
         match self {
             Pair::Now(now) | Pair::Both(_, now) => Some(now),
             Pair::Then(_) => None,
@@ -62,13 +58,13 @@ impl Pair {
     }
 
     /// The earlier one.
-    pub(crate) fn node(&self) -> &Node {
+    pub fn node(&self) -> &Node {
         let (Pair::Then(node) | Pair::Now(node) | Pair::Both(node, _)) = self;
         node
     }
 
     /// A folder counts without its content.
-    pub(crate) fn since(&self) -> Since {
+    pub fn since(&self) -> Since {
         match self {
             Pair::Then(_) => Since::Deleted,
             Pair::Now(_) => Since::Added,
@@ -78,28 +74,42 @@ impl Pair {
     }
 }
 
-pub(crate) fn is_folder(node: &Node) -> bool {
+/// Whether it is a directory.
+pub fn is_folder(node: &Node) -> bool {
     node.kind() == Kind::Directory
+}
+
+/// The extended attributes that a restore gives to a folder that exists. A bucket keeps its present settings.
+pub(super) fn own_attributes(folder: &Node) -> impl Iterator<Item = (&String, &Vec<u8>)> {
+    let all = folder.extended.iter();
+    all.filter(|(name, _)| *name != IMPLICIT && !BUCKET_SETTINGS.contains(&name.as_str()))
+}
+
+/// Whether a folder was an object of S3, and is none any more.
+pub(super) fn has_lost_object(then: &Node, now: &Node) -> bool {
+    !then.extended.contains_key(IMPLICIT) && now.extended.contains_key(IMPLICIT)
 }
 
 fn is_same(then: &Node, now: &Node) -> bool {
     let access = |node: &Node| (node.kind, node.mode, node.uid, node.gid);
-    if access(then) != access(now) {
-        return false;
+    if is_folder(then) {
+        return access(then) == access(now)
+            && own_attributes(then).eq(own_attributes(now))
+            && !has_lost_object(then, now);
     }
-    if is_folder(then) || (then.inode, then.version) == (now.inode, now.version) {
-        return true;
-    }
-    // What a mount has written has no checksum. An equal size and time do not prove equal bytes.
-    let has_same_bytes = then.size == 0 || !then.md5.is_empty() && then.md5 == now.md5;
-    let rest = |node: &Node| (node.size, node.mtime_ms, node.special, node.device);
+    // An equal size and time do not prove equal bytes.
+    let has_same_bytes = then.size == 0
+        || (then.inode, then.version) == (now.inode, now.version)
+        || !then.md5.is_empty() && then.md5 == now.md5
+        || then.content_id != 0 && then.content_id == now.content_id;
+    let rest = |node: &Node| (access(node), node.size, node.mtime_ms, node.special, node.device);
     has_same_bytes && rest(then) == rest(now) && then.link_to == now.link_to && then.extended == now.extended
 }
 
 /// The names of a folder at one moment.
 struct Side {
     /// `None`: all names are read.
-    folder: Option<(Client, Place)>,
+    folder: Option<(Client, Target)>,
     /// An open request, and how many names it has given.
     request: Option<(Pages, usize)>,
     after: String,
@@ -119,18 +129,12 @@ impl Side {
     }
 
     async fn read(&mut self, batch: u32) -> Result<(), Error> {
-        let Some((client, place)) = self.folder.as_ref().filter(|_| self.nodes.is_empty()) else {
+        let Some((client, folder)) = self.folder.as_ref().filter(|_| self.nodes.is_empty()) else {
             return Ok(());
         };
         let (mut pages, count) = match self.request.take() {
             Some(request) => request,
-            None => (
-                client
-                    .at(place.at)
-                    .pages(place.path.as_str(), "")?
-                    .after(&self.after, batch),
-                0,
-            ),
+            None => (client.pages(folder.clone(), "")?.after(&self.after, batch), 0),
         };
         match pages.next_page().await? {
             Some(page) => {
@@ -148,14 +152,17 @@ impl Side {
 }
 
 /// The next name of a [`Listing`].
-pub(crate) enum Next {
+pub enum Next {
+    /// What it stood for, and stands for.
     Pair(Box<Pair>),
     /// The time is up. Another listing can go on behind this name.
     Late(String),
+    /// There are no more names.
     End,
 }
 
-pub(crate) struct Listing {
+/// The names of two folders, in byte order.
+pub struct Listing {
     then: Side,
     now: Side,
     /// The names that one request asks for.
@@ -163,10 +170,10 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// The names behind `after` in two folders. `None` is a folder that does not exist.
-    pub(crate) fn new(client: &Client, [then, now]: [Option<Place>; 2], after: &str, batch: u32) -> Self {
-        let side = |place: Option<Place>| Side {
-            folder: place.map(|place| (client.clone(), place)),
+    /// The names behind `after` in two folders, each at the moment of its client. `None` is a folder that does not exist.
+    pub fn new([then, now]: [Option<(Client, Target)>; 2], after: &str, batch: u32) -> Self {
+        let side = |folder| Side {
+            folder,
             request: None,
             after: after.to_owned(),
             nodes: VecDeque::new(),
@@ -177,12 +184,15 @@ impl Listing {
     }
 
     /// Ends its requests until they are needed again. A deep walk would have more of them than a connection allows.
-    pub(crate) fn pause(&mut self) {
+    pub fn pause(&mut self) {
         (self.then.request, self.now.request) = (None, None);
     }
 
     /// The past of a folder may have a million names, none of which stood at the moment. So this ends at `deadline`.
-    pub(crate) async fn next(&mut self, deadline: Option<Instant>) -> Result<Next, Error> {
+    ///
+    /// # Errors
+    /// Those of [`Client::list`].
+    pub async fn next(&mut self, deadline: Option<Instant>) -> Result<Next, Error> {
         loop {
             let Listing { then, now, batch } = self;
             let order = match (then.nodes.front(), now.nodes.front()) {
@@ -202,7 +212,7 @@ impl Listing {
             if !reached.is_empty() && deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 return Ok(Next::Late(just_before(reached)));
             }
-            tokio::try_join!(then.read(*batch), now.read(*batch))?;
+            futures::future::try_join(then.read(*batch), now.read(*batch)).await?;
         }
     }
 }

@@ -1,0 +1,195 @@
+//! `restore`: brings back what was deleted, or makes a path what it was.
+
+use clap::Args;
+use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder};
+use minfs_client::{Client, Error, Moment};
+use minfs_s3::exposure::{Exposure, has_other_access};
+use serde_json::json;
+
+use crate::shared::batch::Problem;
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::held_moment::HeldMoment;
+use crate::shared::moment::At;
+use crate::shared::output::{Output, print_error, printable};
+use crate::shared::paths::{clean, target};
+
+/// Restore what was deleted, or an earlier version (point-in-time restore)
+///
+/// Without --at, what was deleted last under this name comes back in one step, with everything below it. If a file is
+/// there, its previous version comes back. With --at, the file or directory comes back as it was then; no data is moved.
+/// A directory that exists needs --in-place. Restoring changes no past: you can undo it in the same way.
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    #[command(flatten)]
+    at: At,
+    /// Restore it under this path [default: PATH]
+    #[arg(long, value_name = "PATH")]
+    pub(crate) to: Option<String>,
+    /// Make what is there what it was: bring back what is missing, and revert what has changed
+    #[arg(long, requires = "at", conflicts_with = "to")]
+    in_place: bool,
+    /// Also delete what was added since. That comes last, and only if nothing has failed
+    #[arg(long, requires = "in_place")]
+    delete: bool,
+    /// If the version of that moment was thinned out, replace a file with the later one that stands in for it
+    #[arg(long, requires = "in_place")]
+    stand_ins: bool,
+    /// Show what would change and what would become public, and change nothing
+    #[arg(short = 'n', long, requires = "at")]
+    dry_run: bool,
+    /// The --root of the S3 gateway, to tell what becomes public
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    root: String,
+    /// Absolute path that it had
+    pub(crate) path: String,
+}
+
+impl Restore {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let typed = self.to.as_ref().unwrap_or(&self.path);
+        let (from, to, root) = (clean(&self.path)?, clean(typed)?, clean(&self.root)?);
+        let (then, is_done) = match self.at.is_given() {
+            true => (self.at.client(client).await?, false),
+            false => {
+                let place = self.to.as_ref().map(|to| target(to)).transpose()?;
+                let restored = client.restore(&from, place).await?;
+                (client.at(Moment::of_change(restored.at)), restored.complete)
+            }
+        };
+        let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
+        let observe = |step: &Step| {
+            if from == to {
+                exposure.add(&root, step);
+            }
+            let word = step.effect().word();
+            match (self.dry_run && step.effect() != Action::Keep, out.json()) {
+                (true, true) => changes.push(json!({"action": word, "path": step.to.path})),
+                (true, false) => out.line(printable(&format!("{word} {}", step.to.path))),
+                (false, _) => {}
+            }
+        };
+        let mut summary = match is_done {
+            true => Summary::default(),
+            false => self.walk(&then, (&from, &to), observe).await?,
+        };
+        if is_done || from != to {
+            let is_tree = then.stat_link(&from).await.is_ok_and(|node| is_folder(&node));
+            exposure.add_present(client, &root, &to, is_tree).await;
+        }
+        if is_done && from == to && has_other_access(client, &root, &to, then.moment()).await {
+            summary.with_other_access.push(to.clone());
+        }
+        let mut failures = Vec::from_iter(
+            summary
+                .failed
+                .iter()
+                .map(|(path, error)| (path, Failure::from(error.clone()))),
+        );
+        if summary.skipped > 0 {
+            let why = format!(
+                "{} not restored: a later version would replace a file (see --stand-ins), or what was added has the name (see --delete)",
+                summary.skipped
+            );
+            failures.push((&to, Error::FailedPrecondition(why).into()));
+        }
+        let at = out.style().time(then.moment().unix_ms());
+        let public = exposure
+            .named
+            .iter()
+            .map(|(path, it)| json!({"path": path, "read": it.read, "list": it.list, "write": it.write}));
+        let Summary {
+            created,
+            replaced,
+            deleted,
+            ..
+        } = summary;
+        let mut document = json!({
+            "restored": typed, "at": at, "dry_run": self.dry_run,
+            "failed": Vec::from_iter(failures.iter().map(|(path, failure)| Problem::new(path.to_string(), failure))),
+            "brought_back": created, "reverted": replaced, "deleted": deleted, "skipped": summary.skipped,
+            "public": Vec::from_iter(public), "more_public": exposure.others, "without_versions": summary.without_versions,
+            "with_grants": exposure.grants, "with_other_access": summary.with_other_access,
+        });
+        if self.dry_run {
+            document["changes"] = changes.into();
+        }
+        if !out.json() {
+            let warnings = (exposure
+                .named
+                .iter()
+                .map(|(path, public)| format!("{path} becomes {public}")))
+            .chain((exposure.others > 0).then(|| format!("{} more become public", exposure.others)))
+            .chain(
+                summary
+                    .without_versions
+                    .iter()
+                    .map(|path| format!("{path} comes back without its S3 versions, and without object lock")),
+            )
+.chain((exposure.grants > 0).then(|| format!("{} get back an ACL or a policy, which may give access to users", exposure.grants)))
+.chain(summary.with_other_access.iter().map(|path| format!("{path} has other access settings than at its deletion: ACLs of its objects and versions may make them public")))
+            .chain(
+                failures
+                    .iter()
+                    .map(|(path, failure)| format!("{path}: {failure}")),
+            );
+            warnings.for_each(|warning| print_error(&printable(&warning)));
+        }
+        let counts = format!("{created} to bring back, {replaced} to revert, {deleted} to delete");
+        match (self.dry_run, failures.is_empty()) {
+            (true, _) => out.result(
+                &document,
+                printable(&format!("{typed}: {counts}; nothing was changed")),
+            ),
+            (false, true) => out.done(&document, printable(&format!("{typed}: as it was at {at}"))),
+            (false, false) => out.done(
+                &document,
+                printable(&format!("{typed}: only in part as it was at {at}")),
+            ),
+        }
+        Ok(failures.first().map_or(Exit::Ok, |(_, failure)| failure.exit()))
+    }
+
+    async fn walk(
+        &self,
+        then: &Client,
+        (from, to): (&str, &str),
+        observe: impl FnMut(&Step),
+    ) -> Result<Summary, Error> {
+        let is_tree = is_folder(&then.stat_link(from).await?);
+        if self.at.is_given()
+            && !self.in_place
+            && let Some(there) = then.at(Moment::PRESENT).find(to).await?
+            && (from != to || is_tree || is_folder(&there))
+        {
+            return Err(Error::AlreadyExists(format!(
+                "already exists: {to}; choose another place with --to, rename what is there, or restore with --in-place"
+            )));
+        }
+        let mode = match from == to {
+            true => Mode::Restore {
+                deletes: self.delete,
+                stand_ins: self.stand_ins || !self.in_place,
+            },
+            false => Mode::Copy {
+                replaces: false,
+                merges: false,
+            },
+        };
+        let plan = Plan::new(then, from, to, mode);
+        let summary = match (self.dry_run, is_tree) {
+            (true, _) => plan.preview(observe).await?,
+            (false, false) => plan.apply(observe).await?,
+            (false, true) => {
+                let (held, _) = HeldMoment::of(then).await?;
+                let summary = plan.apply(observe).await;
+                held.release().await;
+                summary?
+            }
+        };
+        // Nothing was restored.
+        match summary.created + summary.replaced == 0 && !self.in_place {
+            true => summary.into_result(),
+            false => Ok(summary),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Keeps a moment readable while a tree is copied or restored from it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use minfs_client::tree::TEMPORARY_SNAPSHOT;
+use minfs_client::{Client, Error, Moment, Options, Source};
+
+/// A temporary snapshot.
+pub(crate) struct HeldMoment {
+    client: Client,
+    /// `None` once the snapshot is deleted.
+    name: Option<String>,
+}
+
+/// The time limit for deleting the snapshot of an interrupted copy.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl HeldMoment {
+    /// Keeps the moment of `client` readable, and returns it.
+    pub(crate) async fn of(client: &Client) -> Result<(Self, Moment), Error> {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let name = format!(
+            "{TEMPORARY_SNAPSHOT}{}-{}",
+            since_1970.as_millis(),
+            std::process::id()
+        );
+        let mut held = HeldMoment {
+            client: client.clone(),
+            name: Some(name.clone()),
+        };
+        let created = client.create_snapshot(&name).await;
+        held.name.take_if(|_| created.is_err());
+        match created {
+            // Snapshots are for administrators. The past is kept for a while without them.
+            Err(Error::Denied(_)) => Ok((held, client.moment())),
+            created => Ok((held, created?)),
+        }
+    }
+
+    pub(crate) async fn release(mut self) {
+        if let Some(name) = self.name.take()
+            && let Err(error) = self.client.delete_snapshot(&name).await
+        {
+            log::warn!("the temporary snapshot {name} is left: {error}");
+        }
+    }
+}
+
+impl Drop for HeldMoment {
+    /// The command was interrupted. Its runtime may end, so another thread deletes the snapshot.
+    fn drop(&mut self) {
+        let Some(name) = self.name.take() else { return };
+        let source = Source::Servers(self.client.addresses());
+        let options = Options {
+            timeout: RELEASE_TIMEOUT,
+            ..self.client.options().clone()
+        };
+        let delete = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let deleted = runtime.map(|runtime| {
+                runtime.block_on(async {
+                    Client::connect(source, options)
+                        .await?
+                        .delete_snapshot(&name)
+                        .await
+                })
+            });
+            log::info!("interrupted; the temporary snapshot {name}: {deleted:?}");
+        };
+        // A panic of the thread leaves the snapshot, which can be deleted by hand.
+        let _ = std::thread::spawn(delete).join();
+    }
+}

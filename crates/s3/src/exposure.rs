@@ -1,0 +1,97 @@
+//! Tells what a restore makes public.
+
+use minfs_client::proto::object_keys::RESTORING;
+use minfs_client::tree::{Action, Step, is_folder};
+use minfs_client::{Client, Kind, Moment};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::public::{Bucket, Public, place_of};
+use crate::store::attributes::Attributes;
+
+/// The most places that are named.
+const NAMED: usize = 20;
+
+/// What the steps of a restore bring to where everybody may use it.
+#[derive(Debug, Default)]
+pub struct Exposure {
+    /// The first such paths. What is in a folder that is named is left out.
+    pub named: Vec<(String, Public)>,
+    /// How many more there are.
+    pub others: u64,
+    /// How many others get back an ACL or a policy, which may give access to users.
+    pub grants: u64,
+    /// The same for the same paths, in any order.
+    pub digest: u64,
+    /// The bucket of the last step, with its path. A policy takes long to parse.
+    last: Option<(String, Bucket)>,
+}
+
+impl Exposure {
+    /// Looks at a place as its bucket is now, if the user may. That is for a restore without a plan, and for a copy.
+    pub async fn add_present(&mut self, client: &Client, root: &str, path: &str, is_folder: bool) {
+        if let Some((bucket, key)) = place_of(root, path, is_folder)
+            && let Ok(bucket) = Bucket::at(client, &bucket).await
+            && let Ok(node) = client.find(path).await
+            && let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder))
+            && public.is_any()
+        {
+            self.named.push((path.to_owned(), public));
+        }
+    }
+
+    /// Looks at one step of a restore in place. `root`: the directory of the buckets.
+    pub fn add(&mut self, root: &str, step: &Step) {
+        let (Action::Create | Action::Replace | Action::Skip, Some(node)) = (step.effect(), step.pair.then())
+        else {
+            return;
+        };
+        let Some((path, key)) = place_of(root, &step.to.path, is_folder(node)) else {
+            return;
+        };
+        if self.last.as_ref().is_none_or(|(last, _)| *last != path) {
+            // A bucket that exists keeps its settings, unless a restore has closed it.
+            let pair = step
+                .and_above()
+                .find(|step| step.to.path == path)
+                .map(|step| &step.pair);
+            let bucket = pair.map(|pair| {
+                pair.now()
+                    .filter(|now| is_folder(now) && now.access != RESTORING)
+                    .unwrap_or(pair.node())
+            });
+            self.last = bucket.map(|bucket| (path.clone(), Bucket::new(&path, bucket.clone())));
+        }
+        let is_new = node.kind() == Kind::File || is_folder(node) && !step.pair.now().is_some_and(is_folder);
+        let Some((_, bucket)) = self.last.as_ref().filter(|_| is_new) else {
+            return;
+        };
+        let public = bucket.public(&key, Some(node).filter(|node| !is_folder(node)));
+        let is_named = |above: &Step| {
+            self.named
+                .iter()
+                .any(|(path, has)| *path == above.to.path && has.read)
+        };
+        if public.is_any() && !step.and_above().any(is_named) {
+            match self.named.len() < NAMED {
+                true => self.named.push((step.to.path.clone(), public)),
+                false => self.others += 1,
+            }
+        }
+        let acl_of = |node| Attributes::of(node).acl;
+        let has_other_acl = acl_of(node).is_some_and(|acl| Some(acl) != step.pair.now().and_then(acl_of));
+        let has_grants = has_other_acl || !node.access.is_empty();
+        self.grants += u64::from(has_grants && !public.is_any());
+        if has_grants || public.is_any() {
+            self.digest ^= xxh3_64(format!("{public} {}", step.to.path).as_bytes());
+        }
+    }
+}
+
+/// Whether the bucket of the folder `path` has other access settings than at the moment `at`.
+pub async fn has_other_access(client: &Client, root: &str, path: &str, at: Moment) -> bool {
+    let Some((bucket, _)) = place_of(root, path, true) else {
+        return false;
+    };
+    let (then, now) = (client.at(at).stat(&bucket).await, client.stat(&bucket).await);
+    then.is_ok_and(|then| now.is_ok_and(|now| then.access != now.access))
+}
