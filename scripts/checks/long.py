@@ -107,6 +107,11 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_SEEDS={size(1000, 20_000)}", units, "simulation::"),
             tools="s3 rsync",
         ),
+        "crossings": Part(
+            "random operations through S3, the command, a mount and the console, against a model",
+            larger(f"MINFS_CROSSINGS='--walks locked-files folders buckets --seeds {size(30, 500)} --operations 60'", cluster, "crossings::"),
+            tools="fuse s3", root=True,
+        ),
         "measurements": Part(
             "the unit tests that print sizes and times; only --full optimizes them",
             ignored(units, "packs_beside_files records_are_read_fast a_large_cluster_takes_seconds"),

@@ -16,6 +16,7 @@ mod compatibility;
 mod connections;
 mod copies;
 mod costly_requests;
+mod crossings;
 mod crowd;
 mod damaged_files;
 mod data_server_directory;
