@@ -14,8 +14,9 @@
 //! 5. `handlers`: one function for each operation of S3, by subject
 //! 6. `http`: connections, monitoring, hosts and signatures
 //! 7. [`presign`]: signs links, for `minfs share`
-//! 8. [`public`]: shows and switches what is public, for `minfs public` and the console. [`exposure`]: what a restore makes public
-//! 9. `fuzzing`: the fuzz targets, which no server contains
+//! 8. [`public`]: shows and switches what is public, for `minfs public` and the console
+//! 9. [`exposure`]: what a restore makes public
+//! 10. `fuzzing`: the fuzz targets, which no server contains
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
 

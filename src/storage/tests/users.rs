@@ -485,5 +485,5 @@ fn settings_about_versions_need_the_right_to_administer() {
     )
     .unwrap();
     let copied = find(&storage, "/a/copy").unwrap().attributes.extended;
-    assert_eq!(Vec::from_iter(copied.keys()), [LIFECYCLE]);
+    assert_eq!(copied, Default::default());
 }
