@@ -249,7 +249,7 @@ impl Copying<'_> {
         };
         let mut attributes = source.attributes(self.owners);
         // In the cluster it has its mode already, and may have inherited the setgid bit.
-        attributes.mode.take_if(|_| !made.is_local() && !self.owners);
+        attributes.mode.take_if(|_| !made.is_local() && !self.archive);
         self.set_at_end(&made, attributes);
         Ok((made, There::Seen(None)))
     }
