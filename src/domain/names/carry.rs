@@ -29,7 +29,8 @@ pub(crate) enum Operation {
     Rescue,
 }
 
-/// Removes what `operation` does not carry over. Permissions, owner, tags and the user's own extended attributes always stay.
+/// Removes what `operation` does not carry over. The owner, tags and the user's own extended attributes always stay, and so do
+/// the permissions, except setuid and setgid.
 pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Operation) {
     if operation == Operation::Copy {
         attributes.access.clear();

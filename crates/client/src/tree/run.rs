@@ -2,6 +2,9 @@
 //!
 //! Each request changes many names, and names them by their directories' inodes, so no server walks whole paths.
 
+mod finish;
+mod preview;
+
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -333,6 +336,11 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         }
     }
 
+    fn fail(&mut self, place: &Place, error: Error) {
+        self.is_stopped |= matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_));
+        self.summary.failed.push((place.path.clone(), error));
+    }
+
     /// Reports a step, and goes on with the content of a directory.
     fn done(&mut self, step: Step, outcome: Option<Outcome>) {
         let undeleted_at = match &outcome {
@@ -436,155 +444,6 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             self.summary.without_versions.push(step.to.path.clone());
         }
         (self.observe)(step);
-    }
-
-    /// The result for a missing directory that can come back itself. The rules are those of `Copy::undeletes`.
-    async fn would_come_back(&mut self, step: &Step) -> Option<Restored> {
-        let has_place = step
-            .above
-            .as_ref()
-            .is_none_or(|above| above.effect() != Action::Create);
-        let asks = self.plan.restores() && self.plan.tries && step.action == Action::Create && has_place;
-        let then = step.pair.then().filter(|then| asks && is_folder(then))?;
-        let found = try_join(
-            self.present.history(step.to.target.clone()),
-            self.present.snapshots(),
-        );
-        let (mut versions, past) = found.await.ok()?;
-        versions.retain(|it| it.node.as_ref().is_some_and(|node| node.inode == then.inode));
-        let last = versions
-            .pop()
-            .filter(|last| last.ended_by() == Change::Deleted && last.until > past.horizon)?;
-        let (at, access) = (last.until - 1, last.node?.access);
-        let is_of_moment = at == self.source.moment().number();
-        let has_policy_above = step
-            .and_above()
-            .any(|it| it.pair.now().is_some_and(|now| !now.access.is_empty()));
-        if has_policy_above && !is_of_moment {
-            return None;
-        }
-        // It may have come back at another place.
-        let pages = self
-            .present
-            .at(Moment::of_change(at))
-            .pages(step.to.entered(then.inode).target, "");
-        pages.ok()?.after("", 1).next_page().await.ok()?;
-        self.summary
-            .with_other_access
-            .extend((access != then.access).then(|| step.to.path.clone()));
-        let complete = is_of_moment || access.is_empty() && then.access.is_empty();
-        Some(Restored { at, complete })
-    }
-
-    /// Finds out whether rights and quotas allow these changes. The last one is refused in any case, so all are taken back.
-    async fn try_out(&mut self, mut ranked: Vec<(u8, Operation)>) {
-        if ranked.is_empty() || !self.plan.tries {
-            return;
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        let mut operations = Vec::from_iter(ranked.into_iter().map(|(_, operation)| operation));
-        let target = Some(self.plan.to.target.clone());
-        operations.push(Operation::Require(Require { target, version: 1 }));
-        if let Err(error) = self.present.change_all(operations).await
-            && (matches!(error, Error::Denied(_))
-                || matches!(error.reason(), Some(Reason::QuotaExceeded | Reason::ObjectLocked)))
-        {
-            self.fail(&self.plan.to, error);
-        }
-    }
-
-    /// Gives the closed buckets the access settings of the moment, if all their content is of that moment.
-    async fn open_buckets(&mut self) {
-        let is_whole = self.summary.failed.is_empty() && self.summary.skipped == 0;
-        for (place, access) in std::mem::take(&mut self.closed) {
-            let open = |access| ConfigureBucket {
-                bucket: Some(place.target.clone()),
-                access: Some(access),
-                object_lock: None,
-            };
-            let opened = match access.filter(|_| is_whole) {
-                Some(access) => self.present.change(Operation::ConfigureBucket(open(access))).await,
-                None => Err(Error::FailedPrecondition(
-                    "S3 denies everything there until a restore that deletes has ended, or the bucket gets a policy".into(),
-                )),
-            };
-            if let Err(error) = opened {
-                self.fail(&place, error);
-            }
-        }
-    }
-
-    /// Puts a file back if the directory that has taken its place is not whole.
-    async fn return_displaced(&mut self) {
-        for (place, version) in std::mem::take(&mut self.displaced) {
-            let inside = format!("{}/", place.path);
-            if self
-                .summary
-                .failed
-                .iter()
-                .any(|(path, _)| path.starts_with(&inside))
-            {
-                let (target, recursive) = (Some(place.target.clone()), true);
-                let copy = Copy {
-                    from: target.clone(),
-                    at: version.number(),
-                    to: target.clone(),
-                    restores: true,
-                    ..Copy::default()
-                };
-                let both = vec![
-                    Operation::Delete(Delete { target, recursive }),
-                    Operation::Copy(copy),
-                ];
-                if let Err(error) = self.present.change_all(both).await {
-                    self.fail(&place, error);
-                }
-            }
-        }
-    }
-
-    fn fail(&mut self, place: &Place, error: Error) {
-        self.is_stopped |= matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_));
-        self.summary.failed.push((place.path.clone(), error));
-    }
-
-    async fn set_times(&mut self) {
-        let (present, is_present) = (self.present.clone(), self.plan.client.moment() == Moment::PRESENT);
-        for times in std::mem::take(&mut self.times).chunks(TIMES) {
-            if self.is_stopped {
-                return;
-            }
-            let set = times.iter().map(|(to, directory, mtime_ms)| {
-                let (present, target) = (&present, Some(to.target.clone()));
-                let (source, mut mtime_ms) = (
-                    Target {
-                        directory: *directory,
-                        path: String::new(),
-                    },
-                    *mtime_ms,
-                );
-                async move {
-                    // At a moment, a directory has the time that it was created with or given, not that of the last change in it.
-                    if is_present && let Ok(now) = present.stat(source).await {
-                        mtime_ms = now.mtime_ms;
-                    }
-                    let attributes = Some(AttributeChange {
-                        mtime_ms: Some(mtime_ms),
-                        ..AttributeChange::default()
-                    });
-                    Operation::SetAttributes(SetAttributes { target, attributes })
-                }
-            });
-            let results = present.change_each(join_all(Vec::from_iter(set)).await).await;
-            let results = results.unwrap_or_else(|error| vec![Err(error)]);
-            for ((to, ..), result) in times.iter().zip(results) {
-                match result {
-                    // A directory that another client deleted meanwhile needs no time.
-                    Ok(_) | Err(Error::NotFound(_)) => (),
-                    Err(error) => self.fail(to, error),
-                }
-            }
-        }
     }
 }
 

@@ -317,3 +317,33 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
         | Outcome::Group(_)) => return Err(Failure::reused_request_id(&other)),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_from_a_wrong_clock_is_refused() {
+        for (minutes, is_refused) in [
+            (0, false),
+            (14, false),
+            (-14, false),
+            (16, true),
+            (-525_600, true),
+        ] {
+            let lock = v1::ObjectLock {
+                retention: Some(v1::Retention::default()),
+                ..Default::default()
+            };
+            let change = v1::ChangeVersion {
+                lock: Some(lock),
+                sent_ms: Some(unix_ms() + minutes * 60_000),
+                ..Default::default()
+            };
+            let operation = v1::Operation {
+                operation: Some(v1::operation::Operation::ChangeVersion(change)),
+            };
+            assert_eq!(check_clock(&operation).is_err(), is_refused, "{minutes}");
+        }
+    }
+}

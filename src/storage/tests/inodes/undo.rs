@@ -335,16 +335,16 @@ fn no_link_leads_a_gateway_past_a_deny() {
     ]);
     let stored = Stamp(VERSION_MOMENTS.start + rig.entry("/data/b/d/k").since.0);
     rig.all([
-        link("/root", "/data"),
+        link("/top", "/data"),
         link("/data/b/latest", "d"),
         link("/data/alias", "b"),
         link("/data/open/b", "../b"),
     ]);
-    let keys = ["/root/b/latest/k", "/root/alias/d/k", "/root/open/b/d/k"];
+    let keys = ["/top/b/latest/k", "/top/alias/d/k", "/top/open/b/d/k"];
     for (policy, is_denied) in [("Allow", false), ("Deny", true), ("\\u0044eny", true)] {
         rig.subject = Subject::Anyone;
         rig.ok(configure("/data/b", Some(policy), None));
-        rig.subject = user("anna", vec![Limit::ByKey(path("/root"))]);
+        rig.subject = user("anna", vec![Limit::ByKey(path("/top"))]);
         for at in [Stamp::PRESENT, stored] {
             assert_eq!(
                 keys.map(|key| rig.size_at(key, at).is_err()),
@@ -352,12 +352,12 @@ fn no_link_leads_a_gateway_past_a_deny() {
                 "{policy}"
             );
             assert_eq!(
-                rig.size_at("/root/b/d/k", at),
+                rig.size_at("/top/b/d/k", at),
                 Ok(1),
                 "the gateway has judged this key"
             );
         }
-        assert_eq!(rig.apply(text("/root/b/latest/new", "1")).is_err(), is_denied);
+        assert_eq!(rig.apply(text("/top/b/latest/new", "1")).is_err(), is_denied);
         rig.subject = user("anna", Vec::new());
         assert_eq!(
             rig.size_at(keys[0], Stamp::PRESENT),

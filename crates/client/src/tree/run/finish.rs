@@ -1,0 +1,94 @@
+//! The last steps of a real run, when all names are there.
+
+use super::*;
+
+impl<O: FnMut(&Step)> Run<'_, O> {
+    /// Gives the closed buckets the access settings of the moment, if all their content is of that moment.
+    pub(super) async fn open_buckets(&mut self) {
+        let is_whole = self.summary.failed.is_empty() && self.summary.skipped == 0;
+        for (place, access) in std::mem::take(&mut self.closed) {
+            let open = |access| ConfigureBucket {
+                bucket: Some(place.target.clone()),
+                access: Some(access),
+                object_lock: None,
+            };
+            let opened = match access.filter(|_| is_whole) {
+                Some(access) => self.present.change(Operation::ConfigureBucket(open(access))).await,
+                None => Err(Error::FailedPrecondition(
+                    "S3 denies everything there until a restore that deletes has ended, or the bucket gets a policy".into(),
+                )),
+            };
+            if let Err(error) = opened {
+                self.fail(&place, error);
+            }
+        }
+    }
+
+    /// Puts a file back if the directory that has taken its place is not whole.
+    pub(super) async fn return_displaced(&mut self) {
+        for (place, version) in std::mem::take(&mut self.displaced) {
+            let inside = format!("{}/", place.path);
+            if self
+                .summary
+                .failed
+                .iter()
+                .any(|(path, _)| path.starts_with(&inside))
+            {
+                let (target, recursive) = (Some(place.target.clone()), true);
+                let copy = Copy {
+                    from: target.clone(),
+                    at: version.number(),
+                    to: target.clone(),
+                    restores: true,
+                    ..Copy::default()
+                };
+                let both = vec![
+                    Operation::Delete(Delete { target, recursive }),
+                    Operation::Copy(copy),
+                ];
+                if let Err(error) = self.present.change_all(both).await {
+                    self.fail(&place, error);
+                }
+            }
+        }
+    }
+
+    pub(super) async fn set_times(&mut self) {
+        let (present, is_present) = (self.present.clone(), self.plan.client.moment() == Moment::PRESENT);
+        for times in std::mem::take(&mut self.times).chunks(TIMES) {
+            if self.is_stopped {
+                return;
+            }
+            let set = times.iter().map(|(to, directory, mtime_ms)| {
+                let (present, target) = (&present, Some(to.target.clone()));
+                let (source, mut mtime_ms) = (
+                    Target {
+                        directory: *directory,
+                        path: String::new(),
+                    },
+                    *mtime_ms,
+                );
+                async move {
+                    // At a moment, a directory has the time that it was created with or given, not that of the last change in it.
+                    if is_present && let Ok(now) = present.stat(source).await {
+                        mtime_ms = now.mtime_ms;
+                    }
+                    let attributes = Some(AttributeChange {
+                        mtime_ms: Some(mtime_ms),
+                        ..AttributeChange::default()
+                    });
+                    Operation::SetAttributes(SetAttributes { target, attributes })
+                }
+            });
+            let results = present.change_each(join_all(Vec::from_iter(set)).await).await;
+            let results = results.unwrap_or_else(|error| vec![Err(error)]);
+            for ((to, ..), result) in times.iter().zip(results) {
+                match result {
+                    // A directory that another client deleted meanwhile needs no time.
+                    Ok(_) | Err(Error::NotFound(_)) => (),
+                    Err(error) => self.fail(to, error),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! What a preview asks the cluster in place of the changes.
+
+use super::*;
+
+impl<O: FnMut(&Step)> Run<'_, O> {
+    /// The result for a missing directory that can come back itself. The rules are those of `Copy::undeletes`.
+    pub(super) async fn would_come_back(&mut self, step: &Step) -> Option<Restored> {
+        let has_place = step
+            .above
+            .as_ref()
+            .is_none_or(|above| above.effect() != Action::Create);
+        let asks = self.plan.restores() && self.plan.tries && step.action == Action::Create && has_place;
+        let then = step.pair.then().filter(|then| asks && is_folder(then))?;
+        let found = try_join(
+            self.present.history(step.to.target.clone()),
+            self.present.snapshots(),
+        );
+        let (mut versions, past) = found.await.ok()?;
+        versions.retain(|it| it.node.as_ref().is_some_and(|node| node.inode == then.inode));
+        let last = versions
+            .pop()
+            .filter(|last| last.ended_by() == Change::Deleted && last.until > past.horizon)?;
+        let (at, access) = (last.until - 1, last.node?.access);
+        let is_of_moment = at == self.source.moment().number();
+        let has_policy_above = step
+            .and_above()
+            .any(|it| it.pair.now().is_some_and(|now| !now.access.is_empty()));
+        if has_policy_above && !is_of_moment {
+            return None;
+        }
+        // It may have come back at another place.
+        let pages = self
+            .present
+            .at(Moment::of_change(at))
+            .pages(step.to.entered(then.inode).target, "");
+        pages.ok()?.after("", 1).next_page().await.ok()?;
+        self.summary
+            .with_other_access
+            .extend((access != then.access).then(|| step.to.path.clone()));
+        let complete = is_of_moment || access.is_empty() && then.access.is_empty();
+        Some(Restored { at, complete })
+    }
+
+    /// Finds out whether rights and quotas allow these changes. The last one is refused in any case, so all are taken back.
+    pub(super) async fn try_out(&mut self, mut ranked: Vec<(u8, Operation)>) {
+        if ranked.is_empty() || !self.plan.tries {
+            return;
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let mut operations = Vec::from_iter(ranked.into_iter().map(|(_, operation)| operation));
+        let target = Some(self.plan.to.target.clone());
+        operations.push(Operation::Require(Require { target, version: 1 }));
+        if let Err(error) = self.present.change_all(operations).await
+            && (matches!(error, Error::Denied(_))
+                || matches!(error.reason(), Some(Reason::QuotaExceeded | Reason::ObjectLocked)))
+        {
+            self.fail(&self.plan.to, error);
+        }
+    }
+}
