@@ -370,7 +370,7 @@ fn serve_peers(
     let snapshots = snapshot_dir(&core.settings.data_dir);
     let raft_server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, core.space.subscribe())
         .map_err(|error| core.data_error(error))?
-        .voting_from(core.lease.ends);
+        .voting_from(core.lease.ends, core.patience.clone());
     let peer_server = PeerServer::service(
         identity.clone(),
         (core.settings.peer.clone(), bootstrap),

@@ -29,6 +29,7 @@ use crate::raft::identity::{Identity, refuse_first_server};
 use crate::raft::lease::GrantedLease;
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::network::Network;
+use crate::raft::patience::Patience;
 use crate::raft::read_index::Confirmations;
 use crate::raft::recovery::snapshot_if_ahead_of_log;
 use crate::raft::server::Raft;
@@ -52,6 +53,7 @@ pub(super) struct Core {
     pub raft: Raft,
     /// Raft stands for no election until this allows it.
     pub lease: GrantedLease,
+    pub patience: Patience,
     pub confirmations: Confirmations,
     /// How long writes to the Raft log take until they are on the disk.
     pub log_flushes: Durations,
@@ -109,7 +111,7 @@ impl Core {
                 .secured(tls);
         let network = Network::new(identity.clone(), channels.clone());
         let confirmations = network.confirmations();
-        let (raft, lease, log_flushes) = start_raft(&settings, &identity, network, &store).await?;
+        let (raft, lease, log) = start_raft(&settings, &identity, network, &store).await?;
 
         // An operator may have mounted a file system of its own at each of these directories.
         let dirs = vec![
@@ -129,7 +131,8 @@ impl Core {
             raft,
             lease,
             confirmations,
-            log_flushes,
+            patience: log.patience(),
+            log_flushes: log.flushes(),
             connections: ConnectionMetrics::default(),
             store,
             applied,
@@ -266,7 +269,7 @@ async fn start_raft(
     identity: &Identity,
     network: Network,
     store: &Addr<StoreActor>,
-) -> Result<(Raft, GrantedLease, Durations), NodeError> {
+) -> Result<(Raft, GrantedLease, LogStore), NodeError> {
     let timing = settings.config.raft.timing();
     let raft_config = openraft_config(&RaftSettings {
         heartbeat: timing.heartbeat_interval,
@@ -274,7 +277,6 @@ async fn start_raft(
         election_max: timing.election_timeout_max,
         entries_kept: settings.config.raft.snapshot_threshold,
         elects: false,
-        ..RaftSettings::default()
     })
     .map_err(|error| NodeError::Raft(error.to_string()))?;
     let log_dir = log_dir(&settings.data_dir);
@@ -291,10 +293,16 @@ async fn start_raft(
     .map_err(data)?;
     let state = state_port(store);
     snapshot_if_ahead_of_log(&mut log, &state).await.map_err(data)?;
-    let log_flushes = log.flushes();
+    let network = network.with_patience(log.patience());
     let state_machine = StateMachine::new(state, log.clone());
-    Raft::new(identity.incarnation(), raft_config, network, log, state_machine)
-        .await
-        .map(|raft| (raft, lease, log_flushes))
-        .map_err(|error| NodeError::Raft(error.to_string()))
+    Raft::new(
+        identity.incarnation(),
+        raft_config,
+        network,
+        log.clone(),
+        state_machine,
+    )
+    .await
+    .map(|raft| (raft, lease, log))
+    .map_err(|error| NodeError::Raft(error.to_string()))
 }

@@ -69,3 +69,6 @@ pub const MAX_BY_POLICY: usize = 2;
 /// From an S3 gateway: the directory of its buckets. It has judged the request by its key, so no link may lead into a bucket whose
 /// policy has a `Deny`.
 pub const BY_KEY: &str = "minfs-by-key-bin";
+
+/// Between MetaServers, with a stream of append requests: it has only heartbeats, so a response says nothing about the log.
+pub const HEARTBEATS: &str = "minfs-heartbeats";

@@ -22,7 +22,7 @@ use tonic::codegen::http::Request;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::call_metadata;
-use super::channels::{CONNECTION_WINDOW, KEEP_ALIVE, MAX_MESSAGE_BYTES, STREAM_WINDOW};
+use super::channels::{BULK_PING, CONNECTION_WINDOW, KEEP_ALIVE, MAX_MESSAGE_BYTES, STREAM_WINDOW};
 use super::identity::Identity;
 use crate::connections::{
     AdmissionPolicy, ByteBudget, CallLimits, Connection, ConnectionLimits, MessageLimits, ResponseLimits,
@@ -76,7 +76,7 @@ pub fn connection_limits(calls: usize) -> ConnectionLimits {
         stream_window: STREAM_WINDOW,
         connection_window: CONNECTION_WINDOW,
         max_frame: MAX_FRAME,
-        keepalive: (KEEP_ALIVE, KEEP_ALIVE),
+        keepalive: (KEEP_ALIVE, BULK_PING),
         preface_timeout: PREFACE_TIMEOUT,
         verify_timeout: Some(VERIFY_TIMEOUT),
         response_timeout: RESPONSE_TIMEOUT,

@@ -37,6 +37,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Each connection sends a ping this often. It is closed when a ping is not answered within the same time.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
+/// The same limit where a ping may wait behind entries or a snapshot. Such a connection also ends with that for heartbeats.
+pub(super) const BULK_PING: Duration = Duration::from_secs(30);
+
 /// HTTP/2 flow control: bytes on their way to a peer on one stream, and on one connection.
 pub(super) const STREAM_WINDOW: u32 = 4 << 20;
 pub(super) const CONNECTION_WINDOW: u32 = 8 << 20;
@@ -180,10 +183,14 @@ impl Channels {
 
     fn connect_lazy(&self, peer: &str, class: ConnectionClass) -> Channel {
         let (addresses, tls, peer) = (self.addresses.clone(), self.tls.clone(), peer.to_owned());
+        let ping = match class {
+            ConnectionClass::Control | ConnectionClass::Peer => KEEP_ALIVE,
+            ConnectionClass::Replication | ConnectionClass::Snapshot => BULK_PING,
+        };
         // Only the requests' headers have this address. The connector looks the real one up.
         Endpoint::from_static("http://metaserver")
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_timeout(ping)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -210,6 +217,15 @@ async fn connect(
     peer: String,
     class: ConnectionClass,
 ) -> io::Result<PeerSocket> {
+    if class == ConnectionClass::Control {
+        // The last one has broken, so the peer may be gone.
+        let mut addresses = lock(&addresses);
+        if addresses.open.remove(&(peer.clone(), class)).is_some() {
+            for bulk in [ConnectionClass::Replication, ConnectionClass::Snapshot] {
+                addresses.open.remove(&(peer.clone(), bulk));
+            }
+        }
+    }
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("no address of {peer} is known"));
     let candidates = lock(&addresses).of(&peer);
     let expected = Expected {
@@ -256,7 +272,7 @@ impl AsyncRead for PeerSocket {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if Pin::new(&mut self.closed).poll(cx).is_ready() {
-            let why = "the peer has another address now";
+            let why = "the peer is gone, or has another address now";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)

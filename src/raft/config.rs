@@ -19,9 +19,6 @@ pub struct RaftSettings {
     /// How many log entries stay in the log after a snapshot covers them. A node that was away for a short time gets these
     /// entries instead of a snapshot.
     pub entries_kept: u64,
-    /// How long one attempt to send and install a snapshot may take. This is background work with pauses (see `background`),
-    /// so it takes long. A dead peer is detected much earlier, by its connection.
-    pub snapshot_timeout: Duration,
     /// Whether the node stands for election from its start on. See [`super::lease`].
     pub elects: bool,
 }
@@ -33,7 +30,6 @@ impl Default for RaftSettings {
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
             entries_kept: 1000,
-            snapshot_timeout: Duration::from_secs(1800),
             elects: true,
         }
     }
@@ -50,7 +46,8 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         election_timeout_min: millis(settings.election_min),
         election_timeout_max: millis(settings.election_max),
         enable_elect: settings.elects,
-        install_snapshot_timeout: millis(settings.snapshot_timeout),
+        // A snapshot may take any time while it moves. Its receiver and its connection notice silence.
+        install_snapshot_timeout: u32::MAX.into(),
         // The actor `raft_node` triggers snapshots, by time and by number of entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: settings.entries_kept,

@@ -178,7 +178,7 @@ struct Inner {
 
 /// Closes the data directory of a MetaServer to other accounts.
 pub fn close_data_directory(dir: &Path) {
-    minfs_daemon::private::close_data_directory(dir, &["lock", "raft", "lmdb", "restoring"]);
+    minfs_daemon::private::close_data_directory(dir, &["lock", "raft", "lmdb", "restoring", "backup-place"]);
 }
 
 impl Identity {

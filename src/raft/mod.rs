@@ -6,7 +6,7 @@
 //!
 //! In reading order: [`types`] and [`ports`]; [`identity`] of a node; [`log_store`], [`state_machine`], and [`recovery`]
 //! when the state is ahead of the log; [`epoch`] after a lost majority; [`network`] calls the peers over [`channels`], [`server`] answers them behind
-//! [`admission`]; [`read_index`] confirms that this node leads, or trusts the [`lease`] of its followers.
+//! [`admission`]; [`read_index`] confirms that this node leads, or trusts the [`lease`] of its followers. [`patience`] lets elections work on slow disks.
 //!
 //! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
 
@@ -25,11 +25,13 @@ pub mod identity;
 pub mod lease;
 pub mod log_store;
 pub mod network;
+pub mod patience;
 mod pipeline;
 pub mod ports;
 pub mod read_index;
 pub mod recovery;
 pub mod request_stream;
+mod runtime;
 pub mod server;
 mod snapshot_transfer;
 pub mod state_machine;

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
-use minfs_proto::metadata::LEASE;
+use minfs_proto::metadata::{HEARTBEATS, LEASE};
 use minfs_proto::raft as pb;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
@@ -32,18 +32,23 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
 use super::convert::{DecodeError, FromProto, Span, ToProto, append_result};
 use super::identity::Identity;
+use super::patience::Patience;
 use super::pipeline::{self, Pipeline, PipelineError};
 use super::ports::{Snapshot, SnapshotData};
 use super::read_index::{Confirmations, Sent};
 use super::request_stream::{RequestStream, send_or_reopen};
+use super::runtime::CALL_LIMIT;
 use super::state_machine::OpenraftSnapshot;
 use super::types::{Node, NodeId, TypeConfig, Vote};
 use super::{call_metadata, snapshot_transfer};
 use pb::raft_service_client::RaftServiceClient;
 
-/// The shortest response timeout on the replication stream. The follower's disk may be busy, and a new stream sends all
-/// unanswered entries again.
-const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a follower may take to answer entries. A new stream sends all unanswered ones again, which helps neither a slow disk
+/// nor a slow link. The connection notices a dead follower.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A heartbeat may take so many of its intervals: as long as the lease that it renews.
+const HEARTBEAT_INTERVALS: u32 = 4;
 
 /// The pause between two attempts to send entries or a snapshot to a peer whose disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
@@ -63,6 +68,8 @@ pub struct Network {
     channels: Channels,
     last_warnings: LastWarnings,
     confirmations: Confirmations,
+    patience: Patience,
+    response_timeout: Duration,
 }
 
 /// The time of the last warning about each peer.
@@ -76,7 +83,20 @@ impl Network {
             channels,
             last_warnings: LastWarnings::default(),
             confirmations: Confirmations::default(),
+            patience: Patience::default(),
+            response_timeout: RESPONSE_TIMEOUT,
         }
+    }
+
+    /// The same, but it asks for no pre-vote while this lasts.
+    pub fn with_patience(self, patience: Patience) -> Self {
+        Network { patience, ..self }
+    }
+
+    #[cfg(test)]
+    pub(super) fn with_response_timeout(mut self, limit: Duration) -> Self {
+        self.response_timeout = limit;
+        self
     }
 
     /// The requests that the peers have accepted.
@@ -213,7 +233,6 @@ impl PeerClient {
     async fn pipelined<S>(
         &self,
         input: S,
-        option: RPCOption,
     ) -> RpcResult<impl Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + use<'_, S>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -223,11 +242,11 @@ impl PeerClient {
         let responses = self
             .response(
                 RPCTypes::AppendEntries,
-                option.soft_ttl(),
+                CALL_LIMIT,
                 self.append_stream(ConnectionClass::Replication, request),
             )
             .await?;
-        let timeout = option.soft_ttl().max(MIN_RESPONSE_TIMEOUT);
+        let timeout = self.network.response_timeout;
         let follower = (self.target, self.network.confirmations());
         let results = Pipeline::new(input, requests, responses, timeout, follower).results();
         Ok(results.map(|result| {
@@ -259,7 +278,8 @@ impl PeerClient {
     async fn open_heartbeats(&self) -> Result<HeartbeatStream, Status> {
         let unavailable = |e: RPCError<TypeConfig>| Status::unavailable(e.to_string());
         RequestStream::open(async |requests| {
-            let request = self.request(requests).map_err(unavailable)?;
+            let mut request = self.request(requests).map_err(unavailable)?;
+            request.metadata_mut().insert(HEARTBEATS, 1.into());
             self.append_stream(ConnectionClass::Control, request).await
         })
         .await
@@ -329,7 +349,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let (span, heartbeat) = (Span::of(&request), Sent::now(&request));
-        let limit = option.soft_ttl();
+        let limit = option.hard_ttl() * HEARTBEAT_INTERVALS;
         let (open, request) = (self.heartbeats.take(), request.to_proto());
         let sent = send_or_reopen(open, self.open_heartbeats(), request);
         let response = match tokio::time::timeout(limit, sent).await {
@@ -364,18 +384,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if self.heartbeats_only {
             return stream_append_sequential(self, input, option);
         }
-        Box::pin(async move { Ok(self.pipelined(input, option).await?.boxed()) })
+        Box::pin(async move { Ok(self.pipelined(input).await?.boxed()) })
     }
 
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let request = self.request(request.to_proto())?;
         let mut service = self.service(ConnectionClass::Control);
         let response = self
-            .response(RPCTypes::Vote, option.soft_ttl(), service.vote(request))
+            .response(RPCTypes::Vote, CALL_LIMIT, service.vote(request))
             .await?;
         FromProto::from_proto(response).map_err(|e| self.malformed(&e))
     }
@@ -385,10 +405,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        if self.network.patience.lasts() {
+            return Err(self.unreachable("an election is under way"));
+        }
         let request = self.request(request.to_proto())?;
         let mut service = self.service(ConnectionClass::Control);
+        // It may have to connect first.
         let response = self
-            .response(RPCTypes::Vote, option.soft_ttl(), service.pre_vote(request))
+            .response(RPCTypes::Vote, option.hard_ttl() * 2, service.pre_vote(request))
             .await?;
         FromProto::from_proto(response).map_err(|e| self.malformed(&e))
     }

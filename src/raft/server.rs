@@ -7,15 +7,22 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use minfs_daemon::durable;
-use minfs_proto::metadata::LEASE;
+use minfs_proto::metadata::{HEARTBEATS, LEASE};
 use minfs_proto::raft as pb;
+use openraft::alias::InstantOf;
+use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, VoteRequest,
+};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -23,6 +30,7 @@ use super::call_metadata;
 use super::channels::MAX_MESSAGE_BYTES;
 use super::convert::{AppendOutcome, DecodeError, FromProto, ToProto, TransferOutcome, snapshot_from_meta};
 use super::identity::Identity;
+use super::patience::Patience;
 use super::ports::{Snapshot, SnapshotData};
 use super::snapshot_transfer::{self, CHUNK_TIMEOUT, Incoming, ReceiveError};
 use super::state_machine::{OpenraftSnapshot, StateMachine};
@@ -32,6 +40,9 @@ use pb::raft_service_server::{RaftService, RaftServiceServer};
 
 /// How many terms a vote may be ahead of this node. No cluster holds so many elections.
 const MAX_TERM_JUMP: u64 = 1 << 32;
+
+/// How long the response to a heartbeat waits for the disk.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(20);
 
 /// openraft with MinFS's types.
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -44,6 +55,7 @@ pub struct RaftServer {
     snapshots: PathBuf,
     space: SpaceCheck,
     votes_from: Instant,
+    patience: Patience,
 }
 
 impl RaftServer {
@@ -65,12 +77,18 @@ impl RaftServer {
             snapshots: snapshots.to_owned(),
             space,
             votes_from: Instant::now(),
+            patience: Patience::default(),
         })
     }
 
-    /// Delays the answers to requests for votes until `votes_from`. See [`super::lease`].
-    pub fn voting_from(self, votes_from: Instant) -> Self {
-        RaftServer { votes_from, ..self }
+    /// Delays the answers to requests for votes until `votes_from` (see [`super::lease`]), and grants no pre-vote while
+    /// `patience` lasts.
+    pub fn voting_from(self, votes_from: Instant, patience: Patience) -> Self {
+        RaftServer {
+            votes_from,
+            patience,
+            ..self
+        }
     }
 
     /// The service for the gRPC server on `raft_addr`.
@@ -210,16 +228,24 @@ impl RaftService for RaftServer {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let has_only_heartbeats = request.metadata().contains_key(HEARTBEATS);
         let messages = self.checked(request)?;
         // openraft's stream of requests has no errors. An error ends the stream, and is sent after the responses.
         let failure = Failure::default();
-        let responses = self
-            .raft
-            .stream_append(requests(self.clone(), messages, failure.clone()))
-            .map(|response| {
-                let result = response.map_err(stopped)?;
-                Ok(AppendOutcome::from(result).0)
-            });
+        let (raft, requests) = (
+            self.raft.clone(),
+            requests(self.clone(), messages, failure.clone()),
+        );
+        let results = match has_only_heartbeats {
+            true => requests
+                .then(move |request| heartbeat(raft.clone(), request))
+                .boxed(),
+            false => raft
+                .stream_append(requests)
+                .map(|result| result.map_err(stopped))
+                .boxed(),
+        };
+        let responses = results.map(|result| Ok(AppendOutcome::from(result?).0));
         let error = futures::stream::iter(std::iter::once_with(move || failure.take()).flatten().map(Err));
         let mut response = Response::new(responses.chain(error).boxed());
         let lease_ms = self.raft.config().election_timeout_max;
@@ -246,7 +272,8 @@ impl RaftService for RaftServer {
             FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
         self.check_term(request.vote)?;
         sleep_until(self.votes_from).await;
-        let response = self.raft.pre_vote(request).await.map_err(stopped)?;
+        let mut response = self.raft.pre_vote(request).await.map_err(stopped)?;
+        response.vote_granted &= !self.patience.lasts();
         Ok(Response::new(response.to_proto()))
     }
 
@@ -319,6 +346,42 @@ impl RaftService for RaftServer {
         let response = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;
         Ok(Response::new(TransferOutcome::from(response).0))
     }
+}
+
+/// Answers a heartbeat. openraft first waits until all entries are flushed, and on a slow disk the leader's lease ends meanwhile.
+/// The leader needs to know only that this node has renewed the lease, with a vote that is on its disk.
+async fn heartbeat(
+    raft: Raft,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    if !request.entries.is_empty() {
+        return Err(Status::invalid_argument("a heartbeat has entries"));
+    }
+    let (vote, before, received) = (request.vote, request.prev_log_id, InstantOf::<TypeConfig>::now());
+    let mut answer = pin!(raft.append_entries(request));
+    let renewed = async {
+        loop {
+            tokio::time::sleep(HEARTBEAT_WAIT).await;
+            let state = raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
+            if let Ok((own, Some(at))) = state.await
+                && own == vote
+                && at >= received
+                && raft.metrics().borrow_watched().vote == vote
+            {
+                return;
+            }
+        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = &mut answer => answer.map_err(stopped)?,
+        () = renewed => AppendEntriesResponse::Success,
+    };
+    Ok(match (answer, before) {
+        (AppendEntriesResponse::HigherVote(vote), _) => Err(StreamAppendError::HigherVote(vote)),
+        (AppendEntriesResponse::Conflict, Some(before)) => Err(StreamAppendError::Conflict(before)),
+        (_, before) => Ok(before),
+    })
 }
 
 fn decode_header(header: pb::SnapshotHeader, path: &Path) -> Result<(Vote, Snapshot), DecodeError> {

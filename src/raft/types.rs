@@ -69,12 +69,13 @@ impl fmt::Display for BatchOutcome {
 }
 
 openraft::declare_raft_types!(
-    /// MinFS's types for openraft. The others are openraft's defaults: terms of u64, leader ids of (term, node), tokio.
+    /// MinFS's types for openraft. The others are openraft's defaults: terms of u64, and leader ids of (term, node).
     pub TypeConfig:
         D = Batch,
         R = BatchOutcome,
         NodeId = NodeId,
         Node = Node,
+        AsyncRuntime = super::runtime::Runtime,
 );
 
 /// A log index, and the leader that wrote the entry.

@@ -230,7 +230,7 @@ impl Storage {
         recalled
             .into_iter()
             .for_each(|session| self.recalls.of(session).notify_waiters());
-        self.dir.set_format(format)?;
+        self.dir.set_format_soon(format);
         if !changes.is_empty() {
             self.changes
                 .send_modify(|recent| changes.into_iter().for_each(|changed| recent.add(changed)));

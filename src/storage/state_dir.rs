@@ -92,6 +92,17 @@ pub struct StateDir {
     dir: PathBuf,
     map_size: u64,
     state: StateFile,
+    writer: Writer,
+}
+
+/// The thread that writes `STATE`, if one does. Its drop waits for it.
+#[derive(Default)]
+struct Writer(Option<thread::JoinHandle<()>>);
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        drop(self.0.take().map(thread::JoinHandle::join));
+    }
 }
 
 /// The result of opening the state's directory.
@@ -188,6 +199,7 @@ impl StateDir {
                 boot_id: boot_id.to_owned(),
                 clean: false,
             },
+            writer: Writer::default(),
         };
         let trusted = match found.transpose()? {
             None => {
@@ -356,6 +368,24 @@ impl StateDir {
         }
     }
 
+    /// The same without waiting: Raft's thread would send no heartbeats during two flushes. If the write fails or is lost, the
+    /// next start finds the format in the database.
+    pub(super) fn set_format_soon(&mut self, format: u32) {
+        if std::mem::replace(&mut self.state.format, format) != format {
+            let (path, text, earlier) = (
+                self.dir.join("STATE"),
+                self.state.text(),
+                std::mem::take(&mut self.writer),
+            );
+            self.writer = Writer(Some(thread::spawn(move || {
+                drop(earlier);
+                if let Err(error) = durable::replace_file(&path, text.as_bytes()) {
+                    log::warn!("the new format is not recorded yet: {error}");
+                }
+            })));
+        }
+    }
+
     /// Flushes the database, then records that it is complete.
     pub(super) fn close_cleanly(mut self, generation: &Generation) -> Result<(), StorageError> {
         generation.flush()?;
@@ -366,6 +396,7 @@ impl StateDir {
     }
 
     fn record(&mut self, state: StateFile) -> Result<(), StorageError> {
+        self.writer = Writer::default();
         durable::replace_file(&self.dir.join("STATE"), state.text().as_bytes())?;
         self.state = state;
         Ok(())

@@ -21,6 +21,7 @@ mod nemesis;
 mod planted;
 mod report;
 mod restores;
+mod slow_disks;
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -62,6 +62,7 @@ pub enum Fault {
     WipeLeader,
     WipeFollower,
     ClockSkew,
+    SlowFailover,
     SlowFlushLeader,
     SlowFlushFollower,
     DiskFull,
@@ -76,7 +77,7 @@ pub enum Fault {
 }
 
 /// Every fault, and how often it occurs in one round.
-const WEIGHTS: [(Fault, usize); 28] = [
+const WEIGHTS: [(Fault, usize); 29] = [
     (Fault::KillLeader, 2),
     (Fault::KillFollower, 1),
     (Fault::KillAll, 1),
@@ -94,6 +95,7 @@ const WEIGHTS: [(Fault, usize); 28] = [
     (Fault::WipeLeader, 1),
     (Fault::WipeFollower, 1),
     (Fault::ClockSkew, 1),
+    (Fault::SlowFailover, 1),
     (Fault::SlowFlushLeader, 1),
     (Fault::SlowFlushFollower, 1),
     (Fault::DiskFull, 1),
@@ -128,6 +130,7 @@ impl Fault {
             | Fault::WipeLeader
             | Fault::WipeFollower
             | Fault::ClockSkew
+            | Fault::SlowFailover
             | Fault::SlowFlushLeader
             | Fault::SlowFlushFollower
             | Fault::DiskFull
@@ -177,6 +180,7 @@ impl Fault {
             | Fault::PowerLossInTurn => 1500..5000,
             Fault::DelayAndLoss
             | Fault::ClockSkew
+            | Fault::SlowFailover
             | Fault::SlowFlushLeader
             | Fault::SlowFlushFollower
             | Fault::DiskFull => 1500..4000,
@@ -205,6 +209,7 @@ impl fmt::Display for Fault {
             Fault::WipeLeader => "wiped disk: leader",
             Fault::WipeFollower => "wiped disk: follower",
             Fault::ClockSkew => "clock skew: one node",
+            Fault::SlowFailover => "slow fsync: all, leader killed",
             Fault::SlowFlushLeader => "slow fsync: leader",
             Fault::SlowFlushFollower => "slow fsync: follower",
             Fault::DiskFull => "disk full: one node",
@@ -377,6 +382,7 @@ impl Nemesis<'_> {
             | Fault::LeaderMute
             | Fault::LeaderDeaf
             | Fault::WipeLeader
+            | Fault::SlowFailover
             | Fault::SlowFlushLeader
             | Fault::PowerLossLeader => true,
             Fault::OneLinkOneWay
@@ -417,8 +423,16 @@ impl Nemesis<'_> {
             }
             Fault::ClientsCutOff => self.network().cut_clients(n),
             Fault::ClockSkew => {
-                let minutes = [-24 * 60, -60, -5, 5, 60, 24 * 60][self.random.random_range(0..6)];
+                let minutes =
+                    [-525_600, -24 * 60, -60, -5, 5, 60, 24 * 60, 525_600][self.random.random_range(0..8)];
                 self.preload.shift_clock(n, minutes * 60_000);
+            }
+            Fault::SlowFailover => {
+                for slow in self.cluster.all() {
+                    self.preload
+                        .slow_flushes(slow, Duration::from_millis(self.random.random_range(50..500)));
+                }
+                self.kill(n);
             }
             Fault::SlowFlushLeader | Fault::SlowFlushFollower => {
                 let by = Duration::from_millis(self.random.random_range(50..400));
@@ -489,6 +503,13 @@ impl Nemesis<'_> {
             }
             (Fault::PauseLeader | Fault::PauseFollower, Some(n)) => self.cluster.resume(n),
             (Fault::ClockSkew, Some(n)) => self.preload.shift_clock(n, 0),
+            (Fault::SlowFailover, Some(n)) => {
+                self.cluster
+                    .all()
+                    .into_iter()
+                    .for_each(|slow| self.preload.flushes_as_usual(slow));
+                self.cluster.start_again(n);
+            }
             (Fault::SlowFlushLeader | Fault::SlowFlushFollower, Some(n)) => {
                 self.preload.flushes_as_usual(n);
             }

@@ -1,6 +1,6 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
-//! durable files ([`durable`]) and their modes ([`private`]), copied data directories ([`copies`]), what people type
+//! durable files ([`durable`]) and their modes ([`private`]), full and slow disks ([`free_space`], [`slow_disk`]), copied data directories ([`copies`]), what people type
 //! ([`values`], [`times`], [`addresses`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
@@ -9,12 +9,14 @@ pub mod calls;
 pub mod connections;
 pub mod copies;
 pub mod durable;
+pub mod free_space;
 pub mod listener;
 pub mod logging;
 pub mod metrics;
 pub mod monitoring;
 pub mod private;
 pub mod record;
+pub mod slow_disk;
 pub mod times;
 pub mod values;
 

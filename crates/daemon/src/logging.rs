@@ -92,6 +92,11 @@ const THROTTLE_INTERVAL: Duration = Duration::from_secs(60);
 pub struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
+    /// One whose first line is due.
+    pub const fn new() -> Self {
+        LogThrottle(Mutex::new(None))
+    }
+
     /// Whether the caller may log a line now. If so, the next one is due a minute later.
     pub fn is_due(&self) -> bool {
         let now = Instant::now();

@@ -22,6 +22,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
 
+use super::patience::Patience;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
 pub(super) mod chunks;
@@ -88,6 +89,7 @@ struct Inner {
     dir: Arc<Path>,
     log: Mutex<Log>,
     flushes: Durations,
+    patience: Patience,
     /// It is dropped after the writer has ended.
     _lock: DirectoryLock,
 }
@@ -226,6 +228,7 @@ impl LogStore {
                 dir,
                 log,
                 flushes,
+                patience: Patience::default(),
                 _lock,
             }),
         })
@@ -242,6 +245,11 @@ impl LogStore {
     /// How long writes take until they are on the disk.
     pub fn flushes(&self) -> Durations {
         self.inner.flushes.clone()
+    }
+
+    /// Follows the flushes of votes.
+    pub fn patience(&self) -> Patience {
+        self.inner.patience.clone()
     }
 
     fn error(&self, e: io::Error) -> io::Error {
@@ -349,7 +357,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.write_flushed(Record::Vote(*vote)).await
+        let flush = self.write_flushed(Record::Vote(*vote));
+        self.inner.patience.flush(flush).await
     }
 
     // The commit index is written with the next entries, because waking the thread that writes costs more than everything
@@ -388,7 +397,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if log_id.index < self.lock()?.index.state.purged.next_index() {
             return Ok(());
         }
-        self.write_flushed(Record::Purge(log_id)).await
+        // Raft would stand still during the flush, and send no heartbeats. A purge that is lost is repeated at the start.
+        let written = self.lock()?.write(Record::Purge(log_id), Box::new(drop));
+        written.map_err(|e| self.error(e))
     }
 }
 

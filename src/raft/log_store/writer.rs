@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use minfs_daemon::durable;
 use minfs_daemon::metrics::Durations;
+use minfs_daemon::slow_disk::SlowDisk;
 use tokio::sync::watch;
 
 use super::{LogLimits, chunks, in_dir};
@@ -109,6 +110,7 @@ impl Writer {
             dir,
             jobs: jobs.clone(),
             flushes,
+            slow: SlowDisk::default(),
         };
         let thread = thread::Builder::new()
             .name("raft-log".to_owned())
@@ -153,6 +155,7 @@ struct Worker {
     dir: Arc<Path>,
     jobs: Arc<Jobs>,
     flushes: Durations,
+    slow: SlowDisk,
 }
 
 impl Worker {
@@ -221,6 +224,7 @@ impl Worker {
             callback(result.map_err(|e| in_dir(&self.dir, e)));
         }
         self.flushes.observe(took);
+        self.slow.observe(&self.dir, took);
         if took >= SLOW_FLUSH {
             let (dir, seconds) = (self.dir.display(), took.as_secs_f64());
             log::info!("a write to the Raft log in {dir} took {seconds:.3} s");

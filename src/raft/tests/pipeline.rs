@@ -107,6 +107,7 @@ async fn scene() -> Scene {
         ..Node::default()
     };
     let peer = Network::new(identity, Channels::default())
+        .with_response_timeout(Duration::from_secs(1))
         .new_client(2, &node)
         .await;
     Scene {

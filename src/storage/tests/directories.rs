@@ -274,11 +274,12 @@ fn the_state_has_the_format_that_all_members_can_read() {
     assert_eq!(title(dir.path()), "minfs-state 5");
     let raise = UpkeepOp::RaiseFormat { format: FORMAT };
     apply(&mut storage, &[at(9, raise.into())]);
-    assert_eq!(
-        (storage.format(), title(dir.path())),
-        (FORMAT, format!("minfs-state {FORMAT}"))
-    );
+    assert_eq!(storage.format(), FORMAT);
+    // That waits for the file.
+    drop(storage);
+    assert_eq!(title(dir.path()), format!("minfs-state {FORMAT}"));
 
+    let storage = open(dir.path());
     let snapshot = storage.build_snapshot().run().unwrap();
     assert_eq!(snapshot.meta.version, FORMAT);
     let mut restored = open(&target.path().join("restored"));
