@@ -72,6 +72,7 @@ impl Monitored for Monitor {
     /// what the majority has.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
+            self.tls.check_expiry()?;
             if self.leadership.borrow().leader.is_none() {
                 return Err("no leader is known".to_owned());
             }

@@ -124,6 +124,7 @@ fn check_what_clients_exchange_with_metaservers(goldens: &mut Goldens) {
     );
     goldens.check(
         DataServerMsg {
+            zone: String::new(),
             host: text("h"),
             port: 9090,
             file_total: 3,
@@ -143,6 +144,7 @@ fn check_what_clients_exchange_with_metaservers(goldens: &mut Goldens) {
             master_meta_server: Some(server("a", 1)),
             slave_meta_server: vec![server("b", 2), server("c", 3)],
             data_server: vec![DataServerMsg {
+                zone: String::new(),
                 host: text("d"),
                 ..Default::default()
             }],

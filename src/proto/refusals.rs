@@ -118,6 +118,7 @@ wordings! {
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
         NoSpace: space_is_held(need, have, healthy, full, text) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full; {text}";
+        NoSpace: no_room_for_metadata(text) = "the MetaServers have no space: {text}";
         NoSpace: disks_full(text) = "the disks of the DataServers are full: {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
         InlineRefused: no_inline_write() = "the MetaServers take no content now: stage it";

@@ -82,6 +82,8 @@ pub struct Client {
     by_key: Option<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
+    /// See [`Client::failing_when_full`].
+    pub(super) fails_when_full: bool,
     /// See [`Client::for_mount`].
     session: Option<Arc<AtomicU64>>,
     /// See [`Client::for_data_server`].
@@ -116,13 +118,10 @@ impl Client {
     /// [`Error::Address`] for an invalid address, [`Error::Unavailable`] when etcd does not answer or has no
     /// MetaServer.
     pub async fn connect(source: Source, options: Options) -> Result<Self> {
-        let keep_alive = !options.legacy_server;
         let tls = options.tls.clone();
         let servers = match &source {
-            Source::Servers(addresses) => Servers::new(addresses, tls, keep_alive)?,
-            Source::Etcd(etcd) => {
-                Servers::new(&discover(etcd, &tls, options.timeout).await?, tls, keep_alive)?
-            }
+            Source::Servers(addresses) => Servers::new(addresses, &options)?,
+            Source::Etcd(etcd) => Servers::new(&discover(etcd, &tls, options.timeout).await?, &options)?,
         };
         let last_discovery = tokio::sync::Mutex::new(Instant::now());
         Ok(Self {
@@ -131,6 +130,7 @@ impl Client {
             by_policy: Vec::new(),
             by_key: None,
             is_linearizable: false,
+            fails_when_full: false,
             session: None,
             served: None,
             stand_ins: None,
@@ -160,6 +160,15 @@ impl Client {
                 timeout,
                 ..self.options.clone()
             },
+            ..self.clone()
+        }
+    }
+
+    /// The same, but a change fails with [`Reason::NoSpace`](crate::Reason::NoSpace) while the MetaServers have no space. A session
+    /// would otherwise repeat it for ever, and the delete that makes room would wait behind it.
+    pub(super) fn failing_when_full(&self, fails_when_full: bool) -> Self {
+        Self {
+            fails_when_full,
             ..self.clone()
         }
     }

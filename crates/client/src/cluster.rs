@@ -161,11 +161,7 @@ impl Client {
     pub(super) fn node(&self, addr: &str) -> Result<Server> {
         match self.servers().find(addr) {
             Some(index) => Ok(self.servers().get(index)),
-            None => Ok(Server::new(
-                addr,
-                &self.options().tls,
-                !self.options().legacy_server,
-            )?),
+            None => Ok(Server::new(addr, self.options())?),
         }
     }
 

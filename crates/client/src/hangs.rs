@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use minfs_security::link::Link;
 use minfs_security::{Channels, Role, Tls};
 use tokio::time::{Instant, sleep, timeout};
 use tonic_health::pb::HealthCheckRequest;
@@ -112,17 +113,33 @@ impl HangDetector {
         server.hangs.store(false, Ordering::Relaxed);
     }
 
-    /// One health check. A connection that fails is no hang: the write fails, too.
+    /// One health check. A connection that fails is no hang: the write fails, too. Nor is an answer that waits behind data.
     async fn ask(&self, addr: &str) -> bool {
-        let Ok(channel) = self.channels.get(addr) else {
-            return true;
-        };
-        let service = self.service.to_owned();
-        let mut health = HealthClient::new(channel);
-        match timeout(SILENCE, health.check(HealthCheckRequest { service })).await {
-            Ok(Ok(answer)) => answer.get_ref().status() != ServingStatus::NotServing,
-            Ok(Err(_)) => true,
-            Err(_) => false,
+        let link = Link::to(addr);
+        match timeout(SILENCE, self.is_serving(addr)).await {
+            Ok(is_serving) => is_serving.unwrap_or(true),
+            Err(_) => link.sent.silence() < SILENCE,
+        }
+    }
+
+    /// How long a DataServer takes to pass a health check. `None`: it does not.
+    pub(crate) async fn time_of_answer(&self, addr: &str) -> Option<Duration> {
+        let began = Instant::now();
+        timeout(SILENCE * 4, self.is_serving(addr))
+            .await
+            .ok()??
+            .then(|| began.elapsed())
+    }
+
+    /// `None`: it cannot be reached.
+    async fn is_serving(&self, addr: &str) -> Option<bool> {
+        let (mut health, service) = (
+            HealthClient::new(self.channels.get(addr).ok()?),
+            self.service.to_owned(),
+        );
+        match health.check(HealthCheckRequest { service }).await {
+            Ok(answer) => Some(answer.get_ref().status() != ServingStatus::NotServing),
+            Err(status) => std::error::Error::source(&status).is_none().then_some(true),
         }
     }
 }

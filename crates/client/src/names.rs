@@ -10,6 +10,9 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
+use minfs_proto::path::MAX_NAME_BYTES;
+use sha2::{Digest, Sha256};
+
 /// The character for a byte is this plus its value. Only bytes from 0x80 on are escaped.
 const BASE: u32 = 0xEF00;
 
@@ -41,6 +44,39 @@ pub fn unescape(name: &str) -> OsString {
     let parts = name.split('/');
     let parts = parts.map(|part| original(part).unwrap_or_else(|| part.into()));
     OsString::from_vec(parts.collect::<Vec<_>>().join(&b'/'))
+}
+
+/// The hexadecimal digits of the digest in a shortened name.
+const DIGITS: usize = 32;
+
+/// The name in the cluster that a mount gives a local name, and whether it is shortened.
+///
+/// A name of up to 255 bytes can be too long for the cluster when it is escaped. The cluster gets its beginning and a digest, and
+/// the extended attribute [`whole_name_attribute`] has all of it.
+pub fn shorten(local: &OsStr) -> (String, bool) {
+    let name = escape(local);
+    if name.len() <= MAX_NAME_BYTES || local.len() > MAX_NAME_BYTES {
+        return (name, false);
+    }
+    let digest = minfs_security::hex(&Sha256::digest(local.as_bytes())[..DIGITS / 2]);
+    let beginning = &name[..name.floor_char_boundary(MAX_NAME_BYTES - DIGITS - 1)];
+    (format!("{beginning}~{digest}"), true)
+}
+
+/// The extended attribute for a shortened name. A file with hard links can have several.
+pub fn whole_name_attribute(name: &str) -> Option<String> {
+    let (_, digest) = name.rsplit_once('~')?;
+    (digest.len() == DIGITS).then(|| format!("mount.name.{digest}"))
+}
+
+/// The local name that a mount shows. `attribute` looks up an extended attribute of the file.
+pub fn local_name<'a>(name: &str, attribute: impl FnOnce(&str) -> Option<&'a [u8]>) -> OsString {
+    let whole = whole_name_attribute(name)
+        .and_then(|key| attribute(&key))
+        .map(OsStr::from_bytes);
+    whole
+        .filter(|whole| shorten(whole).0 == name)
+        .map_or_else(|| unescape(name), OsStr::to_owned)
 }
 
 /// A cluster path that a user typed. A part in UTF-8 is a name as listings show it, and stays. Other parts are escaped.

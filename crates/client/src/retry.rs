@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_proto::heartbeat::LACKS_SERVED_STATE;
-use minfs_proto::metadata;
+use minfs_proto::{metadata, refusals};
+use minfs_security::link::unless_silent;
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
@@ -24,6 +25,13 @@ use super::servers::Server;
 
 const HTTP_PORT: &str =
     "this is the port for S3, or for monitoring: a MetaServer has another one, 9090 by default";
+
+/// How a leader says that the MetaServers have no space. Its status is that of an overload.
+const NO_SPACE: [&str; 3] = [
+    "(database.min_free_space)",
+    "(database.map_size)",
+    "nodes have disk space",
+];
 
 /// Whether an operation changes the cluster. Only then does it matter whether a failed attempt was executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,7 +207,10 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
     loop {
         let server = servers.get(rotation.current);
         let limit = attempt_limit.min(deadline.saturating_duration_since(Instant::now()));
-        let (outcome, leader, message) = match tokio::time::timeout(limit, attempt(server.clone())).await {
+        // A large request or answer may need longer on a slow link. To repeat it would not help.
+        let signs = [&server.link.sent, &server.link.received];
+        let answer = tokio::time::timeout_at(deadline, unless_silent(limit, &signs, attempt(server.clone())));
+        let (outcome, leader, message) = match answer.await.ok().flatten().ok_or(()) {
             Ok(Ok(())) => {
                 servers.prefer_instead(preferred, rotation.current);
                 client.follow_members(&server, any_failed);
@@ -223,7 +234,7 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
                 }
                 Decision::Retry { outcome, leader } => (outcome, leader, describe(&status)),
             },
-            Err(_) => {
+            Err(()) => {
                 // The server may need longer, for example for a very large listing.
                 attempt_limit *= 2;
                 (
@@ -240,6 +251,10 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         }
         any_failed = true;
         outcome_unknown |= kind == OperationKind::Write && outcome == AttemptOutcome::Unknown;
+        if client.fails_when_full && !outcome_unknown && NO_SPACE.iter().any(|words| message.contains(words))
+        {
+            return Err(refusals::no_room_for_metadata(message).into());
+        }
         // Waiting does not mend an address.
         if message == HTTP_PORT
             && http_ports.insert(rotation.current)

@@ -14,11 +14,13 @@ use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::channel;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::v1::file_system_client::FileSystemClient;
+use minfs_security::link::Link;
 use minfs_security::{Role, Tls};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
+use super::Options;
 use super::error::Error;
 
 /// The largest answer in bytes: the blocks of a file of about 8 TiB.
@@ -30,6 +32,7 @@ const CONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Interval and timeout of keep-alive pings while requests wait. They detect a host that disappeared without
 /// closing its connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
+const SHORT_ATTEMPT: Duration = Duration::from_secs(3);
 /// HTTP/2 flow control windows in bytes, large enough for big listings.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
@@ -40,6 +43,7 @@ const MAX_SERVERS: usize = 64;
 #[derive(Debug, Clone)]
 pub(super) struct Server {
     pub(super) addr: String,
+    pub(super) link: Link,
     endpoint: Endpoint,
     tls: Tls,
     /// Opens its connection at the first request.
@@ -49,19 +53,27 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// `keep_alive` enables pings, see [`KEEP_ALIVE`].
-    pub(super) fn new(addr: &str, tls: &Tls, keep_alive: bool) -> Result<Self, InvalidAddress> {
+    pub(super) fn new(addr: &str, options: &Options) -> Result<Self, InvalidAddress> {
+        let (tls, keep_alive) = (&options.tls, !options.legacy_server);
+        // A short attempt notices a dead server by itself, as that of a DataServer does. Its connection can then outlast the queue of
+        // a full link.
+        let patience = if options.attempt_timeout <= SHORT_ATTEMPT {
+            5
+        } else {
+            1
+        };
         let mut endpoint = channel::endpoint(addr)?
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(CONNECT_TIMEOUT * patience)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
         if keep_alive {
             endpoint = endpoint
                 .http2_keep_alive_interval(KEEP_ALIVE)
-                .keep_alive_timeout(KEEP_ALIVE);
+                .keep_alive_timeout(KEEP_ALIVE * patience);
         }
         Ok(Self {
             addr: addr.to_owned(),
+            link: Link::to(addr),
             lazy: tls.connect_lazy(&endpoint, Role::MetaServer),
             endpoint,
             tls: tls.clone(),
@@ -99,15 +111,14 @@ impl Server {
 pub(super) struct Servers {
     known: Mutex<Vec<Server>>,
     preferred: AtomicUsize,
-    tls: Tls,
-    keep_alive: bool,
+    options: Options,
 }
 
 impl Servers {
-    pub(super) fn new(addresses: &[String], tls: Tls, keep_alive: bool) -> Result<Self, Error> {
+    pub(super) fn new(addresses: &[String], options: &Options) -> Result<Self, Error> {
         let known = addresses
             .iter()
-            .map(|addr| Server::new(addr, &tls, keep_alive))
+            .map(|addr| Server::new(addr, options))
             .collect::<Result<Vec<_>, _>>()?;
         if known.is_empty() {
             return Err(InvalidAddress(String::new()).into());
@@ -115,8 +126,7 @@ impl Servers {
         Ok(Self {
             known: Mutex::new(known),
             preferred: AtomicUsize::new(0),
-            tls,
-            keep_alive,
+            options: options.clone(),
         })
     }
 
@@ -152,7 +162,7 @@ impl Servers {
         if known.len() >= MAX_SERVERS {
             return None;
         }
-        known.push(Server::new(addr, &self.tls, self.keep_alive).ok()?);
+        known.push(Server::new(addr, &self.options).ok()?);
         Some(known.len() - 1)
     }
 

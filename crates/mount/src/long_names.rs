@@ -8,51 +8,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
 use minfs_client::Node;
-use minfs_client::names::{escape, unescape};
-use minfs_client::proto::path::MAX_NAME_BYTES;
-use sha2::{Digest, Sha256};
+use minfs_client::names::{self, shorten, unescape, whole_name_attribute};
 
 use crate::inodes::Place;
 
-/// The hexadecimal digits of the digest.
-const DIGITS: usize = 32;
-
-/// The extended attribute for a shortened name. A file with hard links can have several.
-fn attribute_of(name: &str) -> Option<String> {
-    let (_, digest) = name.rsplit_once('~')?;
-    (digest.len() == DIGITS).then(|| format!("mount.name.{digest}"))
-}
-
-/// The name in the cluster, and whether it is shortened.
-fn cluster_name(local: &OsStr) -> (String, bool) {
-    let name = escape(local);
-    if name.len() <= MAX_NAME_BYTES || local.len() > MAX_NAME_BYTES {
-        return (name, false);
-    }
-    let digest = Sha256::digest(local.as_bytes());
-    let digest: String = digest[..DIGITS / 2]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    let beginning = &name[..name.floor_char_boundary(MAX_NAME_BYTES - DIGITS - 1)];
-    (format!("{beginning}~{digest}"), true)
-}
-
 /// The name that a listing shows for `node`.
 pub(crate) fn local_name(node: &Node) -> Box<OsStr> {
-    let whole = attribute_of(&node.name).and_then(|attribute| node.extended.get(&attribute));
-    match whole
-        .map(|whole| OsStr::from_bytes(whole))
-        .filter(|whole| cluster_name(whole).0 == node.name)
-    {
-        Some(whole) => whole.into(),
-        None => unescape(&node.name).into(),
-    }
+    names::local_name(&node.name, |key| Some(node.extended.get(key)?)).into()
 }
 
 impl Place {
     pub(crate) fn new(parent: u64, local: &OsStr) -> Self {
-        let (name, is_shortened) = cluster_name(local);
+        let (name, is_shortened) = shorten(local);
         Self {
             parent,
             name: name.into(),
@@ -70,7 +37,7 @@ impl Place {
     /// The extended attribute that a file with this name needs.
     pub(crate) fn attribute(&self) -> Option<(String, Vec<u8>)> {
         let whole = self.whole.as_ref()?.as_bytes().to_vec();
-        Some((attribute_of(&self.name)?, whole))
+        Some((whole_name_attribute(&self.name)?, whole))
     }
 }
 

@@ -239,7 +239,7 @@ fn host_name(host: &str) -> Result<SanType, IssueError> {
     match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => Ok(SanType::IpAddress(ip)),
         Err(_) => {
-            rustls::pki_types::DnsName::try_from(host.to_owned())
+            rustls::pki_types::DnsName::try_from(host.strip_prefix("*.").unwrap_or(host).to_owned())
                 .map_err(|_| IssueError::Name(format!("not a host name or IP address: `{host}`")))?;
             host.try_into().map(SanType::DnsName).map_err(wrong)
         }

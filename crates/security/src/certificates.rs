@@ -71,6 +71,8 @@ pub(crate) struct Certificates {
     pub identity: Option<Identity>,
     /// When `node.pem` expires.
     pub expires: Option<SystemTime>,
+    /// When the first certificate in that file does. It may have intermediate ones.
+    pub chain_expires: Option<SystemTime>,
 }
 
 impl Certificates {
@@ -95,6 +97,7 @@ impl Certificates {
                 server: None,
                 identity: None,
                 expires: None,
+                chain_expires: None,
             });
         };
         let key_path = dir.join(KEY);
@@ -104,6 +107,7 @@ impl Certificates {
             Identity::of(certificate).ok_or_else(|| invalid(&path, "the certificate names no owner"))?;
         let expires =
             expiry(certificate).ok_or_else(|| invalid(&path, "the certificate has no expiry date"))?;
+        let chain_expires = chain.iter().filter_map(expiry).min();
         let client = client
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(|error| invalid(&path, error))?;
@@ -121,6 +125,7 @@ impl Certificates {
             server: Some(Arc::new(server)),
             identity: Some(identity),
             expires: Some(expires),
+            chain_expires,
         })
     }
 }
@@ -179,6 +184,27 @@ fn certificates(blocks: Vec<Block>) -> Vec<CertificateDer<'static>> {
 /// The private key in a file, as PEM.
 pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
     Ok(read_blocks(path, Content::Key)?.swap_remove(0).to_pem())
+}
+
+/// The host names and IP addresses in a certificate.
+pub(crate) fn hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
+    use x509_parser::extensions::GeneralName;
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
+        return Vec::new();
+    };
+    let names = parsed.subject_alternative_name().ok().flatten();
+    let hosts = names
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .filter_map(|name| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(&[a, b, c, d]) => Some(std::net::Ipv4Addr::new(a, b, c, d).to_string()),
+            GeneralName::IPAddress(bytes) => {
+                Some(std::net::Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string())
+            }
+            _ => None,
+        });
+    hosts.collect()
 }
 
 pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {

@@ -6,31 +6,34 @@ use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::channel::endpoint;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::Service;
 
+use crate::link::{Link, Watched};
 use crate::{Expected, Role, Stream, Tls};
 
 /// The maximum number of connections, more than a cluster needs. When it is reached, all are closed and
 /// opened again on demand.
 const MAX_CHANNELS: usize = 1024;
 
+const NEXT_ADDRESS: Duration = Duration::from_millis(250);
+
 type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send + 'a>>;
 
 impl Tls {
     /// A connection to a server of this role. It opens at the first request.
     pub fn connect_lazy(&self, endpoint: &Endpoint, role: Role) -> Channel {
-        match self.is_off() {
-            true => endpoint.connect_lazy(),
-            false => endpoint.connect_with_connector_lazy(self.connector(role)),
-        }
+        endpoint.connect_with_connector_lazy(self.connector(role))
     }
 
     /// The same, opened at once.
@@ -47,10 +50,7 @@ impl Tls {
 
     /// Boxed, so that HTTP/2 and TLS are not compiled again in each crate that connects.
     fn connecting<'a>(&'a self, endpoint: &'a Endpoint, role: Role) -> Connecting<'a> {
-        match self.is_off() {
-            true => Box::pin(endpoint.connect()),
-            false => Box::pin(endpoint.connect_with_connector(self.connector(role))),
-        }
+        Box::pin(endpoint.connect_with_connector(self.connector(role)))
     }
 
     /// Opens a connection to the server of this role at `address` (`host:port`), also for something else than gRPC.
@@ -68,20 +68,39 @@ impl Tls {
     fn connector(
         &self,
         role: Role,
-    ) -> impl Service<Uri, Response = TokioIo<Stream>, Error = io::Error, Future: Send> + Send + 'static {
+    ) -> impl Service<Uri, Response = TokioIo<Watched>, Error = io::Error, Future: Send> + Send + 'static
+    {
         let tls = self.clone();
         tower::service_fn(move |uri: Uri| {
             let tls = tls.clone();
             async move {
                 let address = uri.authority().map_or("", |authority| authority.as_str());
-                Ok(TokioIo::new(tls.connect_to(address, role).await?))
+                Ok(TokioIo::new(
+                    Link::to(address).watch(tls.connect_to(address, role).await?),
+                ))
             }
         })
     }
 }
 
+/// Of the addresses of a name, each is tried when the one before has failed or takes long (RFC 8305).
 async fn dial(address: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(address).await?;
+    let (mut addresses, mut attempts) = (
+        lookup_host(address).await?.collect::<Vec<_>>().into_iter(),
+        JoinSet::new(),
+    );
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address"));
+    let socket = loop {
+        if let Some(next) = addresses.next() {
+            attempts.spawn(TcpStream::connect(next));
+        }
+        match timeout(NEXT_ADDRESS, attempts.join_next()).await {
+            Ok(Some(Ok(Ok(socket)))) => break socket,
+            Ok(Some(Ok(Err(error)))) => failure = error,
+            Ok(None) => return Err(failure),
+            Ok(Some(Err(_))) | Err(_) => {}
+        }
+    };
     // Without it a small request waits until the server has acknowledged the one before.
     socket.set_nodelay(true)?;
     Ok(socket)

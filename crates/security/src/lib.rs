@@ -15,6 +15,7 @@ pub mod fuzzing;
 mod guesses;
 mod hosts;
 mod identity;
+pub mod link;
 pub mod old_clients;
 mod process;
 mod revocation;

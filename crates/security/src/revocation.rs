@@ -105,6 +105,21 @@ impl Authority {
         })
     }
 
+    /// The host names and IP addresses in the last certificate of this name, which a renewal keeps. Its directory may have moved
+    /// to its server.
+    pub fn hosts_of(&self, name: &str) -> Vec<String> {
+        let present = read_chain(&self.dir.join(name).join(CERTIFICATE)).unwrap_or_default();
+        let issued = read_certificates(&self.dir.join(ISSUED)).unwrap_or_default();
+        let recorded = issued
+            .iter()
+            .rfind(|it| Identity::of(it).is_some_and(|owner| owner.name == name));
+        present
+            .first()
+            .or(recorded)
+            .map(crate::certificates::hosts)
+            .unwrap_or_default()
+    }
+
     fn certificate(&self) -> Result<CertificateDer<'static>, TlsError> {
         Ok(read_certificates(&self.dir.join(CA))?.swap_remove(0))
     }

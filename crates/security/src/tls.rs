@@ -277,6 +277,32 @@ impl Tls {
         self.shared.as_ref()?.current().expires
     }
 
+    /// Checks that this program's certificate has not expired. Connections that are open would hide that for a while.
+    ///
+    /// # Errors
+    /// What the operator has to do. The log has it, too, once for each certificate.
+    pub fn check_expiry(&self) -> Result<(), String> {
+        static LOGGED: Mutex<Option<SystemTime>> = Mutex::new(None);
+        let end = self
+            .shared
+            .as_ref()
+            .and_then(|shared| shared.current().chain_expires);
+        let (Some(end), Some(dir)) = (end.filter(|end| *end < SystemTime::now()), self.dir()) else {
+            return Ok(());
+        };
+        let why = format!(
+            "a certificate in {}/node.pem has expired: renew it with `minfs security issue`",
+            dir.display()
+        );
+        if LOGGED
+            .lock()
+            .is_ok_and(|mut logged| logged.replace(end) != Some(end))
+        {
+            log::error!("{why}");
+        }
+        Err(why)
+    }
+
     /// When the first certificate of a CA expires: of those in `ca.pem`, and those between them and this program's.
     pub fn authority_expires(&self) -> Option<SystemTime> {
         self.shared.as_ref()?.current().trust.expires()

@@ -88,6 +88,7 @@ fn data_server(report: &DataServerReport) -> Option<DataServerMsg> {
     Some(DataServerMsg {
         host: host.to_owned(),
         port: port.into(),
+        zone: report.zone.clone(),
         file_total: clamped(report.blocks.len() as u64 + report.foreign_blocks),
         capacity: clamped(report.total_capacity / MB),
         use_capacity: clamped(used / MB),

@@ -27,9 +27,12 @@ pub(crate) enum SecurityCommand {
         #[command(flatten)]
         place: Place,
         /// Clients accept a server with this certificate only at these host names and IP addresses; needed for
-        /// third-party clients, such as S3 clients and grpcurl [default: any]
+        /// third-party clients, such as S3 clients and grpcurl [default: those of the certificate that is renewed, or any]
         #[arg(long = "host", value_name = "HOST[,…]", value_delimiter = ',')]
         hosts: Vec<String>,
+        /// Do not keep the hosts of the certificate that is renewed
+        #[arg(long, conflicts_with = "hosts")]
+        any_host: bool,
         /// What it is for: metaserver, dataserver, gateway or user
         role: Role,
         /// The id of the MetaServer, DataServer or gateway, or the name of the user
@@ -78,9 +81,36 @@ pub(crate) fn run(out: &mut Output, command: SecurityCommand) -> Result<Exit, Fa
         SecurityCommand::Issue {
             place: Place { dir, valid },
             hosts,
+            any_host,
             role,
             name,
-        } => issue(out, &Authority::open(&dir)?, role, &name, &hosts, valid),
+        } => {
+            let authority = Authority::open(&dir)?;
+            let mut former = authority.hosts_of(&name);
+            let keeps = hosts.is_empty() && !any_host;
+            let exit = issue(
+                out,
+                &authority,
+                role,
+                &name,
+                if keeps { &former } else { &hosts },
+                valid,
+            )?;
+            let present = authority.hosts_of(&name);
+            if keeps && !present.is_empty() {
+                out.note(format!("it keeps its hosts: {}", present.join(", ")));
+            } else if keeps && role == Role::Gateway {
+                out.note("it names no host: S3 clients and browsers need --host");
+            }
+            former.retain(|host| !present.contains(host));
+            if !former.is_empty() {
+                out.remark(format!(
+                    "the new certificate does not name {}: --host replaces all hosts",
+                    former.join(", ")
+                ));
+            }
+            Ok(exit)
+        }
         SecurityCommand::Revoke {
             dir,
             certificate,

@@ -1,7 +1,7 @@
 //! Connections to DataServers, and the time limits of an attempt to read or write one block.
 //!
-//! Invariant: every attempt ends. A DataServer has failed when it transfers no data for a while, or transfers
-//! a block too slowly.
+//! Invariant: every attempt ends. A DataServer has failed when it transfers no data for a while, or less than
+//! any link carries.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -15,13 +15,16 @@ use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
+use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::blocks::DirectReads;
+use super::nearest::Nearest;
 use super::small_blocks::SmallBlocks;
+use super::window::{TWO_BLOCKS, Window};
 use crate::Client;
 use crate::hangs::{self, HangDetector};
 use crate::retry::describe;
@@ -31,8 +34,10 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// HTTP/2 flow control windows in bytes: one block of 4 MiB per stream, four of them per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The minimum transfer rate for a whole block. A slower DataServer has failed.
-const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+/// A DataServer that is slower over a whole block only pretends to work. It asks the same of its clients.
+const MIN_BYTES_PER_SECOND: u64 = 4 << 10;
+/// A DataServer that has failed is tried last until it passes a health check. Those are so far apart.
+const CHECK_FAILED: Duration = Duration::from_secs(30);
 
 /// Why one DataServer did not deliver a block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +67,8 @@ struct Connection {
     channel: Channel,
     small_blocks: SmallBlocks,
     direct_reads: Arc<DirectReads>,
-    failed: bool,
+    /// When it has failed, or was last checked since.
+    failed: Option<Instant>,
 }
 
 /// All DataServers used so far, by address.
@@ -75,6 +81,10 @@ pub(super) struct DataServers {
     single_calls: Semaphore,
     /// Asks only whether the process answers. A DataServer whose disk hangs forwards the block all the same.
     pub(super) hangs: HangDetector,
+    nearest: Arc<Nearest>,
+    /// For large blocks on their way to DataServers, and from them.
+    pub(super) writes: Window,
+    pub(super) reads: Window,
     /// Secures the connections, and renews tickets.
     pub(super) client: Client,
     pub(super) stall: Duration,
@@ -87,6 +97,9 @@ impl DataServers {
             connections: Mutex::default(),
             old: OldServers::default(),
             hangs: HangDetector::new(client.options().tls.clone(), hangs::PROCESS),
+            nearest: Nearest::new(client.clone()),
+            writes: Window::new(TWO_BLOCKS),
+            reads: Window::new(TWO_BLOCKS),
             client,
             stall,
         }
@@ -134,10 +147,10 @@ impl DataServers {
             .tls
             .connect_lazy(&endpoint, Role::DataServer);
         let connection = Connection {
-            small_blocks: SmallBlocks::new(channel.clone()),
+            small_blocks: SmallBlocks::new(channel.clone(), Link::to(addr)),
             channel,
             direct_reads: Arc::default(),
-            failed: false,
+            failed: None,
         };
         let mut connections = self.connections();
         Ok(get(connections.entry(addr.to_owned()).or_insert(connection)))
@@ -146,22 +159,61 @@ impl DataServers {
     /// Records a failure of `addr`. From now on it is tried last.
     pub(super) fn mark_failed(&self, addr: &str) {
         if let Some(connection) = self.connections().get_mut(addr) {
-            connection.failed = true;
+            connection.failed = Some(Instant::now());
         }
     }
 
-    /// The replicas of a block in the order in which they are asked. The first one has it in its page cache after a write. The
-    /// placement spreads first replicas evenly over the DataServers.
-    pub(super) fn replicas_to_read(&self, block: &Block) -> Vec<String> {
+    /// The replicas of a block in the order in which they are asked: the nearest first. Among equals, the first one has it in its
+    /// page cache after a write. The placement spreads first replicas evenly over the DataServers.
+    pub(super) async fn replicas_to_read(self: &Arc<Self>, block: &Block) -> Vec<String> {
         let mut order = block.locations.clone();
+        self.nearest.sort(&mut order).await;
         self.failed_last(&mut order);
+        for addr in &order {
+            let mut connections = self.connections();
+            let failed = connections
+                .get_mut(addr)
+                .and_then(|connection| connection.failed.as_mut());
+            if let Some(at) = failed.filter(|at| at.elapsed() >= CHECK_FAILED) {
+                *at = Instant::now();
+                tokio::spawn(self.clone().check_failed(addr.clone()));
+            }
+        }
         order
+    }
+
+    /// Returns when a DataServer fails its health check while nothing comes from it. The nearest replica may be one that the leader
+    /// knows to be down.
+    pub(super) async fn until_hanging(&self, addr: &str, moved: &Movement) {
+        loop {
+            tokio::time::sleep(hangs::INTERVAL).await;
+            let is_silent = || moved.silence().min(Link::to(addr).received.silence()) > hangs::INTERVAL / 2;
+            if is_silent()
+                && !self.nearest.checks.check(addr).await
+                && is_silent()
+                && moved.silence() > hangs::SILENCE
+            {
+                return;
+            }
+        }
+    }
+
+    async fn check_failed(self: Arc<Self>, addr: String) {
+        if self.nearest.answers(&addr).await
+            && let Some(connection) = self.connections().get_mut(&addr)
+        {
+            connection.failed = None;
+        }
     }
 
     /// Moves failed DataServers to the end and keeps the order otherwise.
     pub(super) fn failed_last(&self, addresses: &mut [String]) {
         let connections = self.connections();
-        addresses.sort_by_key(|addr| connections.get(addr).is_some_and(|connection| connection.failed));
+        addresses.sort_by_key(|addr| {
+            connections
+                .get(addr)
+                .is_some_and(|connection| connection.failed.is_some())
+        });
     }
 
     /// The direct reads from `addr`.
@@ -174,17 +226,19 @@ impl DataServers {
     }
 }
 
-/// Limits the duration of an attempt to transfer `length` bytes. `stall`: see
-/// [`TransferOptions`](super::TransferOptions).
-pub(super) async fn within_limit<T>(
+/// Runs an attempt to transfer `length` bytes while one of the `signs` moves. It may be silent for two `stall` times: the receiver may
+/// need one to give up another replica.
+pub(super) async fn while_moving<T>(
     stall: Duration,
     length: u64,
+    signs: &[&Movement],
     attempt: impl Future<Output = T>,
 ) -> Result<T, String> {
-    let limit = time_limit(stall, length);
-    timeout(limit, attempt)
-        .await
-        .map_err(|_| format!("not complete within {limit:?}"))
+    let (silence, limit) = (stall * 2, time_limit(stall, length));
+    match timeout(limit, unless_silent(silence, signs, attempt)).await {
+        Ok(done) => done.ok_or_else(|| format!("no answer for {silence:?}")),
+        Err(_) => Err(format!("not complete within {limit:?}")),
+    }
 }
 
 /// How long an attempt to transfer `length` bytes may take.

@@ -6,7 +6,7 @@
 //!
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
 //! - At most `jobs` blocks are in memory at a time, beside up to 256 KiB for each file in transfer.
-//! - `data_servers`: one connection per DataServer
+//! - `data_servers`: one connection per DataServer. `nearest`: which replica is read. `window`: how much is under way
 //! - `rounds`, `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
 //! - `content`: what a file will contain
 //! - `unchanged`: notices that a local file changes while it is read
@@ -25,6 +25,7 @@ mod data_servers;
 mod error;
 mod hash;
 mod local_path;
+mod nearest;
 mod open_writes;
 mod pace;
 mod read;
@@ -35,6 +36,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod unchanged;
+mod window;
 mod write;
 
 use std::io;
@@ -60,7 +62,7 @@ use super::Client;
 /// Limits of a transfer.
 #[derive(Debug, Clone)]
 pub struct TransferOptions {
-    /// The number of blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 8.
+    /// The most blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 8.
     pub jobs: usize,
     /// Blocks with more bytes count more than once. So `jobs` times this is the most memory for blocks, if no block is
     /// larger. Default: 32 MiB.

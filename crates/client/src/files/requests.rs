@@ -3,7 +3,7 @@
 //! Each caller gets the answer, the error and the time that a request of its own would get. In particular
 //! [`Error::Unavailable`] means that nothing happened.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -12,11 +12,13 @@ use tokio::time::{Duration, Instant};
 
 use super::open_writes::OpenWrite;
 use super::rounds::Rounds;
+use super::window::Window;
 use crate::changes::{allocated, allocation, checked};
 use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
 use crate::namespace::{Extent, Wanted};
 use crate::{Client, Error, Operation, Outcome, Result};
+use minfs_security::link::Movement;
 
 /// A request may have 1 MiB. Larger ones delay each other.
 const LIMITS: Limits = Limits {
@@ -26,6 +28,9 @@ const LIMITS: Limits = Limits {
     // It may wait for the lease of a dead mount, which files in other directories need not.
     patience: Some(Duration::from_millis(250)),
 };
+
+/// Requests with so many bytes of content wait for their window. More than a slow link carries would use up their time at the server.
+const LARGE: usize = 32 << 10;
 
 /// The servers may have a reason that passes: then they take contents again.
 const UNTIL_TAKEN: Duration = Duration::from_secs(1);
@@ -40,6 +45,7 @@ pub(super) struct Requests {
     pub(super) rounds: Rounds,
     /// When the servers refused content that DataServers took then.
     contents_refused: Mutex<Option<Instant>>,
+    contents: Arc<Window>,
     changes: Gather<Timed<Vec<Operation>>, Result<Outcome>>,
     locations: Gather<Timed<Wanted>, Result<LocateResponse>>,
 }
@@ -49,6 +55,7 @@ impl Requests {
         Self {
             rounds: Rounds::new(),
             contents_refused: Mutex::default(),
+            contents: Arc::new(Window::new(LIMITS.bytes as u64 / 2)),
             changes: Gather::new(LIMITS),
             locations: Gather::new(LIMITS),
         }
@@ -88,7 +95,9 @@ impl Requests {
     /// Carries out a few changes, each by itself, with no other change between them. Returns the result of the last.
     pub(super) async fn change(&self, client: &Client, operations: Vec<Operation>) -> Result<Outcome> {
         let bytes = operations.iter().map(Operation::encoded_len).sum();
-        let answer = ask(&self.changes, client, operations, bytes, change_each).await;
+        let window = self.contents.clone();
+        let send = move |client, groups| in_window(window.clone(), client, groups).boxed();
+        let answer = ask(&self.changes, client, operations, bytes, send).await;
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
@@ -102,7 +111,27 @@ impl Requests {
 }
 
 /// Sends several questions in one request. Returns an answer to each, or why the request as a whole failed.
-type Send<Q, A> = fn(Client, Vec<Q>) -> BoxFuture<'static, Result<Vec<Result<A>>>>;
+trait Send<Q, A>: Fn(Client, Vec<Q>) -> Answers<A> + Clone + std::marker::Send + Sync + 'static {}
+
+impl<Q, A, F: Fn(Client, Vec<Q>) -> Answers<A> + Clone + std::marker::Send + Sync + 'static> Send<Q, A>
+    for F
+{
+}
+
+type Answers<A> = BoxFuture<'static, Result<Vec<Result<A>>>>;
+
+async fn in_window(
+    window: Arc<Window>,
+    client: Client,
+    groups: Vec<Vec<Operation>>,
+) -> Result<Vec<Result<Outcome>>> {
+    let bytes: usize = groups.iter().flatten().map(Operation::encoded_len).sum();
+    if bytes < LARGE {
+        return change_each(client, groups).await;
+    }
+    let turn = window.enter(bytes as u64, Movement::default()).await;
+    change_each(client, groups).await.inspect(|_| turn.end())
+}
 
 fn change_each(
     client: Client,
@@ -143,14 +172,14 @@ async fn ask<Q, A>(
     client: &Client,
     question: Q,
     bytes: usize,
-    send: Send<Q, A>,
+    send: impl Send<Q, A>,
 ) -> Option<Result<A>>
 where
     Q: Clone + std::marker::Send + Sync + 'static,
     A: std::marker::Send + 'static,
 {
     let (until, client) = (Instant::now() + client.timeout(), client.clone());
-    let send = move |questions| answer_in_time(client.clone(), questions, send).boxed();
+    let send = move |questions| answer_in_time(client.clone(), questions, send.clone()).boxed();
     gather.ask((question, until), bytes, send).await
 }
 
@@ -159,7 +188,7 @@ where
 async fn answer_in_time<Q: Clone, A>(
     client: Client,
     questions: Vec<Timed<Q>>,
-    send: Send<Q, A>,
+    send: impl Send<Q, A>,
 ) -> Vec<Result<A>> {
     // A request that begins with less time could end with an unknown outcome.
     let least = client.timeout() * 2 / 5;

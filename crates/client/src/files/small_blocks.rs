@@ -8,10 +8,11 @@ use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
+use minfs_security::link::Link;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::data_servers::{ReadFailure, read_failure, within_limit, wrong_length};
+use super::data_servers::{ReadFailure, read_failure, while_moving, wrong_length};
 use super::hash::BlockData;
 use crate::gather::{Gather, Limits};
 
@@ -30,31 +31,33 @@ type Read = Result<BlockData, ReadFailure>;
 #[derive(Debug, Clone)]
 pub(super) struct SmallBlocks {
     server: BlocksClient<Channel>,
+    link: Link,
     writes: Arc<Gather<NewBlock, Option<Written>>>,
     reads: Arc<Gather<Block, Option<Read>>>,
 }
 
 impl SmallBlocks {
-    pub(super) fn new(channel: Channel) -> Self {
+    pub(super) fn new(channel: Channel, link: Link) -> Self {
         Self {
+            link,
             server: BlocksClient::new(channel),
             writes: Arc::new(Gather::new(LIMITS)),
             reads: Arc::new(Gather::new(LIMITS)),
         }
     }
 
-    /// Writes a block. `stall`: see [`within_limit`].
+    /// Writes a block. `stall`: see [`while_moving`].
     pub(super) async fn write(&self, block: NewBlock, stall: Duration) -> Option<Written> {
-        let (server, bytes) = (self.server.clone(), block.data.len());
-        let send = move |blocks| write(server.clone(), blocks, stall).boxed();
+        let (server, link, bytes) = (self.server.clone(), self.link.clone(), block.data.len());
+        let send = move |blocks| write(server.clone(), link.clone(), blocks, stall).boxed();
         let answer = self.writes.ask(block, bytes, send).await;
         answer.unwrap_or_else(|| Some(Err(Status::cancelled(given_up()))))
     }
 
     /// Reads a block.
     pub(super) async fn read(&self, block: &Block, stall: Duration) -> Option<Read> {
-        let server = self.server.clone();
-        let send = move |blocks| read(server.clone(), blocks, stall).boxed();
+        let (server, link) = (self.server.clone(), self.link.clone());
+        let send = move |blocks| read(server.clone(), link.clone(), blocks, stall).boxed();
         let bytes = usize::try_from(block.size).unwrap_or(usize::MAX);
         // Its locations are not needed.
         let block = Block {
@@ -78,6 +81,7 @@ fn code_of(number: u32) -> Code {
 
 async fn write(
     mut server: BlocksClient<Channel>,
+    link: Link,
     blocks: Vec<NewBlock>,
     stall: Duration,
 ) -> Vec<Option<Written>> {
@@ -85,7 +89,7 @@ async fn write(
     let bytes = blocks.iter().map(|block| block.data.len() as u64).sum();
     let sent = server.write(stream::iter([WriteRequest { blocks }]));
     let all = |answer: Option<Written>| vec![answer; count];
-    let results = match within_limit(stall, bytes, sent).await {
+    let results = match while_moving(stall, bytes, &[&link.sent], sent).await {
         Ok(Ok(answer)) => answer.into_inner().results.into_iter(),
         Ok(Err(status)) if status.code() == Code::Unimplemented => return all(None),
         Ok(Err(status)) => return all(Some(Err(status))),
@@ -101,7 +105,12 @@ async fn write(
     written.map(Some).collect()
 }
 
-async fn read(mut server: BlocksClient<Channel>, blocks: Vec<Block>, stall: Duration) -> Vec<Option<Read>> {
+async fn read(
+    mut server: BlocksClient<Channel>,
+    link: Link,
+    blocks: Vec<Block>,
+    stall: Duration,
+) -> Vec<Option<Read>> {
     let bytes = blocks.iter().map(|block| block.size).sum();
     let is_secured = blocks.iter().any(|block| !block.ticket.is_empty());
     let tickets = blocks
@@ -113,7 +122,7 @@ async fn read(mut server: BlocksClient<Channel>, blocks: Vec<Block>, stall: Dura
         tickets: tickets.collect(),
     });
     let all = |answer: Option<Read>| vec![answer; blocks.len()];
-    let results = match within_limit(stall, bytes, asked).await {
+    let results = match while_moving(stall, bytes, &[&link.received], asked).await {
         Ok(Ok(answer)) => answer.into_inner().results,
         Ok(Err(status)) if status.code() == Code::Unimplemented => return all(None),
         Ok(Err(status)) => return all(Some(Err(read_failure(&status)))),

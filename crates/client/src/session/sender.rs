@@ -20,7 +20,7 @@ use super::{INTERVAL, Progress, State, locked, says_ended};
 use crate::changes::result_of;
 use crate::files::{Files, Patch, Staged};
 use crate::retry::OperationKind;
-use crate::{Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
+use crate::{Client, Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 
 /// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields. Renewals wait
 /// behind a request, also when the link has just become slow.
@@ -150,7 +150,9 @@ impl State {
             // Otherwise its locks would stay until it counts as silent.
             let (close, _) =
                 Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).step(false);
-            let _ = self.send(number + 1, vec![close], &AtomicU32::new(0)).await;
+            let _ = self
+                .send(&self.client, number + 1, vec![close], &AtomicU32::new(0))
+                .await;
         }
     }
 
@@ -224,9 +226,15 @@ impl State {
     /// Sends the first steps. Answers and removes those whose outcome is known.
     async fn send_next(&self, number: u64, steps: Vec<Step>) {
         let (count, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
+        // What has returned to its program must not fail, so it waits for space.
+        let may_fail = !locked(&self.queue)
+            .steps()
+            .take(count)
+            .any(|(_, has_returned)| has_returned);
+        let client = self.client.failing_when_full(may_fail);
         let answer = tokio::select! {
             biased;
-            answer = self.send(number, steps, &attempts) => answer,
+            answer = self.send(&client, number, steps, &attempts) => answer,
             () = self.withdrawn(count) => Err(Error::OutcomeUnknown("withdrawn".to_owned())),
         };
         let (results, error) = match answer {
@@ -237,6 +245,8 @@ impl State {
             {
                 return;
             }
+            // Nothing has happened, and a fence would find no space either.
+            Err(error) if error.reason() == Some(Reason::NoSpace) => (Vec::new(), Some(error)),
             Err(error) => match self.fence(number).await {
                 Ok(results) => (results, Some(error)),
                 Err(end) => {
@@ -329,7 +339,10 @@ impl State {
     async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
         loop {
             let token = self.token();
-            match self.send(number, Vec::new(), &AtomicU32::new(0)).await {
+            match self
+                .send(&self.client, number, Vec::new(), &AtomicU32::new(0))
+                .await
+            {
                 Err(Error::Denied(why)) if self.is_renewed(token.as_deref(), &why, false).await => continue,
                 Err(error) if !error.is_user_mistake() => {
                     log::warn!("session {} waits for the MetaServers: {error}", self.id);
@@ -382,6 +395,7 @@ impl State {
 
     async fn send(
         &self,
+        client: &Client,
         number: u64,
         steps: Vec<Step>,
         attempts: &AtomicU32,
@@ -391,14 +405,12 @@ impl State {
             number,
             steps,
         };
-        let answer = self
-            .client
-            .call(OperationKind::Write, request, |server, mut request| {
-                attempts.fetch_add(1, Ordering::Relaxed);
-                // The number does its work. A request id would take one of the places for stored answers.
-                request.metadata_mut().remove(minfs_proto::metadata::REQUEST_ID);
-                Box::pin(async move { server.files().change_in_session(request).await })
-            });
+        let answer = client.call(OperationKind::Write, request, |server, mut request| {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            // The number does its work. A request id would take one of the places for stored answers.
+            request.metadata_mut().remove(minfs_proto::metadata::REQUEST_ID);
+            Box::pin(async move { server.files().change_in_session(request).await })
+        });
         Ok(answer.await?.results.into_iter().map(result_of).collect())
     }
 }

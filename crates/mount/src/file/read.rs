@@ -1,7 +1,7 @@
 //! Reads a file: its committed version, with the buffered writes on top.
 //!
 //! The kernel caches pages. This module only reads ahead: behind reads that follow each other it fetches four times as much as they
-//! have taken, up to [`WINDOW`]. All files share one budget. When that is used up, reads fetch only their own bytes.
+//! have taken in about the last second, up to [`WINDOW`]. So a slow link carries little that nobody reads. All files share one budget. When that is used up, reads fetch only their own bytes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -63,6 +63,8 @@ pub(super) struct ReadAhead {
     /// The bytes that were read in a row.
     streak: Range<u64>,
     used: Option<Instant>,
+    /// Its bytes, as they had faded at `used`: by a factor of e in a second.
+    recent: f64,
     /// Consecutive ranges of `of`.
     fetches: VecDeque<(Range<u64>, Fetch)>,
     of: Option<Arc<Opened>>,
@@ -70,6 +72,14 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     pub(super) fn clear_if_idle(&mut self) {
+        // A reader that waits for a fetch does not pause.
+        if self
+            .fetches
+            .iter()
+            .any(|(_, fetch)| fetch.strong_count() > Some(1))
+        {
+            self.used = Some(Instant::now());
+        }
         if self.used.is_some_and(|used| used.elapsed() > IDLE) {
             *self = Self::default();
         }
@@ -86,6 +96,10 @@ impl ReadAhead {
             *self = Self::default();
             (self.of, self.streak) = (Some(opened.clone()), range.clone());
         }
+        let faded = self
+            .used
+            .map_or(0.0, |used| (-used.elapsed().as_secs_f64()).exp());
+        self.recent = self.recent * faded + (range.end - range.start) as f64;
         (self.streak.end, self.used) = (self.streak.end.max(range.end), Some(Instant::now()));
         while self
             .fetches
@@ -98,7 +112,7 @@ impl ReadAhead {
         let window = if taken < SEQUENTIAL {
             0
         } else {
-            (4 * taken).min(WINDOW)
+            (4 * taken.min(self.recent as u64)).clamp(4 * SEQUENTIAL, WINDOW)
         };
         let mut at = self.fetches.back().map_or(range.start, |(last, _)| last.end);
         while at < (range.start + window).min(opened.node().size) {

@@ -112,6 +112,7 @@ impl Monitored for Monitor {
                 .own_session()
                 .client()
                 .with_timeout(READY_WITHIN);
+            client.options().tls.check_expiry()?;
             match client.stat(self.gateway.settings.root.as_str()).await {
                 Ok(_) | Err(Error::NotFound(_)) => Ok(()),
                 Err(failure) => Err(failure.to_string()),

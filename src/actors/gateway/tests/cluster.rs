@@ -111,6 +111,7 @@ async fn cluster_info_shows_servers_and_live_data_servers() {
         ["localhost:9098", "localhost:9099"]
     );
     let expected = DataServerMsg {
+        zone: String::new(),
         host: "ds-1".into(),
         port: 8000,
         file_total: 2,

@@ -60,14 +60,19 @@ impl Copies<'_> {
         Some(servers[at].server)
     }
 
-    /// The DataServers with a good replica. The one that is the source of the fewest copies comes first.
-    pub fn sources(&mut self, good: &[ServerId]) -> Vec<ServerId> {
+    /// The DataServers with a good replica: first those in the zone of the `target`, and of these the source of the fewest copies.
+    pub fn sources(&mut self, good: &[ServerId], target: ServerId) -> Vec<ServerId> {
+        let place_of = |server| self.replica_map.server(server).map(|server| server.place);
+        // The link between two zones may be slow.
+        let is_far = |server: &ServerId| {
+            place_of(*server).map(|own| own.zone) != place_of(target).map(|other| other.zone)
+        };
         let load_of = |server: &ServerId| {
             let at = self.replica_map.position(*server);
             at.map_or(u32::MAX, |at| self.load[at].1)
         };
         let mut sources = good.to_vec();
-        sources.sort_by_key(|server| (load_of(server), *server));
+        sources.sort_by_key(|server| (is_far(server), load_of(server), *server));
         if let Some(at) = sources
             .first()
             .and_then(|first| self.replica_map.position(*first))

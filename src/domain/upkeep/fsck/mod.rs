@@ -263,7 +263,7 @@ impl<'c> Fsck<'c> {
                 if plan.copies.len() >= settings.max_copies {
                     return plan;
                 }
-                let from = balance.sources(&repair.good);
+                let from = balance.sources(&repair.good, to);
                 let bytes = repair.bytes;
                 plan.copies.push(Copy {
                     block,

@@ -13,6 +13,7 @@ use minfs_proto::blocks::{CHUNK, chunks_of};
 use minfs_proto::direct_reads::{MAX_EXACT, PREFACE, REFUSED, range_request, request};
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
+use minfs_security::link::Movement;
 use minfs_security::{Role, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -128,7 +129,7 @@ pub(super) struct DirectRead {
 
 impl DirectRead {
     /// Where the next part begins in the block, and the part, verified.
-    pub(super) async fn next(&mut self) -> Result<(u64, BlockData), NotRead> {
+    pub(super) async fn next(&mut self, moved: &Movement) -> Result<(u64, BlockData), NotRead> {
         let stream = self.stream.as_mut().ok_or(NotRead::AskAgain)?;
         let (at, length) = (
             self.range.start,
@@ -136,16 +137,18 @@ impl DirectRead {
         );
         let mut part = BytesMut::with_capacity(length as usize);
         let mut room = (&mut part).limit(length as usize);
-        let filled = async {
-            while room.has_remaining_mut() {
-                if stream.read_buf(&mut room).await? == 0 {
-                    return Err(NotRead::AskAgain);
-                }
+        let began = Instant::now();
+        while room.has_remaining_mut() {
+            let limit = self.stall.min(self.time_left.saturating_sub(began.elapsed()));
+            if timeout(limit, stream.read_buf(&mut room))
+                .await
+                .map_err(|_| stalled(limit))??
+                == 0
+            {
+                return Err(NotRead::AskAgain);
             }
-            Ok(())
-        };
-        let (began, limit) = (Instant::now(), self.stall.min(self.time_left));
-        timeout(limit, filled).await.map_err(|_| stalled(limit))??;
+            moved.note();
+        }
         self.time_left = self.time_left.saturating_sub(began.elapsed());
         let mut crc32c = 0;
         for chunk in part.chunks(CHUNK) {

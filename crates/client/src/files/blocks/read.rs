@@ -18,12 +18,14 @@ use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
 use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::v1::Block;
+use minfs_security::link::Movement;
 use tokio::time::timeout;
 
 use super::direct::{DirectRead, NotRead};
-use crate::files::data_servers::{ReadFailure, read_failure, within_limit, wrong_length};
+use crate::files::data_servers::{ReadFailure, read_failure, time_limit, wrong_length};
 use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
+use crate::files::window::Turn;
 use crate::files::{Files, Permit, TransferError};
 
 /// The number of attempts with all replicas of a block.
@@ -52,14 +54,16 @@ pub(in crate::files) struct StoredRead {
     /// Those that have not failed in this round, and what the others said.
     replicas: VecDeque<String>,
     failures: Vec<(String, ReadFailure)>,
+    /// 0: the replicas are not in order yet.
     round: u32,
+    moved: Movement,
 }
 
 impl StoredRead {
     /// Sends nothing yet. `wanted` is inside the block, and not empty.
     pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
         Self {
-            replicas: files.data_servers.replicas_to_read(&block).into(),
+            replicas: VecDeque::new(),
             files,
             block,
             wanted,
@@ -67,7 +71,8 @@ impl StoredRead {
             is_within_memory: false,
             direct: None,
             failures: Vec::new(),
-            round: 1,
+            round: 0,
+            moved: Movement::default(),
         }
     }
 
@@ -92,10 +97,10 @@ impl StoredRead {
 
     /// Sends the request of a direct read, so that the DataServer reads its disk. That takes no memory here.
     pub(in crate::files) async fn request(&mut self) {
-        if let Some(addr) = self.replicas.front().cloned()
-            && self.block.content.is_empty()
+        if self.block.content.is_empty()
+            && let Ok(addr) = self.replica().await
             && self.read_locally(&addr, 1).is_none()
-            && let Err(failure) = self.begin_directly(&addr).await
+            && let Err(failure) = unless(self.hangs(&addr), self.begin_directly(&addr)).await
         {
             self.replica_failed(failure);
         }
@@ -112,7 +117,7 @@ impl StoredRead {
         }
         loop {
             let addr = self.replica().await?;
-            match self.next_from(&addr).await {
+            match unless(self.hangs(&addr), self.next_from(&addr)).await {
                 Ok(data) => return Ok(self.piece(data)),
                 Err(failure) => self.replica_failed(failure),
             }
@@ -121,12 +126,17 @@ impl StoredRead {
 
     /// All bytes that are left, from any replica.
     pub(in crate::files) async fn rest(&mut self) -> Result<Piece, TransferError> {
-        let mut rest = Piece::default();
+        let (mut rest, servers) = (Piece::default(), self.files.data_servers.clone());
+        let turn = match self.left() > MAX_BLOCK_BYTES as u64 {
+            true => Some(servers.reads.enter(self.left(), self.moved.clone()).await),
+            false => None,
+        };
         while self.left() > 0 {
             let Piece { data, permit } = self.next().await?;
             rest.data.append(data);
             rest.permit = permit;
         }
+        turn.into_iter().for_each(Turn::end);
         Ok(rest)
     }
 
@@ -148,9 +158,14 @@ impl StoredRead {
     /// The replica to ask. When all have failed, another round begins after a pause, if one of them may come back.
     async fn replica(&mut self) -> Result<String, TransferError> {
         let may_pass = |(_, failure): &(_, _)| matches!(failure, ReadFailure::Unavailable(_));
-        if self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass) {
+        let is_again = self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass);
+        if is_again {
             tokio::time::sleep(self.files.options.pause * self.round).await;
-            self.replicas = self.files.data_servers.replicas_to_read(&self.block).into();
+        }
+        if is_again || self.round == 0 {
+            self.replicas = Box::pin(self.files.data_servers.replicas_to_read(&self.block))
+                .await
+                .into();
             self.failures.clear();
             self.round += 1;
         }
@@ -172,6 +187,22 @@ impl StoredRead {
             };
             TransferError::DataServers(format!("block {} cannot be read: {why}{end}", self.block.id))
         })
+    }
+
+    /// Returns when this replica hangs, if there are others. In later rounds each one is waited for.
+    fn hangs(&self, addr: &str) -> impl Future<Output = ()> + use<> {
+        let (servers, moved, addr) = (
+            self.files.data_servers.clone(),
+            self.moved.clone(),
+            addr.to_owned(),
+        );
+        let has_another = self.round == 1 && self.block.locations.len() > 1;
+        async move {
+            match has_another {
+                true => Box::pin(servers.until_hanging(&addr, &moved)).await,
+                false => std::future::pending().await,
+            }
+        }
     }
 
     fn replica_failed(&mut self, failure: ReadFailure) {
@@ -226,8 +257,9 @@ impl StoredRead {
         if self.left() > MAX_BLOCK_BYTES as u64 {
             self.reserve().await.map_err(ReadFailure::unavailable)?;
         }
-        let read = within_limit(servers.stall, self.block.size, self.read_with_grpc(addr)).await;
-        read.map_err(ReadFailure::Unavailable)?
+        let limit = time_limit(servers.stall, self.block.size);
+        let read = timeout(limit, self.read_with_grpc(addr)).await;
+        read.map_err(|_| ReadFailure::Unavailable(format!("not complete within {limit:?}")))?
     }
 
     /// Up to `most` next bytes from a DataServer in this process. Once it has had to read its disk, it goes on with a direct read,
@@ -264,7 +296,7 @@ impl StoredRead {
             let Some(mut direct) = self.direct.take() else {
                 return Ok(None);
             };
-            match direct.next().await {
+            match direct.next(&self.moved).await {
                 Ok((at, data)) => {
                     self.direct = Some(direct);
                     return Ok(Some(data.part(at, &self.wanted)));
@@ -313,6 +345,7 @@ impl StoredRead {
             .map_err(stalled)?
             .map_err(refused)?
         {
+            self.moved.note();
             if message.offset.is_some() && due.start == 0 {
                 due = self.wanted.clone();
             }
@@ -341,5 +374,16 @@ impl StoredRead {
                 *size,
             )),
         }
+    }
+}
+
+async fn unless<T>(
+    hangs: impl Future<Output = ()>,
+    read: impl Future<Output = Result<T, ReadFailure>>,
+) -> Result<T, ReadFailure> {
+    tokio::select! {
+        biased;
+        read = read => read,
+        () = hangs => Err(ReadFailure::unavailable("it hangs")),
     }
 }

@@ -18,11 +18,12 @@ use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::refusals;
 use minfs_proto::v1::Block;
-use tokio::sync::watch;
+use minfs_security::link::{Link, unless_silent};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
-use crate::files::data_servers::{DataServers, within_limit};
+use crate::files::data_servers::{DataServers, time_limit, while_moving};
 use crate::files::{Files, TransferError};
 use crate::hangs::{HangDetector, INTERVAL};
 use crate::retry::describe;
@@ -272,7 +273,7 @@ impl DataServers {
             .local(addr)
             .filter(|_| replicas.iter().all(|other| other == addr))
         {
-            let written = within_limit(self.stall, length, local.write(block_id, data.clone())).await;
+            let written = while_moving(self.stall, length, &[], local.write(block_id, data.clone())).await;
             if written.map_err(Status::deadline_exceeded)? {
                 return Ok(WriteBlockResponse {
                     success: true,
@@ -292,50 +293,44 @@ impl DataServers {
         let chunks = (0..data.len())
             .step_by(CHUNK)
             .map(move |at| Content::ChunkData(data.slice(at..data.len().min(at + CHUNK))));
-        let (moved, movement) = watch::channel(());
+        let link = Link::to(addr).sent;
+        let turn = self.writes.enter(length, link.clone()).await;
+        let (moved, (sending, all_sent)) = (turn.moved.clone(), oneshot::channel::<()>());
+        let mover = moved.clone();
         let messages = std::iter::once(Content::Metadata(metadata))
             .chain(chunks)
             .map(move |content| {
-                let _ = moved.send(());
+                let _dropped_at_the_end = &sending;
+                mover.note();
                 WriteBlockRequest {
                     content: Some(content),
                 }
             });
         let mut server = self.connected(addr).map_err(invalid)?;
-        let sent = self.while_progressing(movement, async move {
-            server.write_block(stream::iter(messages)).await
-        });
-        match within_limit(self.stall, length, sent).await {
-            Ok(answer) => answer.map(Response::into_inner),
-            Err(late) => Err(Status::deadline_exceeded(late)),
-        }
-    }
-
-    /// Waits for `call` while chunks are being sent. After the last chunk it waits for two stall times: the
-    /// receiver may first need one to give up another replica.
-    async fn while_progressing<T>(
-        &self,
-        mut movement: watch::Receiver<()>,
-        call: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        tokio::pin!(call);
-        loop {
-            let progress = tokio::select! {
-                answer = &mut call => return answer,
-                progress = timeout(self.stall, movement.changed()) => progress,
-            };
-            match progress {
-                Ok(Ok(())) => (),
-                // All chunks are sent; only the answer is missing.
-                Ok(Err(_)) => {
-                    let limit = self.stall * 2;
-                    return timeout(limit, call).await.unwrap_or_else(|_| {
-                        Err(Status::deadline_exceeded(format!("no answer for {limit:?}")))
-                    });
-                }
-                Err(_) => return Err(Status::deadline_exceeded(self.stalled())),
+        let (mut call, signs) = (
+            Box::pin(server.write_block(stream::iter(messages))),
+            [&moved, &link],
+        );
+        let sent = async {
+            tokio::select! {
+                answer = &mut call => Some(answer),
+                _ = all_sent => None,
             }
-        }
+        };
+        let limit = time_limit(self.stall, length);
+        let sent = timeout(limit, unless_silent(self.stall, &signs, sent)).await;
+        let late = Status::deadline_exceeded;
+        let answer = sent.map_err(|_| late(format!("not complete within {limit:?}")))?;
+        let answer = answer.ok_or_else(|| late(self.stalled()))?;
+        // The next block moves while this one is flushed.
+        turn.end();
+        let answer = match answer {
+            Some(answer) => answer,
+            None => while_moving(self.stall, length, &signs, call)
+                .await
+                .map_err(late)?,
+        };
+        answer.map(Response::into_inner)
     }
 }
 

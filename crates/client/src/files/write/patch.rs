@@ -204,10 +204,11 @@ impl Files {
         if let Some((target, directory)) = file.target.as_mut().zip(patch.ahead_in) {
             target.directory = directory;
         }
+        let client = self.client.failing_when_full(patch.ahead_in.is_none());
         let stage = |size| {
             let (file, ahead) = (Some(file.clone()), patch.ahead_in.is_some());
             self.requests.change(
-                &self.client,
+                &client,
                 vec![Operation::Stage(Stage {
                     file,
                     size,

@@ -660,7 +660,7 @@ fn a_copy_goes_to_another_failure_domain() {
     let found = plan(servers(at(lacks(6), 3, 1)));
     assert_eq!(found.copies, [copy(6, &[1, 2])], "another zone");
     let found = plan(servers(at(lacks(6), 1, 1)));
-    assert_eq!(found.copies, [copy(5, &[1, 2])], "another host");
+    assert_eq!(found.copies, [copy(5, &[2, 1])], "another host, from its zone");
 }
 
 #[test]

@@ -1,0 +1,155 @@
+//! Lets the bytes under way in one direction follow the measured rate.
+//!
+//! More blocks than a link needs only share it. Then each takes long, the first byte comes late, and an interruption loses them all.
+//! So a window has a few bytes, and what has arrived in the last seconds. On a fast network it has all jobs after two blocks.
+//!
+//! Invariant: only transfers that move count. So a DataServer that hangs delays no transfer to another one for long.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use minfs_security::link::Movement;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// The least window for blocks, in bytes: two, so that one fills the pauses of the other.
+pub(super) const TWO_BLOCKS: u64 = 7 << 20;
+
+/// The time in which what has arrived fades to about a third.
+const MEMORY: Duration = Duration::from_secs(2);
+
+/// A transfer that is silent for this time does not count.
+const STUCK: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    least: u64,
+    state: Mutex<State>,
+    /// Transfers begin in the order in which they came.
+    queue: tokio::sync::Mutex<()>,
+    ended: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    next: u64,
+    /// The number, the bytes and the signs of life of each transfer.
+    under_way: Vec<(u64, u64, [Movement; 2])>,
+    /// The bytes that have arrived, as they had faded at this time.
+    arrived: Option<(f64, Instant)>,
+}
+
+impl State {
+    fn arrived(&self) -> f64 {
+        let faded = |(bytes, at): (f64, Instant)| bytes * (-at.elapsed().div_duration_f64(MEMORY)).exp();
+        self.arrived.map_or(0.0, faded)
+    }
+
+    fn has_room(&self, least: u64) -> bool {
+        let moves = |signs: &[Movement]| signs.iter().any(|sign| sign.silence() < STUCK);
+        let moving = self.under_way.iter().filter(|(_, _, signs)| moves(signs));
+        moving.map(|(_, bytes, _)| bytes).sum::<u64>() < least + self.arrived() as u64
+    }
+}
+
+/// The place of a transfer in the window.
+pub(super) struct Turn<'w> {
+    window: &'w Window,
+    number: u64,
+    bytes: u64,
+    began: Instant,
+    /// The transfer notes its progress here.
+    pub(super) moved: Movement,
+}
+
+impl Window {
+    /// A transfer may begin while fewer than `least` bytes are under way.
+    pub(super) fn new(least: u64) -> Self {
+        Window {
+            least,
+            ..Window::default()
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until so many more `bytes` may be under way. The transfer also counts as moving while its `link` does.
+    pub(super) async fn enter(&self, bytes: u64, link: Movement) -> Turn<'_> {
+        let _first = self.queue.lock().await;
+        while !self.state().has_room(self.least) {
+            let _ = timeout(STUCK / 8, self.ended.notified()).await;
+        }
+        let (mut state, moved) = (self.state(), Movement::default());
+        moved.note();
+        state.next += 1;
+        let number = state.next;
+        state.under_way.push((number, bytes, [moved.clone(), link]));
+        Turn {
+            window: self,
+            number,
+            bytes,
+            began: Instant::now(),
+            moved,
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// All its bytes have moved.
+    pub(super) fn end(self) {
+        // Of a long transfer, only a part has arrived in the last seconds.
+        let recent = self.bytes as f64 / self.began.elapsed().div_duration_f64(MEMORY).max(1.0);
+        let mut state = self.window.state();
+        state.arrived = Some((state.arrived() + recent, Instant::now()));
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.window
+            .state()
+            .under_way
+            .retain(|(number, ..)| *number != self.number);
+        self.window.ended.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+
+    use super::*;
+
+    /// The most transfers at once among the last ones of 40, on a link that carries a block in so many milliseconds.
+    async fn most_at_once(block_ms: u64) -> usize {
+        let (window, link) = (Window::new(TWO_BLOCKS), tokio::sync::Mutex::new(()));
+        let transfers = (0..40).map(async |_| {
+            let turn = window.enter(4 << 20, Movement::default()).await;
+            let at_once = window.state().under_way.len();
+            for _ in 0..64 {
+                let _busy = link.lock().await;
+                tokio::time::sleep(Duration::from_millis(block_ms / 64)).await;
+                turn.moved.note();
+            }
+            turn.end();
+            at_once
+        });
+        join_all(transfers).await[20..].iter().copied().max().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_link_has_few_blocks_under_way_and_a_fast_one_many() {
+        assert!((2..=4).contains(&most_at_once(16_000).await));
+        assert!(most_at_once(64).await >= 8);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transfers_that_hang_do_not_count() {
+        let (window, began) = (Window::new(TWO_BLOCKS), Instant::now());
+        let _hangs = window.enter(TWO_BLOCKS, Movement::default()).await;
+        window.enter(1, Movement::default()).await.end();
+        assert_eq!(began.elapsed(), STUCK);
+    }
+}
