@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use minfs_daemon::durable;
+use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
 use tokio::sync::watch;
 
 use crate::storage::StateReader;
@@ -29,6 +29,9 @@ pub const START_BYTES: u64 = 4 << 20;
 
 /// Free bytes that the only node of a cluster needs to start, and to take a delete. Nobody else could serve its clients.
 pub const LAST_BYTES: u64 = 384 << 10;
+
+/// The free inodes that it needs for that.
+pub const LAST_INODES: u64 = NEEDED_INODES / 2;
 
 /// How often a node that waits for space checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -150,10 +153,11 @@ impl SpaceStatus {
     pub fn shortage(&self) -> Option<String> {
         (self.level > Level::Enough).then(|| {
             format!(
-                "{} free in {}, {} required (database.min_free_space)",
+                "{} free in {}, {} required (database.min_free_space){}",
                 mebibytes(self.measured.free),
                 self.measured.dir.display(),
-                mebibytes(self.required)
+                mebibytes(self.required),
+                lack_of_inodes(&self.measured.dir, NEEDED_INODES)
             )
         })
     }
@@ -232,16 +236,13 @@ struct Disk {
 }
 
 fn disk_of(dir: &Path) -> io::Result<Disk> {
-    let disk = rustix::fs::statvfs(dir).map_err(|e| durable::with_path(dir, &e.into()))?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    Ok(Disk {
-        free: if free < LAST_BYTES && has_room(dir, LAST_BYTES) {
-            LAST_BYTES
-        } else {
-            free
-        },
-        size: disk.f_blocks.saturating_mul(disk.f_frsize),
-    })
+    let FreeSpace { size, bytes, inodes } = FreeSpace::of(dir)?;
+    let free = match bytes < LAST_BYTES || inodes < NEEDED_INODES {
+        true if has_room(dir, LAST_BYTES) => LAST_BYTES,
+        true if inodes < LAST_INODES => 0,
+        true | false => bytes,
+    };
+    Ok(Disk { free, size })
 }
 
 /// Whether this process can write so many bytes to the disk of `dir`. Root may use blocks that do not count as free.
@@ -258,7 +259,8 @@ pub fn has_room(dir: &Path, bytes: u64) -> bool {
         )?;
         fallocate(file, FallocateFlags::empty(), 0, bytes)
     };
-    is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok())
+    let has_inodes = FreeSpace::of(dir).map_or(true, |disk| disk.inodes >= LAST_INODES);
+    has_inodes && (is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok()))
 }
 
 /// Waits until `needed` bytes are free in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
@@ -275,10 +277,11 @@ pub async fn wait_for_space(dir: &Path, needed: u64) {
         }
         if check % CHECKS_PER_LOG_LINE == 0 {
             log::error!(
-                "the disk is full: {} free in {}, {} required to start; waiting until there is space",
+                "the disk is full: {} free in {}, {} required to start{}; waiting until there is space",
                 mebibytes(free),
                 dir.display(),
-                mebibytes(needed)
+                mebibytes(needed),
+                lack_of_inodes(existing, NEEDED_INODES)
             );
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! Watches the disks of the data directory while the servers run, and keeps a reserve for a full one.
 //!
 //! A start and a delete write to the Raft log, so they need space. The file `meta/raft/reserve` holds some, and gives it back in
-//! steps when another program has filled the disk.
+//! steps when another program has filled the disk. Empty files in `meta/raft/inodes` do the same for inodes.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,14 +10,18 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use minfs_daemon::durable;
+use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
 use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
 use super::directory::PARTS;
-use crate::space::{LAST_BYTES, has_room, mebibytes};
+use crate::space::{LAST_BYTES, LAST_INODES, has_room, mebibytes};
 
 /// The size of the reserve, or one part in [`RESERVE_SHARE`] of a small disk.
 const RESERVE: u64 = 16 << 20;
 const RESERVE_SHARE: u64 = 8;
+
+/// The inodes of the reserve.
+const INODES: u64 = 3 * NEEDED_INODES;
 
 /// The reserve keeps so much free.
 const STEP: u64 = 1 << 20;
@@ -59,9 +63,26 @@ impl Reserve {
 
     /// The free bytes and the size of the disk.
     fn space(&self) -> io::Result<(u64, u64)> {
-        let disk = statvfs(&self.disk).map_err(|error| durable::with_path(&self.disk, &error.into()))?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Ok((bytes(disk.f_bavail), bytes(disk.f_blocks)))
+        FreeSpace::of(&self.disk).map(|disk| (disk.bytes, disk.size))
+    }
+
+    /// Gives inodes back if the disk lacks them, or takes them if it has plenty. Returns whether few are free.
+    fn adjust_inodes(&self) -> io::Result<bool> {
+        let (free, dir) = (
+            FreeSpace::of(&self.disk)?.inodes,
+            self.file.with_file_name("inodes"),
+        );
+        let files = (0..INODES).map(|number| dir.join(number.to_string()));
+        if free < LAST_INODES {
+            // A program that still makes files would take them, too.
+            std::thread::sleep(INTERVAL.1);
+            let released = files.filter(|file| fs::remove_file(file).is_ok());
+            released.take((NEEDED_INODES - 1 - free) as usize).for_each(drop);
+        } else if (4 * INODES..u64::MAX).contains(&free) && !dir.join("0").exists() {
+            let _ = fs::create_dir(&dir);
+            files.for_each(|file| drop(File::create(file)));
+        }
+        Ok(free < 1024)
     }
 
     /// `database.min_free_space` for this disk, in place of its `default`.
@@ -74,13 +95,15 @@ impl Reserve {
     /// # Errors
     /// The disk is full and has no reserve.
     pub fn make_room(&self) -> io::Result<()> {
+        self.adjust_inodes()?;
         self.release()?;
         match has_room(&self.disk, LAST_BYTES) {
             true => Ok(()),
             false => Err(io::Error::other(format!(
-                "the disk of {} is full, and no reserve is left: free {} there",
+                "the disk of {} is full, and no reserve is left: free {} there{}",
                 self.disk.display(),
-                mebibytes(STEP)
+                mebibytes(STEP),
+                lack_of_inodes(&self.disk, NEEDED_INODES)
             ))),
         }
     }
@@ -117,10 +140,10 @@ impl Reserve {
 
     /// Gives space back or takes it. Returns the time until the next check.
     fn adjust(&self) -> io::Result<Duration> {
-        let (free, _) = self.space()?;
+        let ((free, _), has_few_inodes) = (self.space()?, self.adjust_inodes()?);
         if free >= STEP / 2 {
             self.refill()?;
-            return Ok(if free < NEARLY_FULL {
+            return Ok(if free < NEARLY_FULL || has_few_inodes {
                 INTERVAL.1
             } else {
                 INTERVAL.0

@@ -38,6 +38,9 @@ pub(super) const MAX_BATCH: usize = MAX_BYTES + (512 << 10);
 /// The largest message of all other calls. `Blocks.Read` has a ticket for each block.
 pub(super) const MAX_REQUEST: usize = 128 << 10;
 
+/// The slowest client, in bytes per second. A slower one would keep its memory and its temporary file for ever.
+pub(super) const MIN_RATE: u32 = 4 << 10;
+
 /// The bytes before a message: a flag, and its length.
 const PREFIX: usize = 5;
 
@@ -49,6 +52,8 @@ pub(super) struct Charge(Option<Arc<Charged>>);
 struct Charged {
     share: Share,
     largest_message: AtomicUsize,
+    /// The bytes of the request so far.
+    received: AtomicUsize,
 }
 
 impl Charge {
@@ -70,6 +75,24 @@ impl Charge {
     pub fn largest_message(&self) -> usize {
         let charged = self.0.as_ref();
         charged.map_or(0, |charged| charged.largest_message.load(Ordering::Relaxed))
+    }
+
+    /// Waits for the next `message` of the request, however large it is. `None`: too little of it has come within `limit`.
+    pub async fn message<T>(&self, limit: Duration, message: impl Future<Output = T>) -> Option<T> {
+        let received = || {
+            self.0
+                .as_ref()
+                .map_or(0, |charged| charged.received.load(Ordering::Relaxed))
+        };
+        let mut message = std::pin::pin!(message);
+        loop {
+            let before = received();
+            match tokio::time::timeout(limit, &mut message).await {
+                Ok(message) => return Some(message),
+                Err(_) if (received() - before) as f64 > limit.as_secs_f64() * f64::from(MIN_RATE) => {}
+                Err(_) => return None,
+            }
+        }
     }
 
     fn add_message(&self, length: usize) -> Result<(), Status> {
@@ -107,6 +130,7 @@ impl Handler for Admission {
             Ok(share) => Charge(Some(Arc::new(Charged {
                 share,
                 largest_message: AtomicUsize::new(0),
+                received: AtomicUsize::new(0),
             }))),
             Err(status) => return Box::pin(async { Ok(status.into_http()) }),
         };
@@ -150,6 +174,9 @@ struct Messages {
 impl Messages {
     /// Checks and charges the messages that begin in `data`.
     fn admit(&mut self, mut data: &[u8]) -> Result<(), Status> {
+        if let Some(charged) = &self.charge.0 {
+            charged.received.fetch_add(data.len(), Ordering::Relaxed);
+        }
         loop {
             let skipped = self.left.min(data.len());
             self.left -= skipped;

@@ -282,7 +282,7 @@ impl HeartbeatSender {
         if self.is_unmounted(&answer.cluster_id) {
             return;
         }
-        match self.owning_cluster.check(&answer.cluster_id) {
+        match self.check_cluster(&answer.cluster_id) {
             Ok(ClusterCheck::Same) => {
                 let keys = answer.ticket_keys.into_iter();
                 self.tickets.replace(keys.map(|key| (key.period, key.key)));
@@ -311,6 +311,15 @@ impl HeartbeatSender {
         }
     }
 
+    /// See [`OwningCluster::check`]. A directory without blocks has nothing to protect from another cluster. It is that of a new
+    /// site, whose MetaServers were restored from a backup after their first start.
+    fn check_cluster(&mut self, named: &str) -> io::Result<ClusterCheck> {
+        if self.store.failure().is_none() && self.store.counts() == (0, 0) {
+            self.owning_cluster.leave_for(named);
+        }
+        self.owning_cluster.check(named)
+    }
+
     /// Whether the name of `cluster` would be written into a mount point, which would not look blank at the next start.
     fn is_unmounted(&self, cluster: &str) -> bool {
         let disk = self.store.disk();
@@ -335,7 +344,7 @@ impl HeartbeatSender {
         if self.is_unmounted(&led) {
             return false;
         }
-        let checked = self.owning_cluster.check(&led);
+        let checked = self.check_cluster(&led);
         let checked = checked.inspect_err(|e| log::error!("cannot follow cluster {led}: {e}"));
         checked.is_ok_and(|checked| checked == ClusterCheck::Same)
     }

@@ -31,7 +31,7 @@ use super::admission::Admission;
 use super::copies::CopyCheck;
 use super::direct_reads::DirectReads;
 use super::liveness::HealthChecks;
-use super::peers::{CONNECTION_WINDOW, OwnAddress, Peers, STREAM_WINDOW};
+use super::peers::{CONNECTION_WINDOW, OwnAddress, PING_TIMEOUT, Peers, STREAM_WINDOW};
 use super::service::{CLIENT_TIMEOUT_FACTOR, Service};
 use super::shares::Party;
 use super::small_blocks::SmallBlocks;
@@ -45,7 +45,7 @@ const MAX_HANDSHAKES: usize = 1024;
 /// What a connection is charged for its buffers, in bytes.
 const CONNECTION: usize = 192 << 10;
 
-/// Interval and timeout of keep-alive pings. They find clients that disappeared without closing the connection.
+/// The interval of keep-alive pings. They find clients that disappeared without closing the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 const LIMITS: ConnectionLimits = ConnectionLimits {
@@ -54,7 +54,7 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     stream_window: STREAM_WINDOW,
     connection_window: CONNECTION_WINDOW,
     max_frame: MAX_FRAME,
-    keepalive: (KEEP_ALIVE, KEEP_ALIVE),
+    keepalive: (KEEP_ALIVE, PING_TIMEOUT),
     preface_timeout: HANDSHAKE_TIMEOUT,
     verify_timeout: None,
     excess_timeout: Duration::ZERO,

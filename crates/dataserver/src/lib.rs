@@ -284,9 +284,11 @@ impl DataServer {
         let stopped = Box::pin(async { drop(stopped.await) });
         let serving = tokio::spawn(ports.serve(("clients", listener), service, tls.clone(), stopped)?);
         let problem = watch::Sender::new(Some("no heartbeat was sent yet".to_owned()));
+        let scrub = watch::Sender::new(scrubber::Position::open(&store));
         if let Some(listener) = monitoring {
             let monitor = Monitor {
                 problem: problem.subscribe(),
+                scrub: scrub.subscribe(),
                 store: store.clone(),
                 orders: orders.clone(),
                 calls: ports.calls,
@@ -337,6 +339,7 @@ impl DataServer {
                 store.clone(),
                 settings.scrub_rate,
                 settings.scrub_interval,
+                scrub,
             ));
         }
         if !settings.etcd.is_empty() {

@@ -16,6 +16,7 @@ use super::orders::Orders;
 pub(super) struct Monitor {
     /// Why the last heartbeat was not accepted. `None`: it was.
     pub problem: watch::Receiver<Option<String>>,
+    pub scrub: watch::Receiver<super::scrubber::Position>,
     pub store: BlockStore,
     pub orders: Orders,
     pub calls: Calls,
@@ -25,6 +26,7 @@ pub(super) struct Monitor {
 impl Monitored for Monitor {
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
+            self.tls.check_expiry()?;
             self.store.disk().check().map_err(|e| e.to_string())?;
             match &*self.problem.borrow() {
                 None => Ok(()),
@@ -56,6 +58,18 @@ impl Monitored for Monitor {
             registry.register("stored_blocks", help, ConstGauge::new(good as u64));
             let help = "Damaged blocks on this DataServer";
             registry.register("corrupt_blocks", help, ConstGauge::new(corrupt as u64));
+            let age = if good == 0 {
+                0
+            } else {
+                self.scrub.borrow().oldest_unchecked()
+            };
+            let help = "Time for which a block may not have been checked: since the last whole scrub began";
+            registry.register_with_unit(
+                "scrub_oldest_unchecked_age",
+                help,
+                Unit::Seconds,
+                ConstGauge::new(age),
+            );
             let (size, live) = self.store.packed_bytes();
             let help = "Size of all packs, the files with small blocks";
             registry.register_with_unit("pack_size", help, Unit::Bytes, ConstGauge::new(size));

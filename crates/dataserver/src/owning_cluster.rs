@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable;
-use minfs_proto::cluster_id::may_be_later_epoch;
+use minfs_proto::cluster_id::{may_be_later_epoch, without_epoch};
 
 /// The maximum length of a cluster name, in characters. Longer names are truncated.
 const MAX_NAME_CHARS: usize = 256;
@@ -62,6 +62,13 @@ impl OwningCluster {
     /// The cluster; `None` until a MetaServer has named it.
     pub fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
+    }
+
+    /// Forgets the cluster if `named` is another one that was restored or recovered. One that was formed by mistake has no epoch.
+    pub fn leave_for(&mut self, named: &str) {
+        let other = without_epoch(named);
+        self.cluster
+            .take_if(|own| other != named && without_epoch(own) != other);
     }
 
     /// Compares the cluster that a MetaServer named with the stored one. If none is stored, stores this one.

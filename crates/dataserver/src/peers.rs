@@ -22,8 +22,10 @@ pub(super) type Peer = DataServerServiceClient<Channel>;
 
 /// Limit for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval and timeout of keep-alive pings.
+/// The interval of keep-alive pings, which end the connection to a host that is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// How long a ping may take. It waits behind the blocks on a slow link, and each call notices silence by itself.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control windows in bytes, per stream and per connection. Many blocks share a connection, and a
 /// stalled stream must not block the others.
 pub(super) const STREAM_WINDOW: u32 = 512 << 10;
@@ -81,7 +83,7 @@ impl Peers {
                 endpoint
                     .connect_timeout(CONNECT_TIMEOUT)
                     .http2_keep_alive_interval(KEEP_ALIVE)
-                    .keep_alive_timeout(KEEP_ALIVE)
+                    .keep_alive_timeout(PING_TIMEOUT)
                     .initial_stream_window_size(STREAM_WINDOW)
                     .initial_connection_window_size(CONNECTION_WINDOW)
             }),

@@ -2,7 +2,7 @@
 //!
 //! The service feeds a [`Pipeline`] with the data as they arrive. Each destination (a [`Sink`]) has its own
 //! task and a short queue; the queues share the bytes. The slowest destination sets the pace. A destination
-//! without progress for `stall_timeout` is dropped, so that it cannot block the others. One that hangs is
+//! without progress, also on its link, for `stall_timeout` is dropped, so that it cannot block the others. One that hangs is
 //! dropped after about a second, if enough others go on (`liveness`).
 //!
 //! Memory: a sink holds up to [`QUEUE`] pieces in its queue (the same ones for all sinks), plus [`BATCH`]
@@ -23,10 +23,10 @@ use futures::Stream;
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest};
+use minfs_security::link::{Link, unless_silent};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 use super::block_store::BlockWriter;
 use super::liveness::Liveness;
@@ -82,6 +82,7 @@ enum Part {
 /// One destination of the block.
 struct Sink {
     addr: String,
+    link: Link,
     /// `None` when the sink accepts no more data.
     feed: Option<mpsc::Sender<Part>>,
     task: AbortOnDrop,
@@ -164,6 +165,7 @@ impl Pipeline {
         let (feed, receiver) = mpsc::channel(QUEUE);
         self.sinks.push(Sink {
             addr: addr.to_owned(),
+            link: Link::to(addr),
             feed: Some(feed),
             task: AbortOnDrop(tokio::spawn(task(receiver))),
             dropped: None,
@@ -189,21 +191,23 @@ impl Pipeline {
         let mut sends = Vec::new();
         for sink in full.iter().map(|at| &self.sinks[*at]) {
             let sent = sink.feed.as_ref().map(|feed| feed.send(part.clone()));
-            sends.extend(sent.map(|sent| (sink.addr.as_str(), timeout(self.stall_timeout, sent))));
+            let limit = self.stall_timeout;
+            let sent = sent.map(|sent| async move { unless_silent(limit, &[&sink.link.sent], sent).await });
+            sends.extend(sent.map(|sent| (sink.addr.as_str(), sent)));
         }
         let sent = self.liveness.join(sends, |sent| {
             took + sent
                 .iter()
-                .filter(|sent| matches!(sent, Some(Ok(Ok(())))))
+                .filter(|sent| matches!(sent, Some(Some(Ok(())))))
                 .count()
                 >= QUORUM
         });
         let sent = sent.await;
         for (at, sent) in full.into_iter().zip(sent) {
             match sent {
-                Some(Ok(Ok(()))) => (),
-                Some(Ok(Err(_))) => self.sinks[at].feed = None,
-                Some(Err(_)) => self.sinks[at].give_up(Failure::Stalled(self.stall_timeout)),
+                Some(Some(Ok(()))) => (),
+                Some(Some(Err(_))) => self.sinks[at].feed = None,
+                Some(None) => self.sinks[at].give_up(Failure::Stalled(self.stall_timeout)),
                 None => self.sinks[at].give_up(Failure::Hangs),
             }
         }
@@ -257,10 +261,10 @@ impl Sink {
         if let Some(failure) = self.dropped.take() {
             return Err(failure);
         }
-        match timeout(limit, &mut self.task.0).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(ended)) => Err(Failure::Disk(ended.to_string())),
-            Err(_) => Err(Failure::Stalled(limit)),
+        match unless_silent(limit, &[&self.link.sent], &mut self.task.0).await {
+            Some(Ok(result)) => result,
+            Some(Err(ended)) => Err(Failure::Disk(ended.to_string())),
+            None => Err(Failure::Stalled(limit)),
         }
     }
 }

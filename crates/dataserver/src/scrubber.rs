@@ -1,10 +1,14 @@
 //! Reads all blocks regularly at a low rate. This finds silent damage while good replicas still exist.
 //!
-//! `DataServer` starts it. The block reader quarantines damaged blocks.
+//! `DataServer` starts it. The block reader quarantines damaged blocks. A pass over a large disk takes weeks, so
+//! `<data dir>/scrub` says where it is. That file is not flushed: without it, the pass begins again.
 
-use std::time::Duration;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_proto::ids::BlockId;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::block_store::{BlockStore, ReadError};
@@ -12,6 +16,70 @@ use super::pipeline::BATCH;
 
 /// The time between two looks at a disk that cannot be read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
+
+const FILE: &str = "scrub";
+
+/// The shortest time between two writes of the file.
+const SAVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where the scrub is. Times are Unix seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    /// The last block that this pass has read. 0: none.
+    last: u64,
+    began: u64,
+    /// All blocks were read or written since then: the beginning of the last whole pass.
+    checked: u64,
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+fn now() -> u64 {
+    seconds(SystemTime::now())
+}
+
+impl Position {
+    pub fn open(store: &BlockStore) -> Position {
+        let text = std::fs::read_to_string(store.dir().join(FILE)).unwrap_or_default();
+        let numbers: Vec<u64> = text
+            .split_whitespace()
+            .map_while(|word| word.parse().ok())
+            .collect();
+        let [last, began, checked] = numbers.try_into().unwrap_or_else(|_| {
+            // No block is older than the directory's id.
+            let made = store.dir().join("id").metadata().and_then(|file| file.modified());
+            [0, now(), made.map_or_else(|_| now(), seconds)]
+        });
+        // A clock may have been ahead.
+        let [began, checked] = [began, checked].map(|time| time.min(now()));
+        Position { last, began, checked }
+    }
+
+    /// For how many seconds a block may not have been checked.
+    pub fn oldest_unchecked(&self) -> u64 {
+        now().saturating_sub(self.checked)
+    }
+
+    async fn save(self, store: &BlockStore) {
+        let store = store.clone();
+        let write = move || {
+            // A file in a mount point would make it look used.
+            if store.failure().is_none() && !store.disk().is_replaced() {
+                // It is overwritten in place, which works on a full disk.
+                let file = File::options()
+                    .create(true)
+                    .truncate(false)
+                    .write(true)
+                    .open(store.dir().join(FILE));
+                let text = format!("{:020} {:020} {:020}\n", self.last, self.began, self.checked);
+                let _ = file.and_then(|file| file.write_all_at(text.as_bytes(), 0));
+            }
+        };
+        let _ = tokio::task::spawn_blocking(write).await;
+    }
+}
 
 /// Limits the read rate.
 #[derive(Debug)]
@@ -33,25 +101,42 @@ impl Pace {
 
 /// Reads all blocks in order of their ids, again and again. Two passes start at least `interval` apart. Runs
 /// until it is dropped.
-pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration) {
+pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, position: watch::Sender<Position>) {
     let pace = Pace::new(rate);
     loop {
-        let began = Instant::now();
-        let mut last = BlockId(0);
+        let (began, mut saved, mut at) = (Instant::now(), Instant::now(), *position.borrow());
+        // The rest of an interrupted pass is followed by a whole one.
+        let pause = if at.last == 0 { interval } else { Duration::ZERO };
+        if at.last == 0 {
+            at.began = now();
+        }
         let (mut read, mut damaged) = (0_u64, 0_u64);
-        while let Some(block) = store.next_after(last) {
+        while let Some(block) = store.next_after(BlockId(at.last)) {
             while store.disk().failure().is_some_and(|failure| !failure.readable) {
                 tokio::time::sleep(UNREADABLE_PAUSE).await;
             }
             read += 1;
             damaged += u64::from(!scrub(&store, block, &pace).await);
-            last = block;
+            at.last = block.0;
+            if saved.elapsed() >= SAVE_INTERVAL {
+                at.save(&store).await;
+                saved = Instant::now();
+            }
+        }
+        let whole = Position {
+            last: 0,
+            checked: at.began,
+            ..at
+        };
+        position.send_replace(whole);
+        if at.last > 0 {
+            whole.save(&store).await;
         }
         log::debug!(
             "{read} blocks were scrubbed in {:?}, {damaged} are damaged",
             began.elapsed()
         );
-        tokio::time::sleep_until(began + interval).await;
+        tokio::time::sleep_until(began + pause).await;
     }
 }
 
@@ -95,6 +180,38 @@ async fn scrub(store: &BlockStore, block: BlockId, pace: &Pace) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_pass_goes_on_where_it_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = BlockStore::open(dir.path(), Some(0)).unwrap();
+        store
+            .put_all(
+                (1..=3)
+                    .map(|id| (BlockId(id), vec![vec![0; 1000].into()]))
+                    .collect(),
+            )
+            .await;
+        Position {
+            last: 1,
+            began: 200,
+            checked: 100,
+        }
+        .save(&store)
+        .await;
+        let position = watch::Sender::new(Position::open(&store));
+        assert!(position.borrow().oldest_unchecked().abs_diff(now() - 100) < 60);
+        let (mut passes, began) = (position.subscribe(), Instant::now());
+        tokio::select! {
+            () = run(store.clone(), 2000, Duration::from_secs(3600), position) => unreachable!(),
+            ended = passes.changed() => ended.unwrap(),
+        }
+        assert_eq!((passes.borrow().last, passes.borrow().checked), (0, 200));
+        assert!(
+            began.elapsed() >= Duration::from_millis(900),
+            "two blocks were read"
+        );
+    }
 
     #[test]
     fn the_read_time_counts_towards_the_rate() {

@@ -21,6 +21,7 @@ use minfs_proto::blocks::{
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
+use minfs_security::link::{Link, unless_silent};
 use minfs_security::tickets::Operation;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -63,8 +64,9 @@ impl Blocks for SmallBlocks {
         let (caller, mut messages) = split(request);
         let _place = self.0.writes.take(Party::of(caller.as_ref()), 1)?;
         let limit = self.0.stall_timeout * CLIENT_TIMEOUT_FACTOR;
-        let message = timeout(limit, messages.message()).await;
-        let message = message.map_err(|_| Status::cancelled(format!("nothing was sent for {limit:?}")))??;
+        let message = charge.message(limit, messages.message()).await;
+        let message = message
+            .ok_or_else(|| Status::cancelled(format!("nothing was sent for {limit:?}, or too little")))??;
         let blocks = message.unwrap_or_default().blocks;
         check_count(blocks.len())?;
         let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
@@ -290,7 +292,10 @@ impl SmallBlocks {
             };
             let blocks = blocks.clone();
             let sent = peer.write(stream::iter([WriteRequest { blocks }]));
-            match timeout(limit, sent).await {
+            match unless_silent(limit, &[&Link::to(addr).sent], sent)
+                .await
+                .ok_or(())
+            {
                 Ok(Ok(answer)) => return results_of(answer.into_inner(), count),
                 Ok(Err(status)) if status.code() == Code::Unimplemented => self.0.peers.old.add(addr),
                 Ok(Err(status)) => {

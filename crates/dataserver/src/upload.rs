@@ -7,14 +7,11 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use minfs_proto::dfs::WriteBlockRequest;
 use minfs_proto::dfs::write_block_request::Content;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use super::admission::Charge;
+use super::admission::{Charge, MIN_RATE};
 use super::block_store::CHUNK;
-
-/// The slowest client, in bytes per second. A slower one would keep its temporary file for ever.
-const MIN_RATE: u32 = 4 << 10;
 
 /// Receives the messages.
 pub(super) struct Upload {
@@ -42,7 +39,7 @@ impl Upload {
     /// The next message.
     pub async fn message(&mut self) -> Result<Option<WriteBlockRequest>, Status> {
         let began = Instant::now();
-        let Ok(message) = timeout(self.allowance, self.stream.message()).await else {
+        let Some(message) = self.charge.message(self.allowance, self.stream.message()).await else {
             return Err(Status::cancelled(format!(
                 "nothing was sent for {:?}, or less than {MIN_RATE} bytes a second",
                 self.limit

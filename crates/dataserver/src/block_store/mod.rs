@@ -100,6 +100,7 @@ struct Inner {
     /// The number for the next temporary file name.
     next_temporary: AtomicU64,
     flushes: Durations,
+    slow: minfs_daemon::slow_disk::SlowDisk,
     closed: AtomicBool,
     /// The lock on the directory, held while the store is open.
     process_lock: Mutex<Option<File>>,
@@ -157,6 +158,7 @@ impl BlockStore {
                 stripes: [(); STRIPES].map(Mutex::new),
                 next_temporary: AtomicU64::new(0),
                 flushes: Durations::default(),
+                slow: Default::default(),
                 closed: AtomicBool::new(false),
                 process_lock: Mutex::new(Some(process_lock)),
             }),

@@ -3,7 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use minfs_daemon::durable;
+use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
+
+/// The inodes to keep free. They are more than a MetaServer on the same disk needs, so content fills the disk first.
+pub(super) const RESERVED_INODES: u64 = 4 * NEEDED_INODES;
 
 /// The default reserve in bytes, or one part in [`DEFAULT_SHARE`] of a small disk.
 const DEFAULT_RESERVE: u64 = 1 << 30;
@@ -25,13 +28,16 @@ pub struct Space {
 /// # Errors
 /// Those of the operating system, with the directory name.
 pub fn space(dir: &Path, reserve: Option<u64>) -> io::Result<Space> {
-    let disk = rustix::fs::statvfs(dir).map_err(|e| durable::with_path(dir, &e.into()))?;
-    let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-    let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-    Ok(Space {
-        total,
-        free: available.saturating_sub(self::reserve(total, reserve)),
-    })
+    let FreeSpace {
+        size: total,
+        bytes,
+        inodes,
+    } = FreeSpace::of(dir)?;
+    let free = match inodes < RESERVED_INODES {
+        true => 0,
+        false => bytes.saturating_sub(self::reserve(total, reserve)),
+    };
+    Ok(Space { total, free })
 }
 
 /// The space to keep free on a disk of `total` bytes: `given` or the default.

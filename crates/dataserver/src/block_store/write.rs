@@ -170,6 +170,7 @@ impl BlockWriter {
         }
         let took = begun.elapsed();
         store.flushes.observe(took);
+        store.slow.observe(&store.dir, took);
         if took >= SLOW_FLUSH {
             let seconds = took.as_secs_f64();
             log::info!("the disk is slow: block {block} became durable after {seconds:.3} s");
@@ -213,7 +214,8 @@ pub(super) fn check_room(store: &Inner, needed: u64) -> io::Result<()> {
         true => Err(io::Error::new(
             io::ErrorKind::StorageFull,
             format!(
-                "the disk is nearly full: {needed} bytes are needed, {free} are free without the reserve"
+                "the disk is nearly full: {needed} bytes are needed, {free} are free without the reserve{}",
+                minfs_daemon::free_space::lack_of_inodes(&store.dir, super::space::RESERVED_INODES)
             ),
         )),
         false => Ok(()),
