@@ -47,6 +47,8 @@ pub struct Restoration {
     node: FirstNode,
     place: Place,
     manifest: Manifest,
+    /// Says whether a newer backup exists.
+    standing: String,
     cluster: ClusterId,
     /// The DataServers of the backup count as lost.
     is_new_site: bool,
@@ -84,8 +86,10 @@ impl Restoration {
             .as_ref()
             .or(settings.config.backup.key_file.as_ref());
         let place = place.with_key_file(key_file.map(PathBuf::as_path))?;
-        let manifest = place.find(name).await?;
-        let mut restoration = Restoration::of(settings, place, manifest)?;
+        let chosen = place.choose(name, false).await?;
+        let standing = chosen.standing();
+        let mut restoration = Restoration::of(settings, place, chosen.manifest)?;
+        restoration.standing = standing;
         restoration.is_new_site &= !options.keeps_data_servers;
         let members = restoration
             .manifest
@@ -123,6 +127,7 @@ impl Restoration {
             is_new_site: manifest.content.is_some(),
             place,
             manifest,
+            standing: String::new(),
             cluster,
         })
     }
@@ -131,7 +136,7 @@ impl Restoration {
     pub async fn last_step(&self) -> Option<String> {
         let with_content = match self.manifest.content {
             Some(_) => self.manifest.clone(),
-            None => self.place.newest_with_content().await.ok()??,
+            None => self.place.choose(None, true).await.ok()?.manifest,
         };
         let (place, name) = (&self.place, with_content.name);
         let key = if with_content.key_id.is_some() {
@@ -318,7 +323,8 @@ impl fmt::Display for Restoration {
         writeln!(f, "{place}/{name} of cluster {cluster}")?;
         writeln!(
             f,
-            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n"
+            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n",
+            self.standing
         )?;
         let keep = self.node.settings.config.history.keep;
         let is_old = (Utc::now() - self.manifest.time)

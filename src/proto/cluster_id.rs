@@ -23,7 +23,7 @@ pub fn without_epoch(id: &str) -> &str {
 }
 
 /// The cluster and its epoch, 0 for the first.
-fn split(text: &str) -> (&str, u64) {
+pub fn split(text: &str) -> (&str, u64) {
     let split = text.split_once('.');
     split
         .and_then(|(cluster, epoch)| Some((cluster, epoch.parse().ok()?)))

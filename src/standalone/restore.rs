@@ -62,9 +62,8 @@ impl Restore {
         let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_proto::home::expand);
         let place = place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?;
         let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
-        let manifest = place
-            .find_with_content(name.or(begun_name.map(str::to_owned)))
-            .await?;
+        let chosen = place.choose(name.or(begun_name.map(str::to_owned)), true).await?;
+        let (standing, manifest) = (chosen.standing(), chosen.manifest);
         if let Some(begun) = begun.as_deref().filter(|_| begun_name != Some(&manifest.name)) {
             return Err(unfinished(begun).into());
         }
@@ -75,7 +74,7 @@ impl Restore {
         } = &manifest;
         let time = minfs_daemon::times::in_message(*time);
         say(&format!(
-            "restoring {name}: {files} files, directories and links as they were at {time}"
+            "restoring {name}: {files} files, directories and links as they were at {time}. {standing}"
         ));
         Ok(Some(Restore { place, manifest }))
     }

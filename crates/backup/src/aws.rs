@@ -14,9 +14,10 @@ use serde::Deserialize;
 /// Values by their names.
 pub(crate) type Values = BTreeMap<String, String>;
 
-const KEY: &str = "AWS_ACCESS_KEY_ID";
-const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
-const TOKEN: &str = "AWS_SESSION_TOKEN";
+pub(crate) const KEY: &str = "AWS_ACCESS_KEY_ID";
+pub(crate) const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
+pub(crate) const TOKEN: &str = "AWS_SESSION_TOKEN";
+pub(crate) const EXPIRATION: &str = "AWS_CREDENTIAL_EXPIRATION";
 const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const ROLE: &str = "AWS_ROLE_ARN";
 const CONTAINER: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
@@ -54,6 +55,7 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     };
     if !has_credentials {
         environment.remove(TOKEN);
+        environment.remove(EXPIRATION);
         match profile.credentials()? {
             Some(credentials) => environment.extend(credentials),
             None => check_service(&environment, &profile)?,
@@ -135,6 +137,7 @@ struct Printed {
     access_key_id: String,
     secret_access_key: String,
     session_token: Option<String>,
+    expiration: Option<String>,
 }
 
 impl Profile {
@@ -178,18 +181,21 @@ impl Profile {
     fn credentials(&self) -> Result<Option<Values>, String> {
         let problem = |what: String| format!("the profile `{}` in {}: {what}", self.name, self.files);
         let has = |name: &str| self.values.contains_key(name);
-        let variables = |names: [&str; 3], values: [Option<String>; 3]| {
-            let pairs = names.into_iter().zip(values);
+        let variables = |names: &[&str], values: Vec<Option<String>>| {
+            let pairs = names.iter().zip(values);
             Some(
                 pairs
-                    .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+                    .filter_map(|(name, value)| Some((name.to_string(), value?)))
                     .collect(),
             )
         };
         if has("web_identity_token_file") && has("role_arn") {
             let values =
                 ["web_identity_token_file", "role_arn", "role_session_name"].map(|name| self.get(name));
-            return Ok(variables([WEB_IDENTITY, ROLE, "AWS_ROLE_SESSION_NAME"], values));
+            return Ok(variables(
+                &[WEB_IDENTITY, ROLE, "AWS_ROLE_SESSION_NAME"],
+                values.into(),
+            ));
         }
         if let Some(setting) = NOT_IMPLEMENTED.iter().find(|name| has(name)) {
             return Err(problem(format!(
@@ -200,7 +206,7 @@ impl Profile {
         }
         let keys = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
         let keys = match (keys.map(|name| self.get(name)), self.get("credential_process")) {
-            (keys @ [Some(_), Some(_), _], _) => keys,
+            (keys @ [Some(_), Some(_), _], _) => keys.into(),
             ([None, None, _], None) => return Ok(None),
             ([None, None, _], Some(command)) => {
                 run(&command).map_err(|why| problem(format!("credential_process: {why}")))?
@@ -211,12 +217,12 @@ impl Profile {
                 ));
             }
         };
-        Ok(variables([KEY, SECRET, TOKEN], keys))
+        Ok(variables(&[KEY, SECRET, TOKEN, EXPIRATION], keys))
     }
 }
 
-/// Runs a `credential_process`. Returns the key, its secret and its token.
-fn run(command: &str) -> Result<[Option<String>; 3], String> {
+/// Runs a `credential_process`. Returns the key, its secret, its token and its end.
+fn run(command: &str) -> Result<Vec<Option<String>>, String> {
     let mut shell = Command::new("sh");
     let output = shell.args(["-c", command]).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| error.to_string())?;
@@ -226,10 +232,11 @@ fn run(command: &str) -> Result<[Option<String>; 3], String> {
     // The parser's message could quote a secret.
     let printed: Printed = serde_json::from_slice(&output.stdout)
         .map_err(|_| "it printed no JSON with AccessKeyId and SecretAccessKey")?;
-    Ok([
+    Ok(vec![
         Some(printed.access_key_id),
         Some(printed.secret_access_key),
         printed.session_token,
+        printed.expiration,
     ])
 }
 

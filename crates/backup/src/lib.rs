@@ -3,11 +3,12 @@
 //! `minfs backup`, the schedule of the MetaServers and the restores use this crate. Backups lie in a [`Place`], which is a
 //! directory or a part of an S3 bucket. `docs/reference/backup-format.md` describes its objects.
 //!
-//! - `place`, `objects`, `s3`, `aws`, `private_file`: finds backups, and reads and writes objects
+//! - `place`: finds backups. `order`: which is newer, and which a restore takes
+//! - `objects`: reads and writes objects, in a `directory` or in `s3` (with `aws`, `credentials` and `http`)
 //! - `manifest`: what a backup is
 //! - `state`, [`records`]: the metadata
 //! - `content`: the blocks: copies, verifies, extracts and repairs
-//! - `retention`: deletes backups
+//! - `retention`: which backups the rules keep. `prune`: deletes the others
 //! - `cipher`: encryption
 //! - `catalog`: what this crate asks the MetaServer's code about a state
 //!
@@ -18,10 +19,14 @@ mod aws;
 pub mod catalog;
 mod cipher;
 mod content;
+mod credentials;
+mod directory;
+mod http;
 mod manifest;
 mod objects;
+mod order;
 mod place;
-mod private_file;
+mod prune;
 pub mod records;
 mod retention;
 mod s3;
@@ -31,8 +36,10 @@ pub use self::aws::{AwsCli, aws_cli};
 pub use self::cipher::Key;
 pub use self::content::{Damage, Extraction, Hold, Job, Progress, Report};
 pub use self::manifest::{Content, Manifest, name_at, time_of};
+pub use self::order::{Chosen, rival_of};
 pub use self::place::{Listed, Place};
-pub use self::retention::{Deleted, Keep};
+pub use self::prune::{Deleted, Outdated};
+pub use self::retention::Keep;
 
 /// What a user is told whenever a backup without content is made or listed.
 pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
@@ -77,6 +84,12 @@ impl Error {
     fn damaged(name: &str, what: impl ToString) -> Error {
         let (name, what) = (name.to_owned(), what.to_string());
         Error::Damaged { name, what }
+    }
+
+    /// Whether the place has no room. Each kind of place has its own words for that.
+    pub fn is_full(&self) -> bool {
+        let words = ["no space left", "quota", "storagefull", "insufficient storage"];
+        matches!(self, Error::Place { why, .. } if words.iter().any(|word| why.to_lowercase().contains(word)))
     }
 
     /// The error of a local file or directory.

@@ -6,7 +6,7 @@ use std::fmt;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, NaiveDateTime, Utc};
 use minfs_proto::admin::StateSummary;
-use minfs_proto::cluster_id::{is_later_epoch, without_epoch};
+use minfs_proto::cluster_id::without_epoch;
 use serde::{Deserialize, Serialize};
 
 use crate::records::Summary;
@@ -42,6 +42,15 @@ pub struct Manifest {
     pub cluster: String,
     /// The last log entry in the state.
     pub log_index: u64,
+    /// One more than the highest number in its place when it began. It orders the backups of different epochs. 0: unknown.
+    #[serde(default)]
+    pub sequence: u64,
+    /// A random id of the schedule that has made it, which lasts while its MetaServer leads. `None`: a command has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
+    /// See [`Manifest::is_intact`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest_checksum: Option<String>,
     /// The hash of its records: 32 hexadecimal digits.
     pub state_hash: String,
     /// Files, directories and links.
@@ -99,6 +108,9 @@ impl Manifest {
             name,
             cluster: state.cluster_id,
             log_index: state.log_index,
+            sequence: 0,
+            schedule: None,
+            manifest_checksum: None,
             state_hash: read.hash.to_string(),
             files: state.files,
             file_bytes: state.bytes,
@@ -112,6 +124,31 @@ impl Manifest {
             sealed_secret: (!state.sealed_secret.is_empty())
                 .then(|| BASE64_STANDARD.encode(state.sealed_secret)),
         }
+    }
+
+    /// The checksum of the fields that decide its order and how it is read. The others have checks of their own, or only inform.
+    pub(crate) fn own_checksum(&self) -> String {
+        let Manifest {
+            cluster,
+            log_index,
+            sequence,
+            format,
+            ..
+        } = self;
+        let [key_id, secret] = [&self.key_id, &self.sealed_secret].map(|text| text.as_deref().unwrap_or("-"));
+        let (content, lacking) = (
+            self.content.as_ref().map_or(0, |content| content.format),
+            self.unreadable_files(),
+        );
+        let text = format!("{cluster} {log_index} {sequence} {format} {key_id} {secret} {content} {lacking}");
+        format!("{:016x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
+    }
+
+    /// Whether it matches its own checksum. Those of release 0.4.0 have none.
+    pub fn is_intact(&self) -> bool {
+        self.manifest_checksum
+            .as_ref()
+            .is_none_or(|stored| *stored == self.own_checksum())
     }
 
     /// The bytes that it has written to its place.
@@ -137,12 +174,6 @@ impl Manifest {
             Some(_) => format!("{}/state", self.folder()),
             None => format!("{}.state", self.name),
         }
-    }
-
-    /// Whether this backup was made after `other`, by the log.
-    pub(crate) fn is_after(&self, other: &Manifest) -> bool {
-        is_later_epoch(&self.cluster, &other.cluster)
-            || (self.cluster == other.cluster && self.log_index > other.log_index)
     }
 
     /// Compares the manifest with what was read.

@@ -3,20 +3,28 @@
 //! Invariant: an object appears, and is replaced, in one step.
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use object_store::path::Path;
-use object_store::{GetOptions, GetRange, GetResult, GetResultPayload, MultipartUpload, ObjectStoreExt};
 
-use crate::private_file::PrivateFile;
-use crate::{Error, Place, Result, blocking, s3};
+use crate::directory::Directory;
+use crate::s3::{self, Bucket};
+use crate::{Error, Place, Result, blocking};
 
 /// A large file is read so many bytes at a time.
 const PIECE_BYTES: u64 = 1 << 20;
+
+/// What holds the objects.
+#[derive(Clone)]
+pub(crate) enum Store {
+    Directory(Directory),
+    Bucket(Arc<Bucket>),
+}
 
 /// An object in a listing.
 #[derive(Clone, Copy, Debug)]
@@ -27,47 +35,48 @@ pub(crate) struct Object {
     pub modified: DateTime<Utc>,
 }
 
+/// Objects by their paths.
+pub(crate) type Objects = BTreeMap<String, Object>;
+
 impl Place {
-    fn path(&self, object: &str) -> Path {
-        object
-            .split('/')
-            .fold(self.prefix.clone(), |path, part| path.join(part))
-    }
-
-    pub(crate) fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
-        |error| failed(&self.to_string(), error)
-    }
-
     pub(crate) fn problem(&self, why: impl ToString) -> Error {
         let (place, why) = (self.to_string(), why.to_string());
         Error::Place { place, why }
     }
 
-    /// All objects below a folder.
-    pub(crate) async fn objects(&self, folder: &str) -> Result<BTreeMap<String, Object>> {
-        let root = self.prefix.parts().count();
-        let found = self.store.list(Some(&self.path(folder))).map_ok(|found| {
-            let parts: Vec<_> = found
-                .location
-                .parts()
-                .skip(root)
-                .map(|part| part.as_ref().to_owned())
-                .collect();
-            let (size, modified) = (found.size, found.last_modified);
-            (parts.join("/"), Object { size, modified })
-        });
-        found.try_collect().await.map_err(self.failed())
+    /// Converts the error of a bucket. The name of the library's type is left out.
+    pub(crate) fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
+        |error| match error {
+            object_store::Error::Generic { source, .. } => self.problem(s3::with_causes(&*source)),
+            error => self.problem(s3::with_causes(&error)),
+        }
     }
 
-    async fn begin_get(&self, object: &str, limit: Option<u64>) -> Result<Option<GetResult>> {
-        let options = GetOptions {
-            range: limit.map(|limit| GetRange::Bounded(0..limit)),
-            ..GetOptions::default()
-        };
-        match self.store.get_opts(&self.path(object), options).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => found.map(Some).map_err(self.failed()),
+    /// Converts the error of a file.
+    pub(crate) fn file_failed<'a>(&'a self, object: &'a str) -> impl Fn(io::Error) -> Error + 'a {
+        move |error| {
+            match error.kind() {
+            ErrorKind::PermissionDenied => self.problem(format!(
+                "{object}: {error}. The account that makes the backups must own all that is in their directory"
+            )),
+            _ => self.problem(error),
         }
+        }
+    }
+
+    /// All objects below a folder. Without one, those in the place itself.
+    pub(crate) async fn objects(&self, folder: &str) -> Result<Objects> {
+        let dir = match &self.store {
+            Store::Bucket(bucket) => return bucket.list(folder).await.map_err(self.failed()),
+            Store::Directory(dir) => dir.clone(),
+        };
+        let (below, levels) = match folder {
+            "" => (String::new(), 0),
+            folder => (format!("{folder}/"), 2),
+        };
+        let mut found = Objects::new();
+        let listed = blocking(move || dir.list(&below, levels, &mut found).map(|()| found));
+        listed.await.map_err(self.file_failed(folder))
     }
 
     /// `None`: it is missing.
@@ -77,106 +86,89 @@ impl Place {
 
     /// An object up to the byte `limit`, and its size.
     pub(crate) async fn get_start(&self, object: &str, limit: Option<u64>) -> Result<Option<(Bytes, u64)>> {
-        let Some(found) = self.begin_get(object, limit).await? else {
-            return Ok(None);
+        let path = match &self.store {
+            Store::Bucket(bucket) => return bucket.get(object, limit).await.map_err(self.failed()),
+            Store::Directory(dir) => dir.path.join(object),
         };
-        let size = found.meta.size;
-        let bytes = match found.payload {
-            GetResultPayload::Stream(_) => found.bytes().await.map_err(self.failed())?,
-            // The library first fills its buffer with zeros, which takes longer than the read.
-            GetResultPayload::File(file, _) => {
-                let read = blocking(move || read_next(&file, found.range.end));
-                read.await.map_err(|error| self.problem(error))?
-            }
-        };
-        Ok(Some((bytes, size)))
+        let read = blocking(move || {
+            let file = File::open(path)?;
+            let size = file.metadata()?.len();
+            Ok((read_next(&file, limit.unwrap_or(size).min(size))?, size))
+        });
+        unless_missing(read.await).map_err(self.file_failed(object))
     }
 
     /// An object of any size, in pieces.
     pub(crate) async fn get_pieces(&self, object: &str) -> Result<Option<BoxStream<'_, Result<Bytes>>>> {
-        Ok(self
-            .begin_get(object, None)
-            .await?
-            .map(|found| match found.payload {
-                GetResultPayload::Stream(pieces) => pieces.map_err(self.failed()).boxed(),
-                // The library reads 8 KiB at a time, each on another thread.
-                GetResultPayload::File(file, _) => {
-                    let next = |file: std::fs::File| {
-                        blocking(move || {
-                            let piece = read_next(&file, PIECE_BYTES)?;
-                            std::io::Result::Ok((!piece.is_empty()).then_some((piece, file)))
-                        })
-                    };
-                    stream::try_unfold(file, next)
-                        .map_err(|error| self.problem(error))
-                        .boxed()
-                }
-            }))
+        let path = match &self.store {
+            Store::Bucket(bucket) => {
+                let found = bucket.begin_get(object, None).await.map_err(self.failed())?;
+                return Ok(found.map(|found| found.into_stream().map_err(self.failed()).boxed()));
+            }
+            Store::Directory(dir) => dir.path.join(object),
+        };
+        let file = unless_missing(blocking(move || File::open(path)).await);
+        let file = file.map_err(self.file_failed(object))?;
+        Ok(file.map(|file| {
+            pieces(file, PIECE_BYTES)
+                .map_err(|error| self.problem(error))
+                .boxed()
+        }))
     }
 
     pub(crate) async fn put(&self, object: &str, chunks: Vec<Bytes>) -> Result<()> {
-        let Some(dir) = self.directory.clone() else {
-            let put = self
-                .store
-                .put(&self.path(object), chunks.into_iter().collect())
-                .await;
-            return put.map(drop).map_err(self.failed());
+        let (dir, path) = match &self.store {
+            Store::Bucket(bucket) => return bucket.put(object, chunks).await.map_err(self.failed()),
+            Store::Directory(dir) => (dir.clone(), object.to_owned()),
         };
-        let object = object.to_owned();
         let written = blocking(move || {
-            let mut file = PrivateFile::create(&dir, &object)?;
+            let mut file = dir.create(&path)?;
             file.write(&chunks)?;
             drop(chunks);
             file.keep()
         });
-        written.await.map_err(|error| self.problem(error))
-    }
-
-    /// Begins an object of any size.
-    pub(crate) async fn begin_put(&self, object: &str) -> Result<Box<dyn MultipartUpload>> {
-        match &self.directory {
-            Some(dir) => Ok(Box::new(
-                PrivateFile::create(dir, object).map_err(|error| self.problem(error))?,
-            )),
-            None => self
-                .store
-                .put_multipart(&self.path(object))
-                .await
-                .map_err(self.failed()),
-        }
+        written.await.map_err(self.file_failed(object))
     }
 
     /// Deletes an object, if it is there.
     pub(crate) async fn remove(&self, object: &str) -> Result<()> {
-        match self.store.delete(&self.path(object)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed()(error)),
-        }
+        let path = match &self.store {
+            Store::Bucket(bucket) => return bucket.remove(object).await.map_err(self.failed()),
+            Store::Directory(dir) => dir.path.join(object),
+        };
+        let removed = unless_missing(blocking(move || fs::remove_file(path)).await);
+        removed.map(drop).map_err(self.file_failed(object))
     }
 
     /// Deletes a folder if it is empty.
     pub(crate) fn remove_folder(&self, folder: &str) {
-        if let Some(dir) = &self.directory {
-            let _ = std::fs::remove_dir(dir.join(folder));
+        if let Store::Directory(dir) = &self.store {
+            let _ = fs::remove_dir(dir.path.join(folder));
         }
     }
 }
 
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The rest of a file, `length` bytes at a time.
+pub(crate) fn pieces(file: File, length: u64) -> BoxStream<'static, io::Result<Bytes>> {
+    let next = move |file: File| {
+        blocking(move || {
+            let piece = read_next(&file, length)?;
+            Ok((!piece.is_empty()).then_some((piece, file)))
+        })
+    };
+    stream::try_unfold(file, next).boxed()
+}
+
 /// The next `length` bytes, or the rest.
-fn read_next(file: &std::fs::File, length: u64) -> std::io::Result<Bytes> {
+fn read_next(file: &File, length: u64) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(length as usize);
     file.take(length).read_to_end(&mut bytes)?;
     Ok(bytes.into())
-}
-
-/// Converts the error of a store. The name of the library's type is left out.
-pub(crate) fn failed(place: &str, error: object_store::Error) -> Error {
-    let why = match error {
-        object_store::Error::Generic { source, .. } => s3::with_causes(&*source),
-        error => s3::with_causes(&error),
-    };
-    Error::Place {
-        place: place.to_owned(),
-        why,
-    }
 }

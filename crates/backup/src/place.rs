@@ -1,20 +1,21 @@
 //! Where backups lie: a directory, or a part of an S3 bucket.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use chrono::Utc;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use minfs_proto::cluster_id::without_epoch;
-use object_store::ObjectStore;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
 
 use crate::cipher::{Cipher, Key};
+use crate::directory::Directory;
 use crate::manifest::{Manifest, time_of};
-use crate::objects::failed;
-use crate::{Error, Result, aws, s3};
+use crate::objects::Store;
+use crate::s3::Bucket;
+use crate::{Error, Result, aws, order};
+
+pub(crate) const NOT_INTACT: &str = "its manifest does not match its checksum";
 
 const S3: &str = "s3://";
 
@@ -25,11 +26,11 @@ const MANIFESTS: usize = 16;
 #[derive(Clone)]
 pub struct Place {
     text: String,
-    pub(crate) prefix: Path,
-    pub(crate) store: Arc<dyn ObjectStore>,
-    /// `None`: it is in S3.
-    pub(crate) directory: Option<std::path::PathBuf>,
+    pub(crate) store: Store,
+    /// Has room for a state on its way to S3.
+    pub(crate) scratch: PathBuf,
     key: Option<Key>,
+    schedule: Option<String>,
 }
 
 /// A backup in a list.
@@ -55,56 +56,60 @@ impl Place {
     /// # Errors
     /// [`Error::Usage`] or [`Error::Place`].
     pub fn open(text: &str) -> Result<(Place, Option<String>)> {
+        if text.trim().is_empty() {
+            let why = "the place of the backups is empty: name a directory or s3://bucket/path";
+            return Err(Error::Usage(why.to_owned()));
+        }
         let trimmed = text.trim_end_matches('/');
         let (place, name) = match trimmed.rsplit_once('/') {
             Some((place, name)) if time_of(name).is_some() => (place, Some(name.to_owned())),
             _ => (trimmed, None),
         };
-        let place = match place.strip_prefix(S3) {
-            Some(address) => Place::s3(place, address)?,
+        let (text, store) = match place.strip_prefix(S3) {
+            Some(address) => {
+                let bucket = Bucket::open(address, aws::environment());
+                let bucket = bucket.map_err(|why| Error::Usage(format!("{place}: {why}")))?;
+                (place.to_owned(), Store::Bucket(Arc::new(bucket)))
+            }
             None if text.contains("://") => {
                 let why = format!("{text}: backups go to a directory or to s3://bucket/path");
                 return Err(Error::Usage(why));
             }
-            // Only the root is empty without its last slash.
-            None if place.is_empty() => Place::directory("/")?,
-            None => Place::directory(&minfs_proto::home::expand(place).to_string_lossy())?,
+            None => {
+                // Only the root is empty without its last slash.
+                let path = minfs_proto::home::expand(if place.is_empty() { "/" } else { place });
+                let dir = Directory::open(&path).map_err(|error| Error::local(&path, error))?;
+                (path.display().to_string(), Store::Directory(dir))
+            }
         };
-        Ok((place, name))
+        let (scratch, key) = (std::env::temp_dir(), None);
+        Ok((
+            Place {
+                text,
+                store,
+                scratch,
+                key,
+                schedule: None,
+            },
+            name,
+        ))
     }
 
-    fn s3(text: &str, address: &str) -> Result<Place> {
-        let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
-        let usage = |why: &dyn fmt::Display| Error::Usage(format!("{text}: {why}"));
-        if bucket.is_empty() {
-            return Err(usage(&"the name of the bucket is missing"));
+    /// The same place for the schedule with this id. A state waits in `scratch` on its way to S3, and not in `TMPDIR`.
+    pub fn for_schedule(self, id: String, scratch: PathBuf) -> Place {
+        Place {
+            scratch,
+            schedule: Some(id),
+            ..self
         }
-        let settings = aws::settings(aws::environment()).map_err(|why| usage(&why))?;
-        let store = s3::connect(bucket, &settings).map_err(|why| usage(&why))?;
-        Ok(Place {
-            text: text.to_owned(),
-            prefix: Path::parse(prefix).map_err(|error| usage(&error))?,
-            store: Arc::new(store),
-            directory: None,
-            key: None,
-        })
     }
 
-    fn directory(text: &str) -> Result<Place> {
-        // A missing directory is not created: a disk may not be mounted.
-        let found = std::fs::read_dir(text).map(drop);
-        found.map_err(|error| Error::Place {
-            place: text.to_owned(),
-            why: error.to_string(),
-        })?;
-        let store = LocalFileSystem::new_with_prefix(text).map_err(|error| failed(text, error))?;
-        Ok(Place {
-            text: text.to_owned(),
-            prefix: Path::default(),
-            store: Arc::new(store.with_fsync(true)),
-            directory: Some(text.into()),
-            key: None,
-        })
+    /// Where the file system of a directory is mounted.
+    pub fn mount_point(&self) -> Option<PathBuf> {
+        match &self.store {
+            Store::Directory(dir) => dir.mount_point(),
+            Store::Bucket(_) => None,
+        }
     }
 
     /// The same place with the key in this file: it encrypts new backups, and decrypts those that are there.
@@ -133,6 +138,14 @@ impl Place {
         let name = &manifest.name;
         match (&manifest.key_id, &self.key) {
             (None, _) => Ok(Cipher::default()),
+            (Some(id), key)
+                if !manifest.is_intact()
+                    && key
+                        .as_ref()
+                        .is_none_or(|key| key.cipher(&manifest.cluster).id().as_ref() != Some(id)) =>
+            {
+                Err(Error::damaged(name, NOT_INTACT))
+            }
             (Some(_), None) => Err(Error::Key(format!(
                 "{self}/{name} is encrypted: name the file with its key (--key-file, or backup.key_file)"
             ))),
@@ -168,7 +181,7 @@ impl Place {
         })?))
     }
 
-    /// The names of the backups, the oldest first.
+    /// The names of the backups, sorted. [`Place::list`] tells which is newer.
     ///
     /// # Errors
     /// [`Error::Place`].
@@ -177,136 +190,89 @@ impl Place {
     }
 
     pub(crate) async fn names_with(&self, end: &str) -> Result<Vec<String>> {
-        let prefix = Some(&self.prefix).filter(|prefix| !prefix.is_root());
-        let found = self.store.list_with_delimiter(prefix).await;
-        let found = found.map_err(self.failed())?.objects;
-        let names = found
-            .iter()
-            .filter_map(|object| object.location.filename()?.strip_suffix(end));
-        let mut names: Vec<_> = names
+        let found = self.objects("").await?;
+        let names = found.keys().filter_map(|object| object.strip_suffix(end));
+        Ok(names
             .filter(|name| time_of(name).is_some())
             .map(str::to_owned)
-            .collect();
-        names.sort();
-        Ok(names)
+            .collect())
     }
 
     /// The backups, the oldest first.
     ///
     /// # Errors
     /// [`Error::Place`].
-    pub async fn list(&self) -> Result<Vec<Listed>> {
-        let read = |name: String| async {
-            let manifest = self.manifest(&name).await;
-            Listed { name, manifest }
-        };
-        let manifests = stream::iter(self.names().await?).map(read);
-        Ok(manifests.buffered(MANIFESTS).collect().await)
-    }
-
-    /// The manifest of a backup; of the newest one without a name.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], [`Error::Place`], [`Error::Damaged`].
-    pub fn find(&self, name: Option<String>) -> BoxFuture<'_, Result<Manifest>> {
+    pub fn list(&self) -> BoxFuture<'_, Result<Vec<Listed>>> {
         Box::pin(async move {
-            let name = match name {
-                Some(name) => name,
-                None => {
-                    let newest = self.newest().await?;
-                    newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))?
-                }
+            let read = |name: String| async {
+                let manifest = self.manifest(&name).await;
+                Listed { name, manifest }
             };
-            self.manifest(&name).await
+            let manifests = stream::iter(self.names().await?).map(read);
+            let mut listed: Vec<_> = manifests.buffered(MANIFESTS).collect().await;
+            listed.retain(|listed| !matches!(listed.manifest, Err(Error::NotFound(_))));
+            Ok(order::sorted(listed))
         })
     }
 
-    /// The same, of backups with content.
-    ///
-    /// # Errors
-    /// Also [`Error::Usage`]: the named one has no content.
-    pub fn find_with_content(&self, name: Option<String>) -> BoxFuture<'_, Result<Manifest>> {
-        Box::pin(async move {
-            let is_named = name.is_some();
-            let found = self.find(name).await?;
-            if found.content.is_some() {
-                return Ok(found);
-            }
-            let older = if is_named {
-                None
-            } else {
-                self.newest_with_content().await?
-            };
-            older.ok_or_else(|| {
-                let name = found.name;
-                Error::Usage(format!(
-                    "{self}/{name} holds no content of files: it was made without --with-content"
-                ))
-            })
-        })
-    }
-
-    /// The newest backup with content.
+    /// The manifests that can be read, the oldest first.
     ///
     /// # Errors
     /// [`Error::Place`].
-    pub fn newest_with_content(&self) -> BoxFuture<'_, Result<Option<Manifest>>> {
-        Box::pin(async move {
-            let mut all = self.manifests().await?;
-            all.retain(|manifest| manifest.content.is_some());
-            Ok(newest_among(&all).cloned())
-        })
+    pub async fn manifests(&self) -> Result<Vec<Manifest>> {
+        let listed = self.list().await?.into_iter();
+        Ok(listed.filter_map(|listed| listed.manifest.ok()).collect())
     }
 
-    /// Whether the manifest of this backup can be read now.
-    pub fn has<'a>(&'a self, name: &'a str) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.manifest(name).await.is_ok() })
-    }
-
-    /// The name of the newest backup.
-    pub(crate) async fn newest(&self) -> Result<Option<String>> {
-        let last = self.names().await?.pop();
-        if !last.as_deref().is_some_and(is_in_future) {
-            return Ok(last);
-        }
-        // A clock is or was wrong, so the names do not tell the order.
-        let newest = newest_by_log(&self.manifests().await?).map(|newest| newest.name.clone());
-        Ok(newest.or(last))
-    }
-
-    /// The manifests that are not damaged, in the order of their names.
-    pub(crate) async fn manifests(&self) -> Result<Vec<Manifest>> {
-        let manifests = self.list().await?.into_iter().map(|listed| listed.manifest);
-        manifests
-            .filter(|manifest| !matches!(manifest, Err(Error::Damaged { .. } | Error::NotFound(_))))
-            .collect()
-    }
-
-    /// The newest backup of the cluster with this id, in any epoch.
+    /// The manifest of a backup; of the newest one without a name. With `needs_content`, only those with content count.
     ///
     /// # Errors
-    /// [`Error::Usage`]: another cluster makes its backups here. Each would delete those of the other. [`Error::Place`],
-    /// [`Error::Damaged`].
-    pub fn newest_of<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<Option<Manifest>>> {
+    /// [`Error::NotFound`], [`Error::Place`], [`Error::Damaged`]; [`Error::Usage`]: it has no content.
+    pub fn find(&self, name: Option<String>, needs_content: bool) -> BoxFuture<'_, Result<Manifest>> {
         Box::pin(async move {
-            let Some(newest) = self.newest().await? else {
-                return Ok(None);
+            let lacks = |manifest: &Manifest| needs_content && manifest.content.is_none();
+            let found = match name {
+                Some(name) => self.manifest(&name).await?,
+                None => {
+                    let all = self.list().await?.into_iter().map(|listed| listed.manifest);
+                    let newest = all.max_by_key(|manifest| !manifest.as_ref().is_ok_and(lacks));
+                    newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))??
+                }
             };
-            let newest = self.manifest(&newest).await?;
-            match without_epoch(&newest.cluster) == without_epoch(cluster) {
-                true => Ok(Some(newest)),
-                false => Err(Error::Usage(format!(
-                    "{self} has backups of cluster {}, and this is cluster {cluster}: use another place",
-                    newest.cluster
+            match lacks(&found) {
+                true => Err(Error::Usage(format!(
+                    "{self}/{} holds no content of files: it was made without --with-content",
+                    found.name
                 ))),
+                false => Ok(found),
             }
         })
     }
 
-    /// Checks that this cluster may add a backup. Another key would silently begin a second series of backups.
-    pub(crate) async fn check_new(&self, cluster: &str) -> Result<()> {
-        let newest = self.newest_of(cluster).await?;
-        newest.map_or(Ok(()), |newest| self.check_key(&newest))
+    /// The manifests that can be read, if the place is that of the cluster with this id, in any epoch.
+    ///
+    /// # Errors
+    /// [`Error::Usage`]: another cluster makes its backups here. Each would delete those of the other. [`Error::Place`].
+    pub async fn manifests_of(&self, cluster: &str) -> Result<Vec<Manifest>> {
+        let mut all = self.manifests().await?;
+        all.retain(Manifest::is_intact);
+        let is_own = |manifest: &Manifest| without_epoch(&manifest.cluster) == without_epoch(cluster);
+        match all.last().filter(|_| !all.iter().any(is_own)) {
+            None => Ok(all),
+            Some(newest) => Err(Error::Usage(format!(
+                "{self} has backups of cluster {}, and this is cluster {cluster}: use another place",
+                newest.cluster
+            ))),
+        }
+    }
+
+    /// Checks that this cluster may add a backup, and returns its [`Manifest::sequence`]. Another key would silently begin a
+    /// second series of backups.
+    pub(crate) async fn check_new(&self, cluster: &str) -> Result<u64> {
+        let all = self.manifests_of(cluster).await?;
+        all.last().map_or(Ok(()), |newest| self.check_key(newest))?;
+        let highest = all.iter().map(|manifest| manifest.sequence).max();
+        Ok(highest.unwrap_or(0).saturating_add(1))
     }
 
     pub(crate) async fn manifest(&self, name: &str) -> Result<Manifest> {
@@ -316,43 +282,23 @@ impl Place {
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
         // Both are parts of the paths of its objects.
         let is_id = |id: &str| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        match manifest.content.is_none() || manifest.name == name && is_id(without_epoch(&manifest.cluster)) {
+        match manifest.name == name && (manifest.content.is_none() || is_id(without_epoch(&manifest.cluster)))
+        {
             true => Ok(manifest),
             false => Err(damaged(&"it has another name, or no cluster")),
         }
     }
 
     /// Writes the manifest, and so ends the backup.
-    pub(crate) async fn put_manifest(&self, manifest: &Manifest) -> Result<()> {
+    pub(crate) async fn put_manifest(&self, mut manifest: Manifest) -> Result<Manifest> {
+        (manifest.manifest_checksum, manifest.schedule) =
+            (Some(manifest.own_checksum()), self.schedule.clone());
         let text =
-            serde_json::to_vec_pretty(manifest).map_err(|error| Error::damaged(&manifest.name, error))?;
+            serde_json::to_vec_pretty(&manifest).map_err(|error| Error::damaged(&manifest.name, error))?;
         self.put(&format!("{}.json", manifest.name), vec![text.into()])
             .await
+            .map(|()| manifest)
     }
-}
-
-pub(crate) fn is_in_future(name: &str) -> bool {
-    time_of(name).is_some_and(|begun| begun > Utc::now())
-}
-
-/// The newest of these backups, which are in the order of their names.
-pub(crate) fn newest_among(manifests: &[Manifest]) -> Option<&Manifest> {
-    match manifests.last()? {
-        last if is_in_future(&last.name) => newest_by_log(manifests),
-        last => Some(last),
-    }
-}
-
-/// The newest backup, whatever the clocks said.
-pub(crate) fn newest_by_log(manifests: &[Manifest]) -> Option<&Manifest> {
-    let later = |newest, next| {
-        if Manifest::is_after(newest, next) {
-            newest
-        } else {
-            next
-        }
-    };
-    manifests.iter().reduce(later)
 }
 
 #[cfg(test)]
@@ -372,6 +318,8 @@ pub(crate) mod tests {
         let missing = format!("{path}/missing");
         for (typed, why) in [
             (&*missing, "No such file or directory"),
+            ("", "is empty"),
+            (" ", "is empty"),
             ("gs://bucket", "s3://bucket/path"),
             ("s3:///path", "the name of the bucket is missing"),
         ] {
@@ -390,6 +338,9 @@ pub(crate) mod tests {
             time: chrono::DateTime::default(),
             cluster: cluster.to_owned(),
             log_index,
+            sequence: 0,
+            schedule: None,
+            manifest_checksum: None,
             state_hash: String::new(),
             files: 1,
             file_bytes: 1,
@@ -416,21 +367,21 @@ pub(crate) mod tests {
     async fn a_place_belongs_to_one_cluster_in_all_its_epochs() {
         let dir = tempfile::tempdir().unwrap();
         let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
-        assert!(place.newest_of("a").await.unwrap().is_none());
+        assert!(place.manifests_of("a").await.unwrap().is_empty());
         let manifest = store(dir.path(), 1, "a.7", 1);
-        assert_eq!(place.newest_of("a").await.unwrap(), Some(manifest));
-        assert!(matches!(place.newest_of("b").await, Err(Error::Usage(_))));
+        assert_eq!(place.manifests_of("a").await.unwrap(), [manifest]);
+        assert!(matches!(place.manifests_of("b").await, Err(Error::Usage(_))));
     }
 
     #[tokio::test]
     async fn a_backup_from_a_clock_that_was_ahead_is_not_the_newest_for_ever() {
         let dir = tempfile::tempdir().unwrap();
         let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
-        let next_year = Utc::now().timestamp_millis() + 365 * 86_400_000;
+        let next_year = chrono::Utc::now().timestamp_millis() + 365 * 86_400_000;
         store(dir.path(), 1, "a", 10);
         for (unix_ms, cluster, log_index) in [(next_year, "a", 20), (2, "a", 30), (3, "a.1", 15)] {
             let made = store(dir.path(), unix_ms, cluster, log_index);
-            assert_eq!(place.find(None).await.unwrap(), made);
+            assert_eq!(place.find(None, false).await.unwrap(), made);
         }
     }
 }

@@ -1,16 +1,18 @@
-//! Decides which backups stay, and deletes the others.
+//! Which backups the rules keep. It is pure.
+//!
+//! Invariant: one wrong reading of a clock makes no backup outdated. So an age is a sum of the gaps between backups, and a gap that
+//! is much longer than the others is not believed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chrono::{DateTime, Datelike, TimeDelta, Utc};
-use futures::future::BoxFuture;
-use minfs_client::Client;
+use chrono::{DateTime, Datelike, Utc};
 use minfs_proto::cluster_id::without_epoch;
 
 use crate::manifest::{Manifest, time_of};
-use crate::place::{is_in_future, newest_among, newest_by_log};
-use crate::{Error, Place, Result};
+
+/// Without a schedule, every gap up to this length is believed.
+const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Which backups stay. Each rule keeps some, and the newest one always stays. Days, weeks and months are those of UTC, and count
 /// only if they have a backup.
@@ -28,175 +30,122 @@ pub struct Keep {
     pub monthly: usize,
     /// All with content.
     pub all_with_content: bool,
+    /// The usual time between two backups. `None`: the median.
+    pub every: Option<Duration>,
 }
 
-/// What was deleted.
-#[derive(Debug, Default)]
-pub struct Deleted {
-    /// The backups.
-    pub names: Vec<String>,
-    /// The bytes of bundles that no backup needed any more.
-    pub freed_bytes: u64,
+/// A backup must not displace one with a higher number: 2 with all content, 1 with a part of it, 0 without.
+pub(crate) fn rank(manifest: &Manifest) -> u8 {
+    manifest
+        .content
+        .as_ref()
+        .map_or(0, |content| 1 + u8::from(content.unreadable_files == 0))
 }
 
-/// A state without a manifest is left alone for so long at least: it may be that of a backup that is being made.
-const UNFINISHED: Duration = Duration::from_secs(24 * 3600);
+/// The backups in groups of one cluster and one rank.
+pub(crate) fn series<'m>(manifests: impl IntoIterator<Item = &'m Manifest>) -> Vec<Vec<&'m Manifest>> {
+    let mut series = BTreeMap::<_, Vec<_>>::new();
+    for manifest in manifests {
+        let key = (without_epoch(&manifest.cluster), rank(manifest));
+        series.entry(key).or_default().push(manifest);
+    }
+    series.into_values().collect()
+}
 
-fn before(now: DateTime<Utc>, age: Duration) -> DateTime<Utc> {
-    let age = TimeDelta::from_std(age).ok();
-    age.and_then(|age| now.checked_sub_signed(age))
-        .unwrap_or(DateTime::<Utc>::MIN_UTC)
+fn time(manifest: &Manifest) -> DateTime<Utc> {
+    time_of(&manifest.name).unwrap_or_default()
 }
 
 impl Keep {
-    /// The backups that no rule keeps. `manifests` are in the order of their names.
-    fn outdated(&self, manifests: &[Manifest], now: DateTime<Utc>) -> Vec<String> {
-        // A backup that holds less must not displace one that holds more.
-        let mut series: BTreeMap<_, Vec<Manifest>> = BTreeMap::new();
-        for manifest in manifests {
-            let is_whole = manifest
-                .content
-                .as_ref()
-                .map(|content| content.unreadable_files == 0);
-            series
-                .entry((without_epoch(&manifest.cluster), is_whole))
-                .or_default()
-                .push(manifest.clone());
-        }
-        let mut kept: BTreeSet<&str> = newest_ones(manifests).collect();
-        for ((_, is_whole), backups) in &series {
-            kept.extend(self.counted(backups));
-            kept.extend(newest_ones(backups).filter(|_| *is_whole == Some(true)));
-        }
-        let limit = before(now, self.within);
-        let is_old = |manifest: &Manifest| time_of(&manifest.name).is_some_and(|begun| begun < limit);
-        // The age of a backup whose name is in the future is that of the next one.
-        let is_outlived = |own: &Manifest| {
-            is_in_future(&own.name) && manifests.iter().any(|later| is_old(later) && later.is_after(own))
+    /// The backups that no rule keeps, and whether a gap was not believed. `manifests`: the oldest first.
+    pub(crate) fn outdated<'m>(
+        &self,
+        manifests: &'m [Manifest],
+        now: DateTime<Utc>,
+    ) -> (Vec<&'m Manifest>, bool) {
+        let Some(newest) = manifests.last() else {
+            return (Vec::new(), false);
         };
-        let outdated = manifests.iter().filter(|manifest| {
-            let is_kept =
-                kept.contains(&*manifest.name) || self.all_with_content && manifest.content.is_some();
-            !is_kept && (is_old(manifest) || is_outlived(manifest))
-        });
-        outdated.map(|manifest| manifest.name.clone()).collect()
+        let times: Vec<_> = manifests.iter().map(time).chain([now]).collect();
+        // `None`: the clock went back.
+        let gaps = Vec::from_iter(times.windows(2).map(|pair| (pair[1] - pair[0]).to_std().ok()));
+        let mut sorted: Vec<_> = gaps.iter().flatten().collect();
+        sorted.sort();
+        let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().copied();
+        let usual = self.every.unwrap_or(median.unwrap_or_default().max(DAY / 2));
+        let is_jump = |at: usize| gaps[at].is_none_or(|gap| gap > usual.saturating_mul(2));
+        // The time of the newest backup is believed when another one has followed.
+        let is_in_doubt = |at: usize| at + 2 >= gaps.len() && is_jump(at);
+        // The gap after a clock that went back may be the way from there.
+        let is_doubled = |at: usize| at > 0 && gaps[at - 1].is_none() || gaps.get(at + 1) == Some(&None);
+        let (mut kept, mut age) = (BTreeSet::from([&*newest.name]), Duration::ZERO);
+        for (at, manifest) in manifests.iter().enumerate().rev() {
+            age += match gaps[at] {
+                Some(gap) if !is_jump(at) => gap,
+                Some(_) if !is_in_doubt(at) && !is_doubled(at) => usual,
+                Some(_) | None => Duration::ZERO,
+            };
+            let is_young = age < self.within;
+            kept.extend((is_young || self.all_with_content && rank(manifest) > 0).then_some(&*manifest.name));
+        }
+        // Either end of a step back may be wrong, and so may the newest backup after a jump.
+        let ends_of_steps = (0..gaps.len())
+            .filter(|at| gaps[*at].is_none())
+            .flat_map(|at| [at, at + 1]);
+        let after_jump = (gaps.len() > 1 && is_jump(gaps.len() - 2)).then_some(gaps.len() - 1);
+        let doubted: Vec<_> = ends_of_steps
+            .chain(after_jump)
+            .filter_map(|at| manifests.get(at))
+            .collect();
+        for backups in series(manifests) {
+            let whole = backups.last().filter(|last| rank(last) == 2);
+            let last = backups.iter().rev().take(self.last).chain(whole);
+            kept.extend(last.map(|manifest| &*manifest.name));
+            // A backup whose time may be wrong takes the period of no other one.
+            let believed = backups
+                .iter()
+                .copied()
+                .filter(|manifest| !doubted.contains(manifest));
+            kept.extend(self.of_periods(believed.clone().filter(|manifest| time(manifest) <= now)));
+            kept.extend(self.of_periods(believed));
+            kept.extend(self.of_periods(backups.iter().copied()));
+        }
+        let is_kept = |manifest: &&Manifest| kept.contains(&*manifest.name);
+        let is_old = |manifest: &Manifest| (now - time(manifest)).to_std().is_ok_and(|age| age > self.within);
+        let doubts =
+            !self.within.is_zero() && (0..gaps.len()).any(is_in_doubt) && manifests.iter().any(is_old);
+        (
+            manifests.iter().filter(|manifest| !is_kept(manifest)).collect(),
+            doubts,
+        )
     }
 
-    /// Those of a series that the rules with a number keep.
-    fn counted<'m>(&self, series: &'m [Manifest]) -> Vec<&'m str> {
-        type Period = fn(DateTime<Utc>) -> (i32, i64);
-        let rules: [(usize, Period); 4] = [
-            (self.last, |time| (0, time.timestamp_millis())),
-            (self.daily, |time| (time.year(), time.ordinal().into())),
+    /// Those of a series that the rules for days, weeks and months keep.
+    fn of_periods<'m>(&self, series: impl DoubleEndedIterator<Item = &'m Manifest> + Clone) -> Vec<&'m str> {
+        type Period = fn(DateTime<Utc>) -> (i32, u32);
+        let rules: [(usize, Period); 3] = [
+            (self.daily, |time| (time.year(), time.ordinal())),
             (self.weekly, |time| {
-                (time.iso_week().year(), time.iso_week().week().into())
+                (time.iso_week().year(), time.iso_week().week())
             }),
-            (self.monthly, |time| (time.year(), time.month().into())),
+            (self.monthly, |time| (time.year(), time.month())),
         ];
         let kept = rules.into_iter().flat_map(|(count, period)| {
-            let mut names: Vec<_> = series.iter().rev().map(|manifest| &*manifest.name).collect();
-            names.retain(|name| !is_in_future(name));
-            names.dedup_by_key(|name| time_of(name).map(period));
-            names.into_iter().take(count)
+            let mut seen = BTreeSet::new();
+            let newest = series
+                .clone()
+                .rev()
+                .filter(move |manifest| seen.insert(period(time(manifest))));
+            newest.take(count)
         });
-        kept.collect()
-    }
-}
-
-/// The newest backup by the clocks, and by the log.
-fn newest_ones(manifests: &[Manifest]) -> impl Iterator<Item = &str> {
-    let newest = [newest_among(manifests), newest_by_log(manifests)];
-    newest.into_iter().flatten().map(|manifest| &*manifest.name)
-}
-
-impl Place {
-    /// The backups that `keep` does not keep, and what is left of backups without content that were not finished.
-    ///
-    /// # Errors
-    /// [`Error::Place`].
-    pub fn outdated<'a>(&'a self, keep: &'a Keep) -> BoxFuture<'a, Result<Vec<String>>> {
-        Box::pin(async move {
-            let (states, manifests, now) = (
-                self.names_with(".state").await?,
-                self.manifests().await?,
-                Utc::now(),
-            );
-            let mut outdated = keep.outdated(&manifests, now);
-            let (limit, newest) = (before(now, keep.within.max(UNFINISHED)), self.newest().await?);
-            outdated.extend(states.into_iter().filter(|name| {
-                let is_backup = manifests.iter().any(|manifest| manifest.name == *name);
-                !is_backup
-                    && Some(name) != newest.as_ref()
-                    && time_of(name).is_some_and(|begun| begun < limit)
-            }));
-            outdated.sort();
-            Ok(outdated)
-        })
-    }
-
-    /// Deletes one backup.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], and those of [`Place::delete_all`].
-    pub async fn delete(&self, client: &Client, name: &str) -> Result<Deleted> {
-        let deleted = self.delete_all(client, &[name.to_owned()]).await?;
-        // An interrupted deletion leaves only bundles.
-        match deleted.names.is_empty() && deleted.freed_bytes == 0 {
-            true => Err(Error::NotFound(format!("there is no backup {name} in {self}"))),
-            false => Ok(deleted),
-        }
-    }
-
-    /// Deletes these backups, and frees all content that no other one needs. Of a backup without content it also deletes the
-    /// snapshot: only that needs the cluster.
-    ///
-    /// # Errors
-    /// [`Error::Key`], [`Error::Place`], [`Error::Cluster`]; [`Error::Damaged`]: it is not known what a backup needs. It can be
-    /// repeated.
-    pub fn delete_all<'a>(
-        &'a self,
-        client: &'a Client,
-        names: &'a [String],
-    ) -> BoxFuture<'a, Result<Deleted>> {
-        Box::pin(async move {
-            let (listed, states) = (self.list().await?, self.names_with(".state").await?);
-            let readable = || listed.iter().filter_map(|listed| listed.manifest.as_ref().ok());
-            for stays in
-                readable().filter(|manifest| manifest.content.is_some() && !names.contains(&manifest.name))
-            {
-                self.check_key(stays)?;
-            }
-            let (mut deleted, mut snapshots) = (Deleted::default(), Vec::new());
-            for name in names {
-                if !states.contains(name) && !listed.iter().any(|listed| listed.name == *name) {
-                    continue;
-                }
-                self.remove(&format!("{name}.json")).await?;
-                match readable().find(|manifest| manifest.name == *name && manifest.content.is_some()) {
-                    // On a full disk this makes room for the sweep.
-                    Some(manifest) => self.remove(&manifest.state()).await?,
-                    None => self.remove(&format!("{name}.state")).await?,
-                }
-                let is_plain = |manifest: &Manifest| manifest.name == *name && manifest.content.is_none();
-                snapshots.extend((states.contains(name) || readable().any(is_plain)).then_some(name));
-                deleted.names.push(name.clone());
-            }
-            let freed = self.sweep().await;
-            for name in snapshots {
-                match client.delete_snapshot(name).await {
-                    // The cluster has deleted it already.
-                    Ok(()) | Err(minfs_client::Error::NotFound(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            deleted.freed_bytes = freed?;
-            Ok(deleted)
-        })
+        kept.map(|manifest| &*manifest.name).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use chrono::TimeDelta;
+
     use super::*;
     use crate::Content;
     use crate::place::tests::manifest;
@@ -217,8 +166,8 @@ mod tests {
     /// The days and hours of the backups that stay, an hour after the last one.
     fn kept(keep: Keep, all: &[Manifest]) -> Vec<String> {
         let now = time_of(&all.last().unwrap().name).unwrap() + TimeDelta::hours(1);
-        let outdated = keep.outdated(all, now);
-        let kept = all.iter().filter(|manifest| !outdated.contains(&manifest.name));
+        let (outdated, _) = keep.outdated(all, now);
+        let kept = all.iter().filter(|manifest| !outdated.contains(manifest));
         kept.map(|manifest| manifest.name[11..18].to_owned()).collect()
     }
 
@@ -244,6 +193,42 @@ mod tests {
             ),
         ] {
             assert_eq!(kept(keep, &all).join(" "), expected, "{keep:?}");
+        }
+    }
+
+    #[test]
+    fn one_wrong_clock_makes_no_backup_outdated_and_ends_no_prune() {
+        let (within, every) = (Duration::from_secs(30 * 3600), Duration::from_secs(6 * 3600));
+        for every in [None, Some(every)] {
+            let keep = Keep {
+                within,
+                every,
+                daily: 4,
+                ..Keep::default()
+            };
+            let outdated = |all: &[Manifest], now| {
+                Vec::from_iter(keep.outdated(all, now).0.iter().map(|old| old.log_index))
+            };
+            let right: Vec<_> = (0..40).map(|n| whole(6 * n)).collect();
+            let expected = outdated(&right, time(&right[39]));
+            for hours in [-8760, -100, 100, 8760] {
+                let mut all = right.clone();
+                let wrong = time(&all[39]) + TimeDelta::hours(hours);
+                assert!(
+                    outdated(&all, wrong).iter().all(|old| expected.contains(old)),
+                    "{hours}"
+                );
+                all.push(Manifest {
+                    name: crate::name_at(wrong.timestamp_millis()),
+                    ..whole(235)
+                });
+                assert!(
+                    outdated(&all, wrong).iter().all(|old| expected.contains(old)),
+                    "{hours}"
+                );
+                all.extend((40..60).map(|n| whole(6 * n)));
+                assert!(all.len() - outdated(&all, time(&all[60])).len() <= 8, "{hours}");
+            }
         }
     }
 

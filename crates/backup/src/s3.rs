@@ -1,29 +1,219 @@
-//! The client for a bucket of S3: its settings, its timeouts and the CAs that it trusts.
+//! A place in a bucket of S3: its requests, and when they are repeated. `http` sends them.
 
 use std::error::Error;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::{Certificate, ClientConfigKey, ClientOptions, RetryConfig};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{
+    BackoffConfig, ClientConfigKey, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutPayload,
+    RetryConfig,
+};
+use tokio::sync::RwLock;
 
 use crate::aws::Values;
+use crate::credentials::Renewed;
+use crate::http::{Connector, LARGE_BODY};
+use crate::objects::{Object, Objects};
 
-/// How long a request to S3 is repeated.
-const RETRY: (usize, Duration) = (3, Duration::from_secs(30));
+type Result<T, E = object_store::Error> = std::result::Result<T, E>;
 
-/// How long S3 may be silent. An answer may take any time while its bytes arrive.
-const SILENCE: Duration = Duration::from_secs(30);
+/// Throttling, errors of the server and broken connections are waited out for minutes.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(200),
+        max_backoff: Duration::from_secs(15),
+        base: 3.0,
+    },
+    max_retries: 2000,
+    retry_timeout: Duration::from_secs(300),
+};
 
-/// A client for `bucket`. `settings` are those of [`aws::settings`](crate::aws::settings).
-///
-/// # Errors
-/// A setting is invalid, or there are no CA certificates.
-pub(crate) fn connect(bucket: &str, settings: &Values) -> Result<AmazonS3, String> {
+/// The library repeats a request with its first signature, and not after these errors. They get so many new ones.
+const SIGN_AGAIN: [&str; 4] = [
+    "ExpiredToken",
+    "TokenRefreshRequired",
+    "RequestTimeTooSkewed",
+    "RequestTimeout",
+];
+const SIGNATURES: u32 = 4;
+
+/// While uploads take longer, they go one at a time: more would only share the link.
+const QUICK: Duration = Duration::from_secs(5);
+
+/// A part of a bucket.
+pub(crate) struct Bucket {
+    store: AmazonS3,
+    prefix: Path,
+    credentials: Option<Arc<Renewed>>,
+    uploads: RwLock<()>,
+    is_quick: AtomicBool,
+}
+
+impl Bucket {
+    /// `address` is `bucket/path`. `environment`: see [`aws::settings`](crate::aws::settings). Sends nothing.
+    ///
+    /// # Errors
+    /// A setting is invalid, or there are no credentials or no CA certificates.
+    pub fn open(address: &str, environment: Values) -> Result<Bucket, String> {
+        let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
+        if bucket.is_empty() {
+            return Err("the name of the bucket is missing".to_owned());
+        }
+        let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+        let settings = crate::aws::settings(environment.clone())?;
+        let credentials = Renewed::new(environment, &settings).map(Arc::new);
+        // A bucket with object lock takes no put without a checksum. The signature needs this one anyway.
+        let mut builder = AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256);
+        if let Some(credentials) = &credentials {
+            builder = builder.with_credentials(credentials.clone());
+        }
+        Ok(Bucket {
+            store: connect(builder.with_bucket_name(bucket), &settings)?,
+            prefix,
+            credentials,
+            uploads: RwLock::default(),
+            is_quick: AtomicBool::new(false),
+        })
+    }
+
+    fn path(&self, object: &str) -> Path {
+        let parts = object.split_terminator('/');
+        parts.fold(self.prefix.clone(), |path, part| path.join(part))
+    }
+
+    async fn signed<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+        for _ in 1..SIGNATURES {
+            match request().await {
+                Err(error) if SIGN_AGAIN.iter().any(|code| with_causes(&error).contains(code)) => {
+                    if let Some(credentials) = &self.credentials {
+                        credentials.replace().await;
+                    }
+                }
+                answer => return answer,
+            }
+        }
+        request().await
+    }
+
+    /// Runs a request that sends `body` when it is its turn.
+    async fn upload<T, F: Future<Output = Result<T>>>(
+        &self,
+        body: PutPayload,
+        request: impl Fn(PutPayload) -> F,
+    ) -> Result<T> {
+        let sent = self.signed(|| request(body.clone()));
+        if body.content_length() < LARGE_BODY {
+            return sent.await;
+        }
+        let _turn = match self.is_quick.load(Ordering::Relaxed) {
+            true => (Some(self.uploads.read().await), None),
+            false => (None, Some(self.uploads.write().await)),
+        };
+        let began = Instant::now();
+        let answer = sent.await;
+        self.is_quick.store(began.elapsed() < QUICK, Ordering::Relaxed);
+        answer
+    }
+
+    /// See [`Place::objects`](crate::Place::objects).
+    pub async fn list(&self, folder: &str) -> Result<Objects> {
+        let (path, root) = (self.path(folder), self.prefix.parts().count());
+        let below = Some(&path).filter(|path| !path.is_root());
+        let found: Vec<_> = match folder {
+            "" => {
+                self.signed(|| self.store.list_with_delimiter(below))
+                    .await?
+                    .objects
+            }
+            _ => self.signed(|| self.store.list(below).try_collect()).await?,
+        };
+        let objects = found.into_iter().map(|found| {
+            let parts = found.location.parts().skip(root);
+            let parts: Vec<_> = parts.map(|part| part.as_ref().to_owned()).collect();
+            let (size, modified) = (found.size, found.last_modified);
+            (parts.join("/"), Object { size, modified })
+        });
+        Ok(objects.collect())
+    }
+
+    pub async fn begin_get(&self, object: &str, limit: Option<u64>) -> Result<Option<GetResult>> {
+        let options = || GetOptions {
+            range: limit.map(|limit| GetRange::Bounded(0..limit)),
+            ..GetOptions::default()
+        };
+        let path = self.path(object);
+        match self.signed(|| self.store.get_opts(&path, options())).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub async fn get(&self, object: &str, limit: Option<u64>) -> Result<Option<(Bytes, u64)>> {
+        let Some(found) = self.begin_get(object, limit).await? else {
+            return Ok(None);
+        };
+        let size = found.meta.size;
+        Ok(Some((found.bytes().await?, size)))
+    }
+
+    pub async fn put(&self, object: &str, chunks: Vec<Bytes>) -> Result<()> {
+        let path = self.path(object);
+        let put = self.upload(chunks.into_iter().collect(), |body| self.store.put(&path, body));
+        put.await.map(drop)
+    }
+
+    pub async fn remove(&self, object: &str) -> Result<()> {
+        let path = self.path(object);
+        match self.signed(|| self.store.delete(&path)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => deleted,
+        }
+    }
+
+    /// Begins a multipart upload, and returns its id.
+    pub async fn begin_upload(&self, object: &str) -> Result<String> {
+        let path = self.path(object);
+        self.signed(|| self.store.create_multipart(&path)).await
+    }
+
+    pub async fn put_part(
+        &self,
+        (object, id): &(String, String),
+        number: usize,
+        part: Bytes,
+    ) -> Result<PartId> {
+        let path = self.path(object);
+        self.upload(part.into(), |body| self.store.put_part(&path, id, number, body))
+            .await
+    }
+
+    pub async fn complete(&self, (object, id): &(String, String), parts: Vec<PartId>) -> Result<()> {
+        let path = self.path(object);
+        let completed = self.signed(|| self.store.complete_multipart(&path, id, parts.clone()));
+        completed.await.map(drop)
+    }
+
+    /// It may be complete, or aborted already.
+    pub async fn abort(&self, (object, id): &(String, String)) {
+        let _ = self.store.abort_multipart(&self.path(object), id).await;
+    }
+}
+
+fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, String> {
     // TLS needs a provider of cryptography. If there is one already, this call changes nothing. The other provider,
     // aws-lc, takes minutes to build.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut builder = AmazonS3Builder::new().with_client_options(options(settings)?);
+    let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
+    let mut builder = builder
+        .with_client_options(connector.options())
+        .with_http_connector(connector);
     for (name, value) in settings.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
@@ -32,15 +222,7 @@ pub(crate) fn connect(bucket: &str, settings: &Values) -> Result<AmazonS3, Strin
     let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
     let is_plain = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
-    let retry = RetryConfig {
-        max_retries: RETRY.0,
-        retry_timeout: RETRY.1,
-        ..RetryConfig::default()
-    };
-    let builder = builder
-        .with_bucket_name(bucket)
-        .with_allow_http(is_plain)
-        .with_retry(retry);
+    let builder = builder.with_allow_http(is_plain).with_retry(RETRY);
     let error = match builder.clone().build() {
         Ok(store) => return Ok(store),
         Err(error) => with_causes(&error),
@@ -56,25 +238,6 @@ pub(crate) fn connect(bucket: &str, settings: &Values) -> Result<AmazonS3, Strin
         ),
         Err(_) => Err(error),
     }
-}
-
-fn options(settings: &Values) -> Result<ClientOptions, String> {
-    let options = ClientOptions::new()
-        .with_timeout_disabled()
-        .with_read_timeout(SILENCE);
-    let Some(path) = settings.get("AWS_CA_BUNDLE") else {
-        return Ok(options);
-    };
-    let problem = |what: &dyn std::fmt::Display| format!("{path} (AWS_CA_BUNDLE): {what}");
-    let text = std::fs::read(path).map_err(|error| problem(&error))?;
-    let certificates = Certificate::from_pem_bundle(&text).map_err(|error| problem(&with_causes(&error)))?;
-    if certificates.is_empty() {
-        return Err(problem(&"it has no CA certificate"));
-    }
-    let options = options.with_no_system_certificates(true);
-    Ok(certificates
-        .into_iter()
-        .fold(options, ClientOptions::with_root_certificate))
 }
 
 /// The message of an error with those of its causes, which the HTTP client leaves out.
@@ -95,10 +258,7 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::mpsc;
 
-    use object_store::ObjectStoreExt;
-
     use super::*;
-    use crate::aws;
 
     /// An HTTP server on loopback that answers with `body`, and pauses before each byte. Returns its URL, and the heads of
     /// the requests.
@@ -135,18 +295,94 @@ mod tests {
         let home = [("HOME", home.path().to_str().unwrap())];
         let variables = variables.iter().chain(&home);
         let variables = variables.map(|(name, value)| (name.to_string(), value.to_string()));
-        let store = connect("bucket", &aws::settings(variables.collect())?)?;
-        let bytes = async { store.get(&"object".into()).await?.bytes().await };
-        let bytes = bytes.await.map_err(|error| with_causes(&error))?;
+        let bucket = Bucket::open("bucket", variables.collect())?;
+        let (bytes, _) = bucket
+            .get("object", None)
+            .await
+            .map_err(|error| with_causes(&error))?
+            .unwrap();
         Ok(String::from_utf8(bytes.to_vec()).unwrap())
     }
 
     #[tokio::test]
+    async fn a_put_has_a_checksum_and_outlasts_throttling_a_broken_connection_and_its_credentials() {
+        let (listener, home) = (
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+            tempfile::tempdir().unwrap(),
+        );
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let answers = [
+            "503 SlowDown",
+            "500 InternalError",
+            "",
+            "400 KMS.ThrottlingException",
+            "503 SlowDown",
+            "400 ExpiredToken",
+            "200 OK",
+        ];
+        let server = std::thread::spawn(move || {
+            answers.map(|answer| {
+                let mut socket = BufReader::new(listener.accept().unwrap().0);
+                let lines = (&mut socket).lines().map(Result::unwrap);
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                std::io::Read::read_exact(&mut socket, &mut vec![0; LARGE_BODY]).unwrap();
+                let text =
+                    format!("HTTP/1.1 {answer}\r\nETag: e\r\nConnection: close\r\n\r\n<Code>{answer}</Code>");
+                socket
+                    .into_inner()
+                    .write_all(&text.as_bytes()[..if answer.is_empty() { 0 } else { text.len() }])
+                    .unwrap();
+                head
+            })
+        });
+        let config = home.path().join("config");
+        let process = r#"echo "{\"AccessKeyId\": \"K$$\", \"SecretAccessKey\": \"s\"}""#;
+        std::fs::write(&config, format!("[default]\ncredential_process = {process}")).unwrap();
+        let variables = [
+            ("HOME", home.path().to_str().unwrap()),
+            ("AWS_CONFIG_FILE", config.to_str().unwrap()),
+            ("AWS_ENDPOINT_URL", &url),
+        ];
+        let bucket = Bucket::open(
+            "bucket",
+            variables
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+        )
+        .unwrap();
+        bucket
+            .put("object", vec![vec![7; LARGE_BODY].into()])
+            .await
+            .unwrap();
+        let heads = server.join().unwrap();
+        assert!(heads.iter().all(|head| head.contains("x-amz-checksum-sha256")));
+        let key = |head: &str| {
+            head.split("Credential=")
+                .nth(1)
+                .unwrap()
+                .split('/')
+                .next()
+                .unwrap()
+                .to_owned()
+        };
+        assert_ne!(key(&heads[0]), key(&heads[6]));
+    }
+
+    #[tokio::test]
+    async fn an_address_that_has_never_answered_fails_at_once() {
+        let variables = [
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+            ("AWS_ACCESS_KEY_ID", "a"),
+            ("AWS_SECRET_ACCESS_KEY", "b"),
+        ];
+        let said = tokio::time::timeout(Duration::from_secs(20), read(&variables))
+            .await
+            .unwrap();
+        assert!(said.unwrap_err().contains("Connection refused"));
+    }
+
+    #[tokio::test]
     async fn only_silence_ends_a_download() {
-        let timeout = options(&Values::new())
-            .unwrap()
-            .get_config_value(&ClientConfigKey::Timeout);
-        assert_eq!(timeout, None);
         let (url, _) = server(
             "a slow and steady answer, byte by byte",
             Duration::from_millis(40),

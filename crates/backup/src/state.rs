@@ -1,23 +1,25 @@
 //! The metadata of a backup: writes the state of a MetaServer to a place, and reads it.
 
+use std::fs::File;
+use std::io::{Seek, Write};
+
+use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use minfs_client::view::NODE_TIMEOUT;
 use minfs_client::{Client, StatePieces, host_port};
 use minfs_proto::admin::{ReadStateRequest, StateSummary, StoredBlocks};
-use object_store::WriteMultipart;
 
 use crate::cipher::NOT_AUTHENTIC;
+use crate::content::Lease;
 use crate::manifest::Manifest;
+use crate::objects::{self, Store};
 use crate::records::{Reader, Records, Summary};
-use crate::{Error, Place, Result, private_file};
+use crate::s3::Bucket;
+use crate::{Error, Place, Result, blocking};
 
-/// The bytes of one part of an upload. S3 takes 10,000 parts. With larger ones, a slow server would let the connection to the
-/// MetaServer wait for too long.
-const PART_BYTES: usize = 8 << 20;
-
-/// How many parts are on their way at once.
-const PARTS: usize = 2;
+/// The bytes of one part of an upload. S3 takes 10,000 parts.
+const PART_BYTES: u64 = 8 << 20;
 
 impl Place {
     /// Makes a backup without content: reads the state from a follower, writes it, reads it back, and compares its hash.
@@ -26,24 +28,35 @@ impl Place {
     /// All of [`Error`]. Nothing of the backup is left then, as far as the place and the cluster still answer.
     pub fn create<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
         Box::pin(async move {
+            self.remove_leftovers(client).await;
             let (summary, pieces) = self.read_state(client, String::new()).await?;
-            let name = summary.snapshot.clone();
+            let (name, lease) = (summary.snapshot.clone(), Lease::new(self));
             let object = format!("{name}.state");
             let made = async {
-                self.check_new(&summary.cluster_id).await?;
+                let sequence = self.check_new(&summary.cluster_id).await?;
                 self.close_earlier().await?;
+                lease.announce(vec![object.clone()], Vec::new()).await?;
                 let manifest = self
-                    .write_state((&name, &object), summary, pieces, &mut drop)
+                    .write_state(&lease, (&name, &object), summary, pieces, &mut drop)
                     .await?;
+                let manifest = Manifest { sequence, ..manifest };
                 self.verify(&manifest).await?;
-                self.put_manifest(&manifest).await.map(|()| manifest)
+                lease.keep().await?;
+                self.put_manifest(manifest).await
+            };
+            let made = async {
+                tokio::select! {
+                    made = made => made,
+                    error = lease.keep_alive() => Err(error),
+                }
             };
             let made = made.await;
             if made.is_err() {
-                // What is left does no harm: without its manifest it is no backup, and the schedule removes it one day.
+                // What is left does no harm: without its manifest it is no backup, and the next one removes it.
                 let _ = self.remove(&object).await;
                 let _ = client.delete_snapshot(&name).await;
             }
+            lease.release().await;
             made
         })
     }
@@ -72,36 +85,49 @@ impl Place {
     /// Writes the state of the backup `name` to `object`, and hands out its blocks. Returns the manifest, without the content.
     pub(crate) async fn write_state(
         &self,
+        lease: &Lease<'_>,
         (name, object): (&str, &str),
         summary: StateSummary,
         mut pieces: StatePieces,
         take: &mut (dyn FnMut(Vec<StoredBlocks>) + Send),
     ) -> Result<Manifest> {
         let cipher = self.cipher_for(&summary.cluster_id);
-        let mut upload = WriteMultipart::new_with_chunk_size(self.begin_put(object).await?, PART_BYTES);
         let damaged = |what| Error::damaged(name, what);
-        let written = async {
+        let mut receive = async |write: &mut (dyn FnMut(Vec<Bytes>) -> Result<()> + Send)| {
             let (mut reader, mut sealer) = (Reader::default(), cipher.sealer(object));
             while let Some((piece, blocks)) = pieces.try_next().await? {
                 reader.read(&piece).map_err(damaged)?;
                 take(blocks);
-                upload.wait_for_capacity(PARTS).await.map_err(self.failed())?;
-                sealer
-                    .push(piece)
-                    .into_iter()
-                    .for_each(|sealed| upload.put(sealed));
+                write(sealer.push(piece))?;
             }
-            sealer.finish().into_iter().for_each(|sealed| upload.put(sealed));
+            write(Vec::from_iter(sealer.finish()))?;
             reader.end().map_err(damaged)
         };
-        let read: Summary = match written.await {
-            Ok(read) => read,
-            Err(error) => {
-                let _ = upload.abort().await;
-                return Err(error);
+        let read: Summary = match &self.store {
+            Store::Directory(dir) => {
+                let mut file = dir.create(object).map_err(self.file_failed(object))?;
+                let read =
+                    receive(&mut |chunks| file.write(&chunks).map_err(self.file_failed(object))).await?;
+                blocking(move || file.keep())
+                    .await
+                    .map_err(self.file_failed(object))?;
+                read
+            }
+            // The MetaServer does not wait for a slow link, or for minutes of retries.
+            Store::Bucket(bucket) => {
+                let local = |error| Error::local(&self.scratch, error);
+                let mut file = tempfile::tempfile_in(&self.scratch).map_err(local)?;
+                let mut write = |chunks: Vec<Bytes>| {
+                    chunks
+                        .iter()
+                        .try_for_each(|chunk| file.write_all(chunk))
+                        .map_err(local)
+                };
+                let read = receive(&mut write).await?;
+                self.upload(bucket, lease, object, file).await?;
+                read
             }
         };
-        upload.finish().await.map_err(self.failed())?;
         if read.hash.to_bytes()[..] != summary.hash {
             return Err(damaged(format!(
                 "its state hash is {} and not that of {}",
@@ -111,12 +137,41 @@ impl Place {
         Ok(Manifest::new(name.to_owned(), summary, read, cipher.id()))
     }
 
+    /// Sends all that was written to `file`. The lease names a multipart upload, so that it is aborted after a failure or a kill.
+    async fn upload(&self, bucket: &Bucket, lease: &Lease<'_>, object: &str, mut file: File) -> Result<()> {
+        let local = |error| Error::local(&self.scratch, error);
+        let size = file.stream_position().map_err(local)?;
+        file.rewind().map_err(local)?;
+        let mut pieces = objects::pieces(file, PART_BYTES.max(size.div_ceil(10_000)));
+        if size <= PART_BYTES {
+            return self.put(object, pieces.try_collect().await.map_err(local)?).await;
+        }
+        let upload = (
+            object.to_owned(),
+            bucket.begin_upload(object).await.map_err(self.failed())?,
+        );
+        lease.set_upload(Some(upload.clone())).await?;
+        let mut parts = Vec::new();
+        while let Some(piece) = pieces.try_next().await.map_err(local)? {
+            parts.push(
+                bucket
+                    .put_part(&upload, parts.len(), piece)
+                    .await
+                    .map_err(self.failed())?,
+            );
+        }
+        bucket.complete(&upload, parts).await.map_err(self.failed())?;
+        lease.set_upload(None).await
+    }
+
     /// Closes the backups in a directory to other accounts. The directory is the operator's, and keeps its mode.
     async fn close_earlier(&self) -> Result<()> {
-        let Some(dir) = &self.directory else { return Ok(()) };
+        let Store::Directory(dir) = &self.store else {
+            return Ok(());
+        };
         for end in [".state", ".json"] {
             for name in self.names_with(end).await? {
-                private_file::close(&dir.join(name + end));
+                dir.close(&(name + end));
             }
         }
         Ok(())
@@ -127,6 +182,9 @@ impl Place {
     /// # Errors
     /// [`Error::Damaged`], [`Error::Key`], [`Error::Place`].
     pub async fn verify(&self, manifest: &Manifest) -> Result<()> {
+        if !manifest.is_intact() {
+            return Err(Error::damaged(&manifest.name, crate::place::NOT_INTACT));
+        }
         self.read(manifest, |_| Ok::<_, Error>(())).await
     }
 
@@ -145,7 +203,7 @@ impl Place {
         let pieces = self.get_pieces(&object).await?;
         let mut pieces = pieces.ok_or_else(|| damaged("its records are missing".to_owned()))?;
         let mut reader = Reader::default();
-        let mut read = |opened: Option<bytes::Bytes>| {
+        let mut read = |opened: Option<Bytes>| {
             let piece = opened.ok_or_else(|| damaged(format!("its state {NOT_AUTHENTIC}")))?;
             take(reader.read(&piece).map_err(damaged)?)
         };

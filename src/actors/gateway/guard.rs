@@ -13,8 +13,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::Either;
+use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
+use minfs_security::SecretsError;
 use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
@@ -393,7 +395,19 @@ impl Backend {
         let found = self.scanner.state.read(|view| user(view, name))?;
         let keys = found.map(|user| user.keys).unwrap_or_default();
         match keys.into_iter().find(|known| known.id == key) {
-            Some(found) => Ok(Some(self.secrets()?.unseal(&owner_of(name, key), &found.sealed)?)),
+            Some(found) => match self.secrets()?.unseal(&owner_of(name, key), &found.sealed) {
+                // A follower may have a wrong file, and the client goes on to the leader. After that, waiting mends nothing.
+                Err(SecretsError::OtherKey) if self.neighbours.leadership.borrow().is_leader() => {
+                    static LOST: LogThrottle = LogThrottle::new();
+                    if LOST.is_due() {
+                        log::warn!(
+                            "the key {key} of {name} is refused: it was made with another secrets.key. Make a new one with `minfs user key`"
+                        );
+                    }
+                    Ok(None)
+                }
+                secret => Ok(Some(secret?)),
+            },
             None => Ok(None),
         }
     }

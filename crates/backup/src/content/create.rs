@@ -3,18 +3,17 @@
 //! An interrupted backup leaves its bundles. The next one is of a later moment, and uses them.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures::future::BoxFuture;
+use minfs_client::StatePieces;
 use minfs_client::files::Files;
-use minfs_client::{Client, StatePieces};
 use minfs_proto::admin::StateSummary;
 
 use super::bundle::folder;
 use super::copy::Copier;
-use super::hold::{self, Hold};
+use super::hold::Hold;
 use super::index::{Index, NO_BUNDLE};
-use super::lease::{self, Lease, Process};
+use super::lease::{Lease, Process};
 use super::reuse::Draft;
 use super::{Damage, FORMAT, Job};
 use crate::manifest::folder_of;
@@ -39,6 +38,7 @@ impl Place {
     ) -> BoxFuture<'a, Result<(Manifest, Vec<Damage>)>> {
         Box::pin(async move {
             Hold::release_abandoned(files.client()).await?;
+            self.remove_leftovers(files.client()).await;
             let mut copied_bytes = 0;
             for attempt in 1.. {
                 let lease = Lease::new(self);
@@ -75,7 +75,8 @@ impl Place {
         let (name, own) = (hold.backup.clone(), folder_of(&summary.cluster_id, &hold.backup));
         let made = tokio::select! {
             made = self.copy_all(files, job, lease, &name, (summary, pieces)) => made,
-            error = keep_alive(client, lease, &mut hold) => Err(error),
+            error = lease.keep_alive() => Err(error),
+            error = hold.keep_alive(client) => Err(error),
         };
         let finished = async {
             let (mut manifest, index, damage) = made?;
@@ -109,7 +110,7 @@ impl Place {
         name: &str,
         (summary, pieces): (StateSummary, StatePieces),
     ) -> Result<Made> {
-        self.check_new(&summary.cluster_id).await?;
+        let sequence = self.check_new(&summary.cluster_id).await?;
         let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
         lease.announce(vec![own.clone()], Vec::new()).await?;
         // Two MetaServers, or two copies of a cluster, can give out one name.
@@ -120,9 +121,9 @@ impl Place {
         let mut draft = Draft::default();
         let mut take = |runs: Vec<_>| runs.iter().for_each(|run| draft.add(run));
         let mut manifest = self
-            .write_state((name, &format!("{own}/state")), summary, pieces, &mut take)
+            .write_state(lease, (name, &format!("{own}/state")), summary, pieces, &mut take)
             .await?;
-        manifest.content = Some(Content::default());
+        (manifest.sequence, manifest.content) = (sequence, Some(Content::default()));
         self.verify(&manifest).await?;
         self.reuse(lease, &manifest, &mut draft).await?;
 
@@ -189,24 +190,6 @@ impl Place {
             }
         }
         lease.keep().await?;
-        self.put_manifest(&manifest).await?;
-        Ok(manifest)
-    }
-}
-
-/// Renews the lease and the snapshot until that fails.
-async fn keep_alive(client: &Client, lease: &Lease<'_>, hold: &mut Hold) -> Error {
-    let (begun, mut renewed) = (Instant::now(), Instant::now());
-    loop {
-        tokio::time::sleep(lease::RENEWAL).await;
-        if let Err(error) = lease.keep().await {
-            return error;
-        }
-        if renewed.elapsed() >= hold::RENEWAL {
-            if let Err(error) = hold.renew(client, begun.elapsed()).await {
-                return error;
-            }
-            renewed = Instant::now();
-        }
+        self.put_manifest(manifest).await
     }
 }

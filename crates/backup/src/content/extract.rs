@@ -50,7 +50,9 @@ impl Place {
                 let tree = tree.clone();
                 blocking(move || tree.write(&blocks)).boxed()
             };
-            let mut report = self.read_blocks(manifest, (bundles, lacking), job, &take).await?;
+            let mut report = self
+                .read_blocks(manifest, (bundles, lacking), job.progress, &take)
+                .await?;
             let mut damaged = BTreeSet::new();
             for Damage { blocks, files, .. } in &mut report.damage {
                 let affected: BTreeSet<_> = blocks.iter().flat_map(|block| tree.files_with(*block)).collect();

@@ -4,7 +4,7 @@
 //! copier that was killed goes by itself, and the MetaServers keep nothing else about backups.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use minfs_client::{Client, Moment};
 
@@ -12,7 +12,7 @@ use super::lease::Process;
 use crate::{Error, Result, time_of};
 
 /// How often a snapshot is renewed.
-pub(super) const RENEWAL: Duration = Duration::from_secs(10 * 60);
+const RENEWAL: Duration = Duration::from_secs(10 * 60);
 
 /// For how long it lasts, in milliseconds.
 const LASTS_MS: u64 = 3_600_000;
@@ -76,8 +76,19 @@ impl Hold {
             })
     }
 
+    /// Renews the snapshot until that fails.
+    pub(super) async fn keep_alive(&mut self, client: &Client) -> Error {
+        let begun = Instant::now();
+        loop {
+            tokio::time::sleep(RENEWAL).await;
+            if let Err(error) = self.renew(client, begun.elapsed()).await {
+                return error;
+            }
+        }
+    }
+
     /// Replaces the snapshot by one that lasts longer. The backup has run for this `time`.
-    pub(super) async fn renew(&mut self, client: &Client, time: Duration) -> Result<()> {
+    async fn renew(&mut self, client: &Client, time: Duration) -> Result<()> {
         let minutes = (time.as_secs() / 60) as u32;
         let later = Hold {
             minutes,

@@ -36,6 +36,12 @@ impl Index {
             .ok()
     }
 
+    pub fn bundle_of(&self, entry: &Entry) -> Option<&str> {
+        self.bundles
+            .get(entry.bundle as usize)
+            .map(|(name, _)| name.as_str())
+    }
+
     pub fn add_bundle(&mut self, name: String, size: u64) -> u32 {
         self.bundles.push((name, size));
         self.bundles.len() as u32 - 1

@@ -18,11 +18,12 @@ use tokio::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bundle::folder;
-use crate::private_file::TEMPORARY;
-use crate::{Place, Result};
+use crate::directory::TEMPORARY;
+use crate::objects::Store;
+use crate::{Error, Place, Result};
 
 /// How often a lease is renewed.
-pub(super) const RENEWAL: Duration = Duration::from_secs(60);
+const RENEWAL: Duration = Duration::from_secs(60);
 const VALID: Duration = Duration::from_secs(10 * 60);
 const STALE: Duration = Duration::from_secs(20 * 60);
 
@@ -57,7 +58,7 @@ impl Process {
 
 /// What leases announce, as paths in the place.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Announced {
+pub(crate) struct Announced {
     /// Bundles that a backup will use, and folders that it fills.
     pub used: BTreeSet<String>,
     /// Objects that a sweep will delete or rewrite.
@@ -75,10 +76,13 @@ struct Record {
     process: Process,
     #[serde(flatten)]
     announced: Announced,
+    /// The object and the id of a multipart upload that is not complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    upload: Option<(String, String)>,
 }
 
 /// A lease of this process.
-pub(super) struct Lease<'p> {
+pub(crate) struct Lease<'p> {
     place: &'p Place,
     object: String,
     /// What it says, and when its last write began. Only the second clock counts the time in which a machine is suspended.
@@ -91,6 +95,7 @@ impl<'p> Lease<'p> {
         let record = Record {
             process: Process::own(),
             announced: Announced::default(),
+            upload: None,
         };
         Lease {
             place,
@@ -125,6 +130,22 @@ impl<'p> Lease<'p> {
         }
     }
 
+    /// Renews the lease until that fails.
+    pub async fn keep_alive(&self) -> Error {
+        loop {
+            tokio::time::sleep(RENEWAL).await;
+            if let Err(error) = self.keep().await {
+                return error;
+            }
+        }
+    }
+
+    /// Names the multipart upload that ends with the lease.
+    pub async fn set_upload(&self, upload: Option<(String, String)>) -> Result<()> {
+        self.state.lock().await.0.upload = upload;
+        self.announce(Vec::new(), Vec::new()).await
+    }
+
     /// What all other leases say. Deletes those that do not count any more.
     pub async fn others(&self) -> Result<Announced> {
         let mut leases = self.place.objects(LEASES).await?;
@@ -135,30 +156,41 @@ impl<'p> Lease<'p> {
         })?;
         let mut all = Announced::default();
         for (object, listed) in leases {
-            let is_stale = (now - listed.modified).to_std().is_ok_and(|age| age > STALE);
-            if !is_stale {
-                let text = if object.ends_with(TEMPORARY) {
-                    None
-                } else {
-                    self.place.get(&object).await?
-                };
-                let Some(text) = text else { continue };
-                let record = serde_json::from_slice::<Record>(&text);
-                let record = record.map_err(|error| self.place.problem(format!("{object}: {error}")))?;
-                if !record.process.has_ended() {
+            // One from a clock that was ahead does not last, either.
+            let is_stale = (now - listed.modified)
+                .abs()
+                .to_std()
+                .is_ok_and(|age| age > STALE);
+            let text = match self.place.get(&object).await {
+                Err(_) if is_stale => None,
+                text => text?,
+            };
+            // A lease appears in one step. So what cannot be parsed is none, or none yet.
+            let record = text.and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+            match record {
+                Some(record) if !is_stale && !record.process.has_ended() => {
                     all.used.extend(record.announced.used);
                     all.doomed.extend(record.announced.doomed);
-                    continue;
                 }
+                Some(record) => self.end(&object, &record).await,
+                None if is_stale && object.ends_with(TEMPORARY) => drop(self.place.remove(&object).await),
+                None => {}
             }
-            self.place.remove(&object).await?;
         }
         Ok(all)
     }
 
     /// Ends the lease. If that fails, it ends with the process, or becomes stale.
     pub async fn release(self) {
-        let _ = self.place.remove(&self.object).await;
+        self.end(&self.object, &self.state.lock().await.0).await;
+        self.place.remove_folder(LEASES);
+    }
+
+    async fn end(&self, object: &str, record: &Record) {
+        if let (Store::Bucket(bucket), Some(upload)) = (&self.place.store, &record.upload) {
+            bucket.abort(upload).await;
+        }
+        let _ = self.place.remove(object).await;
     }
 }
 

@@ -4,12 +4,15 @@
 //! appears with a part of its content, and no link leads a write elsewhere. Nothing that exists is replaced.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
+use std::os::unix::fs::{
+    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
 
-use minfs_client::names::unescape;
+use minfs_client::names::{local_name, unescape};
 use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use tempfile::TempDir;
@@ -22,6 +25,9 @@ use crate::{Error, Result};
 /// The name of the tree in the hidden directory.
 const ROOT: &str = "root";
 
+/// The beginning of the name of that directory.
+const HIDDEN: &str = ".minfs-extract-";
+
 /// A name that was made.
 struct Made {
     /// Below the root, as the cluster writes it.
@@ -32,6 +38,10 @@ struct Made {
 
 pub(super) struct LocalTree {
     hidden: TempDir,
+    /// Tells other extractions that this one runs.
+    _lock: File,
+    /// The local names for those that a mount has shortened.
+    whole_names: HashMap<String, OsString>,
     /// The path in the cluster, without a slash at its end.
     from: String,
     to: PathBuf,
@@ -72,8 +82,9 @@ impl LocalTree {
         );
         let is_tree = matches!(root.kind, Kind::Directory);
         if !is_tree && to.is_dir() {
-            to.push(unescape(from.rsplit('/').next().unwrap_or_default()));
+            to.push(name_of(&from, &root.attributes).1);
         }
+        remove_abandoned(&to);
         let fills = is_tree && fs::read_dir(&to).is_ok_and(|mut names| names.next().is_none());
         if !fills && to.symlink_metadata().is_ok() {
             let why = format!("{} exists: name a new path, or an empty directory", to.display());
@@ -84,12 +95,19 @@ impl LocalTree {
             .filter(|parent| *parent != Path::new(""))
             .unwrap_or(Path::new("."));
         let below = if fills { &to } else { parent };
+        remove_abandoned(below);
         let hidden = tempfile::Builder::new()
-            .prefix(".minfs-extract-")
+            .prefix(HIDDEN)
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(below);
+        let hidden = hidden.map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
+        let lock = File::open(hidden.path()).map_err(|error| Error::local(below, error))?;
+        // Where there are no locks, nothing is taken for abandoned.
+        let _ = lock.try_lock();
         Ok(LocalTree {
-            hidden: hidden.map_err(|error| Error::local(below, io::Error::from(error.kind())))?,
+            hidden,
+            _lock: lock,
+            whole_names: HashMap::new(),
             from,
             to,
             fills,
@@ -101,9 +119,19 @@ impl LocalTree {
     }
 
     fn local(&self, path: &str) -> PathBuf {
-        let mut local = self.hidden.path().join(ROOT);
-        local.extend((!path.is_empty()).then(|| unescape(path)));
-        local
+        self.below(&self.hidden.path().join(ROOT), path)
+    }
+
+    fn below(&self, root: &Path, path: &str) -> PathBuf {
+        let local = |name: &str| {
+            self.whole_names
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| unescape(name))
+        };
+        let mut below = root.to_owned();
+        below.extend(path.split_terminator('/').map(local));
+        below
     }
 
     fn in_cluster(&self, path: &str) -> String {
@@ -138,6 +166,10 @@ impl LocalTree {
         }: Item,
         inodes: &mut HashMap<u64, u32>,
     ) -> io::Result<()> {
+        let (name, whole) = name_of(&path, &attributes);
+        if whole != unescape(name) {
+            self.whole_names.insert(name.to_owned(), whole);
+        }
         let (local, position) = (self.local(&path), self.made.len() as u32);
         if let Some(first) = inodes
             .get(&inode)
@@ -275,14 +307,40 @@ impl LocalTree {
         fs::remove_dir_all(self.hidden.path()).map_err(failed)?;
         for made in moved {
             // The point follows a link that the user has named.
-            let local = to.join(if made.path.is_empty() {
-                ".".into()
-            } else {
-                unescape(&made.path)
-            });
+            let local = self.below(&to.join("."), &made.path);
             set_attributes(&local, &made).or_else(|error| self.refuse(&made.path, &error))?;
         }
         Ok((names, self.refused))
+    }
+}
+
+/// The last name of a path in the cluster, and what a mount shows for it.
+fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let attribute = |key: &str| {
+        attributes
+            .extended
+            .iter()
+            .find(|(own, _)| own == key)
+            .map(|(_, value)| &value[..])
+    };
+    (name, local_name(name, attribute))
+}
+
+/// Removes the hidden directories in `dir` of this user's extractions that were killed.
+fn remove_abandoned(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let is_own =
+            |found: fs::Metadata| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
+        if entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(HIDDEN.as_bytes())
+            && entry.metadata().is_ok_and(is_own)
+            && File::open(entry.path()).is_ok_and(|hidden| hidden.try_lock().is_ok())
+        {
+            let _ = fs::remove_dir_all(entry.path());
+        }
     }
 }
 

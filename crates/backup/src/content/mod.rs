@@ -2,7 +2,7 @@
 //!
 //! - `bundle`: an object with many blocks. `index`: says which bundle has each block of a backup
 //! - `create`, `reuse`, `copy`: make a backup. `hold`: the snapshot that keeps its blocks meanwhile
-//! - `sweep`: frees what no backup needs. `lease`: lets backups and sweeps run at the same time
+//! - `sweep`: frees what no backup needs. `leftovers`: removes what killed commands have left. `lease`: lets backups and sweeps run at the same time
 //! - `read`: reads bundles, and names the damage. `verify`, `repair` and `extract` use it
 //!
 //! Invariant: a block is known by its cluster, its number, its length and the time of its write. So what two epochs or two copies
@@ -15,6 +15,7 @@ mod extract;
 mod hold;
 mod index;
 mod lease;
+mod leftovers;
 mod local_tree;
 mod read;
 mod repair;
@@ -30,6 +31,7 @@ use serde::Serialize;
 
 pub use self::extract::Extraction;
 pub use self::hold::Hold;
+pub(crate) use self::lease::Lease;
 use crate::catalog::NewCatalog;
 
 /// [`Content::format`](crate::Content::format).

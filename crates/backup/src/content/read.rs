@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::bundle::{Bundle, DAMAGED, Stored};
-use super::{BUNDLES, Damage, Job, Report};
+use super::{BUNDLES, Damage, Job, Progress, Report};
 use crate::catalog::Catalog;
 use crate::{Error, Manifest, Place, Result, blocking};
 
@@ -42,12 +42,11 @@ impl Place {
         &'a self,
         manifest: &'a Manifest,
         (bundles, lacking): Wanted,
-        job: &'a Job<'_>,
+        progress: &'a dyn Progress,
         take: &'a (dyn Fn(Blocks) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<Report> {
         let bytes_of = |blocks: &[Stored]| blocks.iter().map(|block| u64::from(block.length)).sum::<u64>();
-        job.progress
-            .expect(bundles.iter().map(|(_, blocks)| bytes_of(blocks)).sum());
+        progress.expect(bundles.iter().map(|(_, blocks)| bytes_of(blocks)).sum());
         let cipher = &self.cipher_of(manifest)?;
         let reports = stream::iter(bundles).map(|(name, wanted)| async move {
             let (cipher, all_bytes) = (cipher.clone(), bytes_of(&wanted));
@@ -71,7 +70,7 @@ impl Place {
                     .sum::<u64>(),
             );
             take(blocks).await?;
-            job.progress.moved(all_bytes);
+            progress.moved(all_bytes);
             Ok::<_, Error>((counts, damage))
         });
         let (mut reports, mut all) = (reports.buffer_unordered(BUNDLES).boxed(), Report::default());

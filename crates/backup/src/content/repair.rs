@@ -22,6 +22,9 @@ use crate::{Error, Manifest, Place, Result};
 /// How long DataServers may take to report the blocks, and the time between two looks.
 const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(100));
 
+/// How long DataServers may take to find a cluster that was just restored.
+const FIRST_REPORT: Duration = Duration::from_secs(20);
+
 impl Place {
     /// Stores all blocks of a backup with content of which the cluster has no good replica. Returns when the leader knows them.
     ///
@@ -44,7 +47,9 @@ impl Place {
             drop((index, lost));
             let written = Mutex::new(Vec::new());
             let take = |blocks| store(files, blocks, &written).boxed();
-            let mut report = self.read_blocks(manifest, (bundles, lacking), job, &take).await?;
+            let mut report = self
+                .read_blocks(manifest, (bundles, lacking), job.progress, &take)
+                .await?;
             let mut unreported = std::mem::take(&mut *written.lock().unwrap_or_else(PoisonError::into_inner));
             unreported.sort_unstable_by_key(|block| block.id);
             await_reports(client, manifest, unreported).await?;
@@ -56,13 +61,22 @@ impl Place {
 
 /// Returns those of the sorted `blocks` that have no good replica. They have DataServers that take them.
 async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored>) -> Result<Vec<Stored>> {
-    let mut lost = Vec::new();
+    let (mut lost, begun) = (Vec::new(), Instant::now());
     for ranges in requests(&blocks) {
         let request = PlaceLostBlocksRequest {
             cluster_id: manifest.cluster.clone(),
             blocks: ranges,
         };
-        lost.extend(client.place_lost_blocks(request).await?);
+        lost.extend(loop {
+            match client.place_lost_blocks(request.clone()).await {
+                Err(minfs_client::Error::FailedPrecondition(why))
+                    if why.starts_with("no DataServer") && begun.elapsed() < FIRST_REPORT =>
+                {
+                    tokio::time::sleep(REPORTS.1).await;
+                }
+                placed => break placed?,
+            }
+        });
     }
     blocks.retain(|block| lost.binary_search(&block.id).is_ok());
     Ok(blocks)

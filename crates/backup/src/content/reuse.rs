@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use minfs_proto::admin::StoredBlocks;
 
 use super::bundle::{DAMAGED, Stored, folder, is_bundle};
 use super::index::{Entry, Index, NO_BUNDLE};
 use super::lease::Lease;
-use crate::place::{is_in_future, newest_among};
-use crate::{Error, Manifest, Place, Result};
+use crate::{Manifest, Place, Result};
 
 /// How many headers are read at once.
 const HEADERS: usize = 16;
@@ -76,14 +75,15 @@ impl Place {
     pub(super) async fn reuse(&self, lease: &Lease<'_>, new: &Manifest, draft: &mut Draft) -> Result<()> {
         let (own, cipher) = (new.folder(), self.cipher_of(new)?);
         let newest = self.offer_earlier(new, draft).await?;
-        // Bundles that are newer than the newest backup are of one that was interrupted, or is being made.
-        let is_newer = |object: &str| {
+        // Bundles that are newer than the newest backup are of one that was interrupted, or is being made. After a clock was
+        // ahead, the names do not tell.
+        let is_newer = |folder: &str| {
             newest
-                .as_ref()
-                .is_none_or(|newest| folder(object) > newest.as_str())
+                .as_deref()
+                .is_none_or(|newest| folder > newest || newest > own.as_str())
         };
         let mut unlisted: BTreeSet<_> = self.objects(folder(&own)).await?.into_keys().collect();
-        unlisted.retain(|object| is_bundle(object) && is_newer(object));
+        unlisted.retain(|object| is_bundle(object) && is_newer(folder(object)));
         let listed = draft.index.bundles.iter().map(|(name, _)| name);
         lease
             .announce(listed.chain(&unlisted).cloned().collect(), Vec::new())
@@ -108,19 +108,19 @@ impl Place {
         }
         unlisted.retain(|name| size(name).is_some());
         let cipher = &cipher;
-        let headers = stream::iter(unlisted)
-            .map(|name| async move { Ok::<_, Error>((self.header(cipher, &name).await?, name)) });
+        let headers =
+            stream::iter(unlisted).map(|name| async move { (self.header(cipher, &name).await, name) });
         let mut headers = headers.buffered(HEADERS).boxed();
-        while let Some((header, name)) = headers.try_next().await? {
+        while let Some((header, name)) = headers.next().await {
             // It may be damaged, or have another key.
-            let Ok((header, size)) = header else { continue };
+            let Ok(Ok((header, size))) = header else { continue };
             let bundle = draft.index.add_bundle(name, size);
             header.blocks(size).for_each(|block| draft.offer(block, bundle));
         }
         Ok(())
     }
 
-    /// Offers the blocks of the newest backup. Returns its folder, if its name tells what is newer.
+    /// Offers the blocks of the newest backup. Returns its folder.
     async fn offer_earlier(&self, new: &Manifest, draft: &mut Draft) -> Result<Option<String>> {
         let mut earlier = self.manifests().await?;
         earlier.retain(|old| {
@@ -128,22 +128,19 @@ impl Place {
                 && old.key_id == new.key_id
                 && folder(&old.folder()) == folder(&new.folder())
         });
-        let Some(newest) = newest_among(&earlier).cloned() else {
-            return Ok(None);
-        };
-        earlier.retain(|old| old.name != newest.name);
-        for old in earlier.iter().chain([&newest]).rev() {
-            match self.index(old).await {
-                Ok(index) => draft.offer_all(index),
-                // It may have been deleted a moment ago.
-                Err(Error::Damaged { .. }) => continue,
-                Err(error) => return Err(error),
-            }
+        let mut newest = None;
+        for old in earlier.iter().rev() {
+            // It may be damaged, or have been deleted a moment ago.
+            let Ok(index) = self.index(old).await else {
+                continue;
+            };
+            draft.offer_all(index);
+            newest.get_or_insert_with(|| old.folder());
             // A cluster that was restored from an older backup has blocks that only older ones have.
             if old.cluster == new.cluster && old.unreadable_files() == 0 {
                 break;
             }
         }
-        Ok((!is_in_future(&newest.name)).then(|| newest.folder()))
+        Ok(newest)
     }
 }

@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use super::bundle::{self, Bundle, DAMAGED, folder};
 use super::lease::{Announced, Lease};
 use crate::cipher::Cipher;
+use crate::directory::TEMPORARY;
 use crate::{Error, Place, Result};
 
 /// A bundle is rewritten if no backup needs this share of it, in percent.
@@ -91,7 +92,13 @@ impl Needs {
 
 /// Whether a backup has made this object. Operators may have put other things there.
 fn is_of_a_backup(object: &str) -> bool {
-    matches!(object.split('/').collect::<Vec<_>>()[..], [_, _, backup, _] if crate::time_of(backup).is_some())
+    let [_, _, backup, file] = object.split('/').collect::<Vec<_>>()[..] else {
+        return false;
+    };
+    let first = file.split('.').next().unwrap_or_default();
+    let is_named = first == file || file.ends_with(DAMAGED) || file.ends_with(TEMPORARY);
+    let is_part = ["state", "index"].contains(&first) || bundle::is_bundle(&format!("/{first}"));
+    crate::time_of(backup).is_some() && is_named && is_part
 }
 
 impl Place {
@@ -124,7 +131,7 @@ impl Place {
             needs.update(self, lease, &objects).await?;
             objects.retain(|(object, size)| needs.is_wasteful(object, *size, &others));
         }
-        let (sparse, unused): (Vec<_>, Vec<_>) = objects
+        let (mut sparse, unused): (Vec<_>, Vec<_>) = objects
             .into_iter()
             .partition(|(object, _)| needs.bundles.contains_key(object));
         // The mark of a damaged bundle must outlast it.
@@ -143,6 +150,14 @@ impl Place {
         let folders: BTreeSet<_> = unused.iter().map(|(object, _)| folder(object)).collect();
         folders.into_iter().for_each(|folder| self.remove_folder(folder));
         let mut freed = unused.iter().map(|(_, size)| size).sum();
+        // On a full disk, each smaller bundle makes room for a larger one.
+        sparse.sort_by_cached_key(|(name, _)| {
+            needs.bundles[name]
+                .1
+                .iter()
+                .map(|(_, length)| u64::from(*length))
+                .sum::<u64>()
+        });
         for (name, _) in sparse {
             let ((cipher, needed), found) =
                 (&needs.bundles[&name], self.get(&name).await?.unwrap_or_default());
@@ -151,10 +166,22 @@ impl Place {
             let Ok(bundle) = Bundle::parse(cipher, &name, found) else {
                 continue;
             };
-            let smaller = bundle.retain(|block| needed.binary_search_by_key(&block, |(id, _)| *id).is_ok());
+            let is_needed = |block| needed.binary_search_by_key(&block, |(id, _)| *id).is_ok();
+            if bundle
+                .blocks(before as u64)
+                .any(|block| is_needed(block.id) && bundle.read(block).is_err())
+            {
+                self.put(&format!("{name}{DAMAGED}"), Vec::new()).await?;
+            }
+            let smaller = bundle.retain(is_needed);
             freed += before.saturating_sub(smaller.iter().map(|chunk| chunk.len()).sum()) as u64;
             lease.keep().await?;
-            self.put(&name, smaller).await?;
+            self.put(&name, smaller).await.map_err(|error| match error {
+                Error::Place { ref why, .. } if error.is_full() => self.problem(format!(
+                    "{why}: a prune needs 8 MiB to rewrite a bundle. Free them, and repeat it"
+                )),
+                error => error,
+            })?;
         }
         Ok(freed)
     }

@@ -1,6 +1,9 @@
-//! Backups and sweeps that meet in one place. The backups here have one byte in place of a state.
+//! Backups and sweeps that meet in one place. The states of these backups have one record.
+
+mod model;
 
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use minfs_proto::admin::StoredBlocks;
@@ -12,7 +15,10 @@ use super::lease::{Lease, Process};
 use super::reuse::Draft;
 use crate::cipher::Cipher;
 use crate::place::tests::manifest;
+use crate::records::{Reader, write_record};
 use crate::{Content, Error, Manifest, Place};
+
+static LOG_INDEX: AtomicU64 = AtomicU64::new(1);
 
 fn place() -> (TempDir, Place) {
     let dir = TempDir::new().unwrap();
@@ -43,6 +49,10 @@ struct Begun<'p> {
 }
 
 async fn begin<'p>(place: &'p Place, time: i64, blocks: &[u64]) -> Begun<'p> {
+    let (mut state, mut reader) = (Vec::new(), Reader::default());
+    write_record(&mut state, (1, b"key", b"value"));
+    reader.read(&state).unwrap();
+    let read = reader.end().unwrap();
     let content = Some(Content {
         format: super::FORMAT,
         ..Content::default()
@@ -50,12 +60,16 @@ async fn begin<'p>(place: &'p Place, time: i64, blocks: &[u64]) -> Begun<'p> {
     let (manifest, lease) = (
         Manifest {
             content,
-            ..manifest(time, "a", time as u64)
+            sequence: place.check_new("a").await.unwrap(),
+            bytes: read.bytes,
+            checksum: format!("{:016x}", read.checksum),
+            state_hash: read.hash.to_string(),
+            ..manifest(time, "a", LOG_INDEX.fetch_add(1, Ordering::Relaxed))
         },
         Lease::new(place),
     );
     lease.announce(vec![manifest.folder()], Vec::new()).await.unwrap();
-    place.put(&manifest.state(), vec!["x".into()]).await.unwrap();
+    place.put(&manifest.state(), vec![state.into()]).await.unwrap();
     let mut draft = Draft::default();
     for &first in blocks {
         draft.add(&StoredBlocks {

@@ -4,6 +4,7 @@ use futures::future::{self, BoxFuture};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use rand::seq::SliceRandom;
 
+use super::bundle::{self, DAMAGED, folder};
 use super::read::sort_out;
 use super::{Job, Report};
 use crate::{Error, Manifest, Place, Result};
@@ -12,6 +13,57 @@ use crate::{Error, Manifest, Place, Result};
 const HEADERS: usize = 16;
 
 impl Place {
+    /// Checks the state of a backup, and its index if it has one.
+    pub(crate) async fn verify_metadata(&self, manifest: &Manifest) -> Result<()> {
+        self.verify(manifest).await?;
+        match manifest.content {
+            Some(_) => self.index(manifest).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a backup is as sound as any of these `others`. It reads only the blocks that one of them does not share: damage to
+    /// the rest hits all of them.
+    pub(crate) async fn verify_against(&self, manifest: &Manifest, others: &[&Manifest]) -> Result<()> {
+        self.verify(manifest).await?;
+        if others.iter().all(|other| other.content.is_none()) {
+            return Ok(());
+        }
+        let (index, cipher) = (self.index(manifest).await?, self.cipher_of(manifest)?);
+        let objects = self.objects(folder(&manifest.folder())).await?;
+        let is_damaged = |bundle: &str| Error::damaged(&manifest.name, format!("its bundle {bundle}"));
+        for (name, blocks) in index.by_bundle(|_| true).0 {
+            let least = bundle::size(&cipher, blocks.iter().map(|block| block.length));
+            if objects.get(&name).is_none_or(|found| found.size < least)
+                || objects.contains_key(&format!("{name}{DAMAGED}"))
+            {
+                return Err(is_damaged(&name));
+            }
+        }
+        let mut is_own = vec![false; index.entries.len()];
+        for other in others {
+            let other = match self.index(other).await {
+                Err(Error::Damaged { .. }) => continue,
+                other => other?,
+            };
+            for (own, entry) in is_own.iter_mut().zip(&index.entries) {
+                let theirs = other
+                    .position(entry.block.id)
+                    .and_then(|at| other.bundle_of(&other.entries[at]));
+                *own |= theirs != index.bundle_of(entry);
+            }
+        }
+        let (bundles, _) = index.by_bundle(|block| index.position(block).is_some_and(|at| is_own[at]));
+        let take = |_| future::ok(()).boxed();
+        let report = self
+            .read_blocks(manifest, (bundles, Vec::new()), &(), &take)
+            .await?;
+        match self.conclude(report).await.damage.first() {
+            Some(damage) => Err(is_damaged(damage.bundle.as_deref().unwrap_or_default())),
+            None => Ok(()),
+        }
+    }
+
     /// Checks the state and the index of a backup with content, and the header and size of each bundle. Reads a random `share` of
     /// the bundles, from 0 to 1, and compares their blocks with the checksums.
     ///
@@ -31,7 +83,9 @@ impl Place {
                 bundles.split_off(((bundles.len() as f64 * share).ceil() as usize).min(bundles.len()));
             bundles.sort_by(|a, b| a.0.cmp(&b.0));
             let take = |_| future::ok(()).boxed();
-            let mut report = self.read_blocks(manifest, (bundles, lacking), job, &take).await?;
+            let mut report = self
+                .read_blocks(manifest, (bundles, lacking), job.progress, &take)
+                .await?;
             let cipher = &self.cipher_of(manifest)?;
             let damage = stream::iter(unread).map(|(name, wanted)| async move {
                 let header = self

@@ -75,7 +75,7 @@ pub(crate) enum BackupCommand {
         /// PLACE/NAME, or a place for its newest backup with content
         backup: String,
         /// Absolute path of a file or directory in the backup
-        path: String,
+        path: std::ffi::OsString,
         /// A new path or an empty directory; for a file, any directory
         local: PathBuf,
     },
@@ -89,7 +89,7 @@ pub(crate) enum BackupCommand {
     },
     /// Delete the backups that no rule keeps, and free what no other one needs
     ///
-    /// The newest backup always stays. Days, weeks and months are those of UTC, and count only if they have a backup.
+    /// The newest backup always stays, and so does the newest one that is sound. Days, weeks and months are those of UTC, and count only if they have a backup.
     Prune {
         #[command(flatten)]
         rules: Rules,
@@ -147,7 +147,7 @@ impl From<Rules> for Keep {
             daily: rules.keep_daily.unwrap_or_default(),
             weekly: rules.keep_weekly.unwrap_or_default(),
             monthly: rules.keep_monthly.unwrap_or_default(),
-            all_with_content: false,
+            ..Keep::default()
         }
     }
 }

@@ -5,11 +5,14 @@
 mod arguments;
 mod report;
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use minfs_backup::catalog::NewCatalog;
-use minfs_backup::{Error as BackupError, Extraction, Job, Keep, Place};
+use minfs_backup::{Error as BackupError, Extraction, Job, Keep, Manifest, Outdated, Place};
 use minfs_client::files::Files;
+use minfs_client::names::shorten;
 use minfs_client::view::Statuses;
 use minfs_client::{Client, Error};
 use serde_json::json;
@@ -103,7 +106,7 @@ impl Backups<'_> {
                 local,
             } => {
                 let extraction = Extraction {
-                    path: cluster_path(&path)?,
+                    path: cluster_path(&in_cluster(&path))?,
                     snapshot,
                     to: local,
                     keeps_damaged: keep_damaged,
@@ -164,10 +167,7 @@ impl Backups<'_> {
         share: Option<f64>,
     ) -> Result<Exit, Failure> {
         let (place, name) = self.open(backup).await?;
-        let manifest = match share {
-            Some(_) => place.find_with_content(name).await?,
-            None => place.find(name).await?,
-        };
+        let manifest = place.find(name, share.is_some()).await?;
         if manifest.content.is_none() {
             place.verify(&manifest).await?;
             return Ok(outcome(
@@ -209,7 +209,7 @@ impl Backups<'_> {
         extraction: Extraction,
     ) -> Result<Exit, Failure> {
         let (place, name) = self.open(Some(backup)).await?;
-        let (manifest, progress) = (place.find_with_content(name).await?, Progress::new(out));
+        let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
         let (report, names, refused) = place.extract(&manifest, extraction, &self.job(&progress)).await?;
         let (bytes, rate) = (human(report.bytes), progress.finish(report.bytes));
         let line = format!(
@@ -226,7 +226,7 @@ impl Backups<'_> {
 
     async fn repair(&self, out: &mut Output, backup: Option<String>) -> Result<Exit, Failure> {
         let (place, name) = self.open(backup).await?;
-        let (manifest, progress) = (place.find_with_content(name).await?, Progress::new(out));
+        let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
         let report = place
             .repair(
                 &manifest,
@@ -251,7 +251,8 @@ impl Backups<'_> {
         dry_run: bool,
     ) -> Result<Exit, Failure> {
         let place = self.only_place(place).await?;
-        let (mut names, mut freed) = (place.outdated(keep).await?, 0);
+        let (Outdated { mut names, reasons }, mut freed) = (place.outdated(keep).await?, 0);
+        reasons.iter().for_each(|why| out.remark(printable(why)));
         if !dry_run {
             let deleted = place.delete_all(self.client, &names).await?;
             (names, freed) = (deleted.names, deleted.freed_bytes);
@@ -295,6 +296,29 @@ impl Backups<'_> {
             ))),
         }
     }
+}
+
+/// A path as listings or as a mount show it.
+fn in_cluster(typed: &OsStr) -> String {
+    let names = typed
+        .as_bytes()
+        .split(|byte| *byte == b'/')
+        .map(OsStr::from_bytes);
+    let names = names.map(|name| name.to_str().map_or_else(|| shorten(name).0, str::to_owned));
+    names.collect::<Vec<_>>().join("/")
+}
+
+/// The backup with content that files or blocks are taken from. Says if a newer one exists.
+async fn choose(out: &mut Output, place: &Place, name: Option<String>) -> Result<Manifest, Failure> {
+    let chosen = place.choose(name, true).await?;
+    if !chosen.newer.is_empty() {
+        out.remark(printable(&format!(
+            "taking {}. {}",
+            chosen.manifest.name,
+            chosen.newer.join(" ")
+        )));
+    }
+    Ok(chosen.manifest)
 }
 
 /// `backup.to` of the MetaServers.

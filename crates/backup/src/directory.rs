@@ -1,0 +1,173 @@
+//! A place that is a directory. All functions block.
+//!
+//! Invariants: only its owner can read a file, also while it is written. A file gets its name when it is complete and flushed. What
+//! others have put there is left alone, whatever its name.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, BufWriter, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown, lchown};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use tempfile::NamedTempFile;
+
+use crate::objects::{Object, Objects};
+
+const MODE: u32 = 0o600;
+
+/// A server on the same disk would wait for a larger flush with each of its own.
+const FLUSH_BYTES: usize = 1 << 20;
+
+/// Small blocks are written so many bytes at a time.
+const BUFFER: usize = 128 << 10;
+
+/// The end of the name of a file that is being written, or whose writer was killed.
+pub(crate) const TEMPORARY: &str = ".tmp";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Directory {
+    pub path: PathBuf,
+    /// The user and the group that get what root writes.
+    owner: Option<(u32, u32)>,
+}
+
+impl Directory {
+    /// A missing directory is not created: a disk may not be mounted.
+    pub fn open(path: &Path) -> io::Result<Directory> {
+        let (entries, own) = (fs::read_dir(path)?.flatten(), path.metadata()?);
+        // After `sudo`, the account whose place this is must be able to go on. The owner of a directory with other folders, such as a
+        // home, must not read the backup. Nor must whoever has left a file in one that everybody may write to.
+        let (mut makers, mut has_folders) = (Vec::new(), false);
+        for entry in entries.filter(|_| rustix::process::geteuid().is_root()) {
+            let (name, Ok(found)) = (entry.file_name(), entry.metadata()) else {
+                continue;
+            };
+            match name == "content" || name == "leases" || name.as_encoded_bytes().starts_with(b"backup-") {
+                true => makers.push((found.uid(), found.gid())),
+                false => has_folders |= found.is_dir() && name != "lost+found",
+            }
+        }
+        makers.retain(|_| own.mode() & 0o002 == 0);
+        makers.extend((!has_folders && rustix::process::geteuid().is_root()).then(|| (own.uid(), own.gid())));
+        Ok(Directory {
+            path: path.to_owned(),
+            owner: makers.into_iter().find(|(uid, _)| *uid != 0),
+        })
+    }
+
+    /// Adds the files in `folder`, which is empty or ends with a slash, and in so many `levels` of folders below it.
+    pub fn list(&self, folder: &str, levels: u32, found: &mut Objects) -> io::Result<()> {
+        let entries = match fs::read_dir(self.path.join(folder)) {
+            Err(error) if error.kind() == ErrorKind::NotFound && !folder.is_empty() => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.path().metadata()) else {
+                continue;
+            };
+            if file.is_file() {
+                let (size, modified) = (file.len(), file.modified()?.into());
+                found.insert(format!("{folder}{name}"), Object { size, modified });
+            } else if file.is_dir() && levels > 0 {
+                match self.list(&format!("{folder}{name}/"), levels - 1, found) {
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                    listed => listed?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins the file at `path`. Creates the folders in between, but never the directory itself: its disk may be gone.
+    pub fn create(&self, path: &str) -> io::Result<PrivateFile> {
+        let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound;
+        // Another process may remove an empty folder in between.
+        let mut attempts = std::iter::repeat_with(|| self.try_create(path)).take(3);
+        attempts
+            .find(|made| !made.as_ref().is_err_and(is_gone))
+            .unwrap_or_else(|| self.try_create(path))
+    }
+
+    fn try_create(&self, path: &str) -> io::Result<PrivateFile> {
+        let (folders, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let (uid, gid) = self.owner.unzip();
+        let mut dir = self.path.clone();
+        for folder in folders.split_terminator('/') {
+            match DirBuilder::new().mode(0o700).create(dir.join(folder)) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                made => {
+                    made?;
+                    // Some file systems have no owners.
+                    let _ = uid.map(|_| lchown(dir.join(folder), uid, gid));
+                    File::open(&dir)?.sync_all()?;
+                }
+            }
+            dir.push(folder);
+        }
+        let file = tempfile::Builder::new()
+            .prefix(&format!("{name}."))
+            .suffix(TEMPORARY)
+            .permissions(Permissions::from_mode(MODE))
+            .tempfile_in(&dir)?;
+        let _ = uid.map(|_| fchown(&file, uid, gid));
+        Ok(PrivateFile {
+            file,
+            path: dir.join(name),
+            unflushed: 0,
+        })
+    }
+
+    /// Closes a file of an earlier backup to other accounts, if this account may do that.
+    pub fn close(&self, name: &str) {
+        let path = self.path.join(name);
+        if fs::symlink_metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o077 != 0) {
+            let _ = fs::set_permissions(path, Permissions::from_mode(MODE));
+        }
+    }
+
+    /// Where the file system of the directory is mounted.
+    pub fn mount_point(&self) -> Option<PathBuf> {
+        let mount = |path: &Path| {
+            let found = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+            Some((found.stx_mnt_id, found.stx_dev_major, found.stx_dev_minor))
+        };
+        let path = self.path.canonicalize().ok()?;
+        let own = mount(&path)?;
+        let inside = path.ancestors().take_while(|above| mount(above) == Some(own));
+        inside.last().map(Path::to_owned)
+    }
+}
+
+/// A file that is being written. It is removed if it is dropped before it is complete.
+#[derive(Debug)]
+pub(crate) struct PrivateFile {
+    file: NamedTempFile,
+    path: PathBuf,
+    unflushed: usize,
+}
+
+impl PrivateFile {
+    /// Appends these bytes.
+    pub fn write(&mut self, chunks: &[Bytes]) -> io::Result<()> {
+        let mut file = BufWriter::with_capacity(BUFFER, self.file.as_file_mut());
+        for part in chunks.iter().flat_map(|chunk| chunk.chunks(FLUSH_BYTES)) {
+            if self.unflushed >= FLUSH_BYTES {
+                file.flush()?;
+                file.get_ref().sync_data()?;
+                self.unflushed = 0;
+            }
+            file.write_all(part)?;
+            self.unflushed += part.len();
+        }
+        file.flush()
+    }
+
+    /// Flushes it, and gives it its name.
+    pub fn keep(self) -> io::Result<()> {
+        self.file.as_file().sync_all()?;
+        self.file.persist(&self.path)?;
+        File::open(self.path.with_file_name(""))?.sync_all()
+    }
+}

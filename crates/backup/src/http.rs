@@ -1,0 +1,261 @@
+//! Sends the requests to S3, below the library's signatures and retries.
+//!
+//! Invariant: a request ends only after [`SILENCE`]. The library's own limit counts the upload of a body as silence.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use http_body_util::BodyExt;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
+};
+use object_store::path::Path;
+use object_store::{Certificate, ClientConfigKey, ClientOptions};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::s3::with_causes;
+
+/// How long S3 may be silent.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// Errors that pass, but come with the status 400 or 409. The library repeats a request only by its status.
+const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
+
+/// A body of so many bytes is sent in pieces of this size, which show its progress.
+pub(crate) const LARGE_BODY: usize = 32 << 10;
+
+/// Makes the clients of one place.
+#[derive(Debug)]
+pub(crate) struct Connector {
+    /// The content of `AWS_CA_BUNDLE`.
+    bundle: Option<Vec<u8>>,
+}
+
+impl Connector {
+    /// # Errors
+    /// The file with the CAs cannot be read, or has none.
+    pub fn new(bundle: Option<&String>) -> Result<Connector, String> {
+        let Some(path) = bundle else {
+            return Ok(Connector { bundle: None });
+        };
+        let problem = |what: &dyn std::fmt::Display| format!("{path} (AWS_CA_BUNDLE): {what}");
+        let text = std::fs::read(path).map_err(|error| problem(&error))?;
+        let certificates =
+            Certificate::from_pem_bundle(&text).map_err(|error| problem(&with_causes(&error)))?;
+        match certificates.is_empty() {
+            true => Err(problem(&"it has no CA certificate")),
+            false => Ok(Connector { bundle: Some(text) }),
+        }
+    }
+
+    pub fn options(&self) -> ClientOptions {
+        let options = ClientOptions::new()
+            .with_timeout_disabled()
+            .with_read_timeout(SILENCE)
+            .with_no_system_certificates(self.bundle.is_some());
+        let bundles = self
+            .bundle
+            .iter()
+            .flat_map(|text| Certificate::from_pem_bundle(text));
+        bundles
+            .flatten()
+            .fold(options, ClientOptions::with_root_certificate)
+    }
+
+    /// A client with the library's settings, and without its time limits.
+    fn for_uploads(&self, options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
+        let is_on = |key| {
+            options
+                .get_config_value(&key)
+                .is_some_and(|value| value == "true")
+        };
+        let mut builder = reqwest::Client::builder()
+            .http1_only()
+            .danger_accept_invalid_certs(is_on(ClientConfigKey::AllowInvalidCertificates));
+        if is_on(ClientConfigKey::NoSystemCertificates) {
+            let bundle = self.bundle.as_deref().unwrap_or_default();
+            builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(bundle)?);
+        }
+        if let Some(proxy) = options.get_config_value(&ClientConfigKey::ProxyUrl) {
+            builder = builder.proxy(reqwest::Proxy::all(proxy)?);
+        }
+        builder.build()
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let library = ReqwestConnector::default().connect(options)?;
+        let uploads = self
+            .for_uploads(options)
+            .map_err(|error| object_store::Error::Generic {
+                store: "S3",
+                source: error.into(),
+            })?;
+        Ok(HttpClient::new(Service {
+            library,
+            uploads,
+            has_answered: AtomicBool::new(false),
+            timeouts: AtomicU32::new(0),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Service {
+    library: HttpClient,
+    uploads: reqwest::Client,
+    has_answered: AtomicBool,
+    /// Of uploads. Each one doubles the limit: a proxy can hold megabytes that still move.
+    timeouts: AtomicU32,
+}
+
+#[tonic::async_trait]
+impl HttpService for Service {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.contains("list-type=2"));
+        let is_upload = request.method() == "PUT" && request.body().content_length() >= LARGE_BODY;
+        let answered = async {
+            let response = match is_upload {
+                true => self.upload(request).await?,
+                false => self.library.execute(request).await?,
+            };
+            if !is_listing && !matches!(response.status().as_u16(), 400 | 409) {
+                return Ok(response);
+            }
+            let (mut head, body) = response.into_parts();
+            let text = without_foreign_keys(&String::from_utf8_lossy(&body.bytes().await?));
+            if head.status.is_client_error() && PASSING.iter().any(|code| text.contains(code)) {
+                head.status = reqwest::StatusCode::TOO_MANY_REQUESTS;
+            }
+            Ok::<_, HttpError>(HttpResponse::from_parts(head, text.into()))
+        };
+        // The kind tells the library whether to repeat the request. All of ours can be repeated. But waiting does not mend an
+        // address or a certificate that has never worked.
+        let answer = answered.await;
+        let kind = match self.has_answered.fetch_or(answer.is_ok(), Relaxed) {
+            true => HttpErrorKind::Request,
+            false => HttpErrorKind::Unknown,
+        };
+        answer.map_err(|error| match (error.kind(), kind) {
+            (HttpErrorKind::Request | HttpErrorKind::Interrupted, HttpErrorKind::Unknown) => error,
+            _ => HttpError::new(
+                kind,
+                io::Error::other(with_causes(&error).replace("HTTP error: ", "")),
+            ),
+        })
+    }
+}
+
+impl Service {
+    async fn upload(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
+        let (head, mut body) = request.into_parts();
+        let (length, mut pieces) = (body.content_length(), Vec::new());
+        while let Some(frame) = body.frame().await {
+            let mut data = frame?.into_data().unwrap_or_default();
+            while !data.is_empty() {
+                pieces.push(data.split_to(data.len().min(LARGE_BODY)));
+            }
+        }
+        let (moved, mut movement) = watch::channel(());
+        let moved = Arc::new(moved);
+        let mover = moved.clone();
+        let pieces = stream::iter(pieces).map(move |piece| {
+            mover.send_replace(());
+            Ok::<_, Infallible>(piece)
+        });
+        let mut headers = head.headers;
+        headers.insert("content-length", length.into());
+        let request = self
+            .uploads
+            .request(head.method, head.uri.to_string())
+            .headers(headers);
+        let sent = async {
+            let response = request.body(reqwest::Body::wrap_stream(pieces)).send().await?;
+            let mut head = HttpResponse::new(String::new().into());
+            (*head.status_mut(), *head.headers_mut()) = (response.status(), response.headers().clone());
+            *head.body_mut() = response.bytes().await?.into();
+            Ok(head)
+        };
+        let limit = SILENCE * (1 << self.timeouts.load(Relaxed).min(3));
+        let silence = async { while timeout(limit, movement.changed()).await.is_ok() {} };
+        tokio::select! {
+            answer = sent => answer.map_err(failed),
+            () = silence => {
+                self.timeouts.fetch_add(1, Relaxed);
+                Err(HttpError::new(HttpErrorKind::Timeout, io::Error::other(format!("no data was transferred for {limit:?}"))))
+            }
+        }
+    }
+}
+
+/// A listing without the keys that the library cannot represent, such as `Icon\r` or `a//b`. One of them would fail all of it.
+fn without_foreign_keys(listing: &str) -> String {
+    let without = |text: &str, element: &str, field: &str| {
+        let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+        let kept = text.split_inclusive(&close).map(|part| {
+            let Some((before, entry)) = part.split_once(&open) else {
+                return part;
+            };
+            let key = entry
+                .split_once(&format!("<{field}>"))
+                .and_then(|(_, rest)| rest.split('<').next());
+            // A control character may be written as a number. No key of ours has one.
+            let is_control = |rest: &str| {
+                let number = rest.split(';').next().unwrap_or_default();
+                let number = number
+                    .strip_prefix('x')
+                    .map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
+                number.is_ok_and(|number| number < 0x20 || number == 0x7f)
+            };
+            match key.is_some_and(|key| Path::parse(key).is_err() || key.split("&#").skip(1).any(is_control))
+            {
+                true => before,
+                false => part,
+            }
+        });
+        kept.collect::<String>()
+    };
+    without(&without(listing, "Contents", "Key"), "CommonPrefixes", "Prefix")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_keeps_every_key_that_a_backup_can_have() {
+        let listing = |keys: &[&str]| {
+            let entries = keys
+                .iter()
+                .map(|key| format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>"));
+            format!(
+                "<List><Prefix>b/</Prefix>{}<End/></List>",
+                entries.collect::<String>()
+            )
+        };
+        let all = [
+            "b/Icon&#13;",
+            "b/o&#39;s/1",
+            "b//x",
+            "b/Icon&#x0D;",
+            "b/../x",
+            "b/\r",
+            "b/é",
+        ];
+        assert_eq!(
+            without_foreign_keys(&listing(&all)),
+            listing(&["b/o&#39;s/1", "b/é"])
+        );
+    }
+}

@@ -1,0 +1,221 @@
+//! Which backup is newer, and which one a restore takes.
+//!
+//! Invariant: no clock decides. A name has the time of one, so it only places a backup whose manifest cannot be read.
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use minfs_proto::cluster_id::{is_later_epoch, split};
+
+use crate::{Error, Listed, Manifest, Place, Result};
+
+/// The backup that a restore takes.
+#[derive(Debug)]
+pub struct Chosen {
+    /// Its manifest.
+    pub manifest: Manifest,
+    /// A sentence on each newer backup that matters, and why it is not taken. Empty: there is none.
+    pub newer: Vec<String>,
+}
+
+impl Chosen {
+    /// Says whether a newer backup exists.
+    pub fn standing(&self) -> String {
+        match self.newer.is_empty() {
+            true => "It is the newest backup.".to_owned(),
+            false => self.newer.join("\n"),
+        }
+    }
+}
+
+/// The oldest first.
+pub(crate) fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
+    let (mut sound, damaged): (Vec<_>, Vec<_>) = listed
+        .into_iter()
+        .partition(|listed| listed.manifest.as_ref().is_ok_and(Manifest::is_intact));
+    let by_log = |listed: &Listed| {
+        let manifest = listed.manifest.as_ref().ok();
+        manifest.map(|manifest| (split(&manifest.cluster).1, manifest.log_index))
+    };
+    sound.sort_by_key(by_log);
+    // Release 0.4.0 gives no sequence. Its backups follow those of earlier epochs, and those with fewer log entries.
+    let mut highest = 0;
+    let numbered = sound.into_iter().map(|listed| {
+        let own = listed.manifest.as_ref().map_or(0, |manifest| manifest.sequence);
+        highest = highest.max(own);
+        (if own > 0 { own } else { highest }, listed)
+    });
+    let mut numbered: Vec<_> = numbered.collect();
+    numbered.sort_by_key(|(sequence, _)| *sequence);
+    let mut all: Vec<_> = numbered.into_iter().map(|(_, listed)| listed).collect();
+    for listed in damaged {
+        let before = all.iter().rposition(|other| other.name < listed.name);
+        all.insert(before.map_or(0, |at| at + 1), listed);
+    }
+    all
+}
+
+/// The newest backup of another epoch that writes to the same place as `cluster`, as the server of a rehearsal does. It counts until
+/// `cluster` has made two backups after it. `manifests`: the oldest first.
+pub fn rival_of<'m>(cluster: &str, manifests: &'m [Manifest]) -> Option<&'m Manifest> {
+    let is_own = |manifest: &Manifest| manifest.cluster == cluster;
+    let at = manifests.iter().rposition(|manifest| !is_own(manifest))?;
+    // The epochs that this one was restored from have ended before it began.
+    let is_alive = manifests[..at].iter().any(is_own) || is_later_epoch(&manifests[at].cluster, cluster);
+    (is_alive && manifests.len() - at <= 2).then(|| &manifests[at])
+}
+
+/// The last backup of each epoch and schedule that has written between two backups of another one, and those two, which show that. Nobody
+/// can tell which of them is the original. `manifests`: the oldest first.
+pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
+    let writers: [fn(&Manifest) -> Option<&String>; 2] = [|it| Some(&it.cluster), |it| it.schedule.as_ref()];
+    let mut found = Vec::new();
+    for writer in writers {
+        let ends: BTreeMap<_, _> = manifests
+            .iter()
+            .enumerate()
+            .filter_map(|(at, it)| Some((writer(it)?, at)))
+            .collect();
+        found.extend(ends.values().filter_map(|&last| {
+            let goes_on = |it: &&Manifest| {
+                writer(it).is_some_and(|other| ends[other] > last) && it.sequence < manifests[last].sequence
+            };
+            let before = manifests[..last].iter().rfind(goes_on)?;
+            let after = manifests[last..].iter().find(|it| writer(it) == writer(before))?;
+            Some([&manifests[last], before, after])
+        }));
+    }
+    found
+}
+
+impl Place {
+    /// The backup of this name, or else the newest one whose metadata are sound. With `needs_content`, only those with content count.
+    ///
+    /// # Errors
+    /// Those of [`Place::find`].
+    pub fn choose(&self, name: Option<String>, needs_content: bool) -> BoxFuture<'_, Result<Chosen>> {
+        Box::pin(async move {
+            let all = match (self.list().await, &name) {
+                // A key may be allowed to read, and not to list.
+                (Err(_), Some(_)) => Vec::new(),
+                (all, _) => all?,
+            };
+            let readable = all.iter().filter_map(|listed| listed.manifest.as_ref().ok());
+            let candidates = readable
+                .clone()
+                .filter(|manifest| !needs_content || manifest.content.is_some());
+            let mut candidates: Vec<_> = candidates.filter(|_| name.is_none()).collect();
+            let mut newer = Vec::new();
+            // If the last one is damaged, too, its restore says so.
+            while let [_, .., newest] = candidates[..]
+                && let Err(error @ Error::Damaged { .. }) = self.verify_metadata(newest).await
+            {
+                newer.push(format!("A newer backup exists, but {error}."));
+                candidates.pop();
+            }
+            let manifest = match candidates.pop() {
+                Some(newest) => newest.clone(),
+                None => self.find(name.clone(), needs_content).await?,
+            };
+            let after = all
+                .iter()
+                .skip_while(|listed| listed.name != manifest.name)
+                .skip(1);
+            let unreadable = after.clone().filter_map(|listed| listed.manifest.as_ref().err());
+            newer.extend(unreadable.map(|error| format!("A newer backup may exist, but {error}.")));
+            let newest = after.filter_map(|listed| listed.manifest.as_ref().ok()).last();
+            newer.extend(newest.and_then(
+                |Manifest {
+                     name: newest,
+                     content,
+                     ..
+                 }| {
+                    match content {
+                        None => Some(format!("A newer backup exists, without content: {newest}.")),
+                        Some(_) => name
+                            .is_some()
+                            .then(|| format!("A newer backup exists: {newest}.")),
+                    }
+                },
+            ));
+            let manifests: Vec<_> = readable.filter(|it| it.is_intact()).cloned().collect();
+            newer.extend(rival_of(&manifest.cluster, &manifests).filter(|_| name.is_none()).map(|rival| {
+                format!(
+                    "Two clusters write to this place, and one may be a rehearsal. The newest backup of the other one is {}.",
+                    rival.name
+                )
+            }));
+            Ok(Chosen { manifest, newer })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::place::tests::manifest;
+
+    #[test]
+    fn neither_names_nor_the_numbers_of_epochs_decide_the_order() {
+        // A time, an epoch, a log index and a sequence.
+        let made = [
+            (9, "a", 10, 0),
+            (1, "a", 20, 1),
+            (8, "a", 30, 0),
+            (3, "a.9", 25, 2),
+            (2, "a.5", 26, 3),
+            (4, "a", 40, 4),
+        ];
+        let made = made.map(|(time, cluster, log_index, sequence)| Manifest {
+            sequence,
+            ..manifest(time, cluster, log_index)
+        });
+        let mut listed = Vec::from(made.clone().map(|made| Listed {
+            name: made.name.clone(),
+            manifest: Ok(made),
+        }));
+        listed.sort_by(|a, b| a.name.cmp(&b.name));
+        assert_eq!(
+            Vec::from_iter(sorted(listed).into_iter().map(|listed| listed.manifest.unwrap())),
+            made
+        );
+    }
+
+    #[test]
+    fn the_last_backup_of_a_rival_is_found_when_it_has_died() {
+        for (written, expected) in [
+            ("a a a.1 a.1", None),
+            ("a a.1 a a.1 a.1", Some((2, 1))),
+            ("a.1 a a.1", Some((1, 0))),
+        ] {
+            let made = |(cluster, sequence)| Manifest {
+                sequence,
+                ..manifest(1, cluster, 1)
+            };
+            let all = Vec::from_iter(written.split(' ').zip(0..).map(made));
+            let found = last_of_rivals(&all)
+                .pop()
+                .map(|[last, before, _]| (last.sequence, before.sequence));
+            assert_eq!(found, expected, "{written}");
+        }
+    }
+
+    #[test]
+    fn two_epochs_that_write_in_turns_are_rivals() {
+        for (written, of_original, of_restored) in [
+            ("a a a.1", true, false),
+            ("a.1", true, false),
+            ("a a.1 a", true, true),
+            ("a a.1 a a.1", true, true),
+            ("a a.1 a a", false, true),
+            ("a a.1 a a.1 a.1", true, false),
+        ] {
+            let all = Vec::from_iter(written.split(' ').map(|cluster| manifest(1, cluster, 1)));
+            assert_eq!(
+                ["a", "a.1"].map(|own| rival_of(own, &all).is_some()),
+                [of_original, of_restored],
+                "{written}"
+            );
+        }
+    }
+}
