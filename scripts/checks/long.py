@@ -68,6 +68,13 @@ def all_parts(full: bool) -> dict[str, Part]:
             Step(f"scripts/faults.sh --only lease --seconds {size(30, 120)}", "histories_are_linearizable"),
             tools="network",
         ),
+        "hardware": Part(
+            "all kinds of transfers over 2, 10 and 100 Mbit/s; failovers on slow disks",
+            ignored(cluster, "hardware::"),
+            ignored("--test faults", "slow_disks::"),
+            tools="fuse network",
+            root=True,
+        ),
         "mount-histories": Part(
             "two mounts and S3, while mounts and servers are killed; a slow link; absent DataServers",
             Step(f"scripts/faults.sh --only mounts --seconds {size(60, 1800)}", "mount::histories mount::outages"),
@@ -106,6 +113,10 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_RSYNC_SEEDS=100..{size(140, 600)}", cluster, "against_rsync"),
             larger(f"MINFS_SEEDS={size(1000, 20_000)}", units, "simulation::"),
             tools="s3 rsync",
+        ),
+        "backup-model": Part(
+            "more seeds for the model of a place of backups",
+            larger(f"MINFS_SEEDS={size(300, 3000)}", "--lib", "the_newest_sound_backup"),
         ),
         "crossings": Part(
             "random operations through S3, the command, a mount and the console, against a model",

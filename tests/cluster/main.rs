@@ -31,6 +31,7 @@ mod files_in_and_out;
 mod files_service;
 mod first_steps;
 mod golden_data;
+mod hardware;
 mod idle;
 mod inline_content;
 mod intruders;

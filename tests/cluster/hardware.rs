@@ -1,0 +1,38 @@
+//! Runs the suites in `tests/hardware/`. `tests/faults/slow_disks.rs` has the elections.
+
+use std::process::Command;
+
+use crate::support::cluster::shared_turn;
+use crate::support::mount::MountPoints;
+use crate::support::process::program;
+use crate::support::skip::root_or_skip;
+
+fn run(suite: &str) {
+    if !root_or_skip() || MountPoints::new().is_none() {
+        return;
+    }
+    let _turn = shared_turn();
+    let mut python = Command::new("python3");
+    python.arg(format!(
+        "{}/tests/hardware/{suite}.py",
+        env!("CARGO_MANIFEST_DIR")
+    ));
+    assert!(
+        python
+            .arg(program("minfs").with_file_name(""))
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+#[test]
+fn bad_days() {
+    run("bad_days");
+}
+
+#[test]
+#[ignore = "takes five minutes"]
+fn slow_links() {
+    run("links");
+}

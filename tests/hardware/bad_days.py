@@ -1,0 +1,318 @@
+"""Hosts that are far, disks without inodes, certificates that expire, and backups with wrong clocks and tired operators."""
+
+import functools
+import json
+import os
+import re
+import shutil
+import signal
+import time
+from pathlib import Path
+
+from hosts import (
+    FAR,
+    NEAR,
+    carried,
+    clock,
+    data_server,
+    disk,
+    fetch,
+    link,
+    main,
+    meta_server,
+    metric,
+    random_file,
+    run,
+    server,
+    start,
+    stop,
+    until,
+    works,
+)
+
+YEAR = 365 * 86400
+
+
+def put(path, size=100_000):
+    random_file("file", size)
+    run(f"minfs put file {path}")
+
+
+def backups(place="place"):
+    return [backup["name"] for backup in json.loads(run(f"minfs backup list --json {place}"))["backups"]]
+
+
+def schedule(name, settings):
+    config = Path(name, "config.yaml")
+    others = [line for line in config.read_text().splitlines() if not line.startswith("backup:")]
+    config.write_text("\n".join([*others, f'backup: {{to: "{os.getcwd()}/place", with_content: true, {settings}}}\n']))
+
+
+def has_failed():
+    return metric("localhost:12090", "minfs_backup_failed") == 1
+
+
+def readers_take_their_host_then_their_zone_then_the_fastest():
+    there = link(100)
+    meta_server(NEAR, replication=3)
+    data_server(1, FAR, "--zone b", there)
+    data_server(2, FAR, "--zone c", there)
+    # Another host for the reader, whose packets come from 127.0.0.1. The far hosts reach it only at the second address.
+    run("ip address add 10.66.0.3 dev lo")
+    run("ip route replace table local local 10.66.0.3 dev lo src 127.0.0.1")
+    run(f"{there} ip route add 10.66.0.3 dev far")
+    nearest = data_server(3, "10.66.0.3", "--zone a")
+    put("/file", 12 << 20)
+    until("all replicas are there", lambda: len(list(Path().glob("d?/blocks/**/*.dat"))) == 9 and works("minfs fsck"))
+
+    def from_far(before=""):
+        came = carried()[0]
+        run(f"{before} minfs get /file got")
+        assert Path("got").read_bytes() == Path("file").read_bytes()
+        return (carried()[0] - came) >> 20
+
+    assert from_far() == 0
+    assert from_far("env MINFS_ZONE=c") >= 12
+    went = carried()[1]
+    run(f"{there} env MINFS_ZONE=a minfs get /file got")
+    assert carried()[1] - went < 1 << 20
+    nearest.send_signal(signal.SIGSTOP)
+    began = time.monotonic()
+    assert from_far("env MINFS_ZONE=a") >= 12
+    assert time.monotonic() - began < 15, "it has waited for the replica that hangs"
+
+
+def a_disk_without_inodes_is_full():
+    disk("small", "size=300m,nr_inodes=500")
+    os.mkdir("mnt")
+    process = server("small/data", "--mount mnt")
+    put("/file", 300_000)
+
+    def fill(name):
+        run(["sh", "-c", f"seq -f small/{name}%g 500 | xargs touch"], code=None)
+
+    fill("while-it-runs")
+    random_file("large", 5 << 20)
+    assert re.search("full|space", run("minfs --timeout 10s put large /large", code=None))
+    assert not works("minfs stat /large")
+    until("the MetaServer knows it", lambda: metric("localhost:12090", "minfs_writes_refused") == 1)
+    assert "No space left" in run("timeout 20 dd if=large of=mnt/large conv=fsync", code=1)
+    assert Path("mnt/file").read_bytes() == Path("file").read_bytes()
+    stop(process)
+    fill("while-it-is-off")
+    server("small/data")
+    assert works("minfs get /file got")
+    assert Path("got").read_bytes() == Path("file").read_bytes()
+    run("minfs rm --forever /file")
+    assert "free inodes" in Path("small/data/minfs.log").read_text() + Path("small/data.log").read_text()
+    run(["sh", "-c", "rm small/while-*"])
+    until("it takes writes again", lambda: works("minfs put large /large"))
+
+
+def a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready():
+    run("minfs security init --dir ca")
+    issue = "minfs security issue --dir ca metaserver m"
+    run(f"{issue} --host localhost,127.0.0.1,::1,*.example.com")
+    os.rename("ca/m", "on-its-server")
+    assert "localhost, 127.0.0.1, ::1, *.example.com" in run(issue)
+    assert "does not name ::1" in run(f"{issue} --host localhost,127.0.0.1")
+    peer = '{id: m, raft_addr: "localhost:10090", grpc_addr: "localhost:9090"}'
+    Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\nsecurity: {{tls: required, dir: ca/m}}\nraft: {{peers: [{peer}]}}\n")
+    start("m", "metaserver --config config.yaml --node-id m --data-dir m --bootstrap")
+    until("it is ready", lambda: fetch("localhost:12090", "/ready")[0] == 200)
+    run(f"{issue} --valid 4s")
+    until("it says why it is not ready", lambda: "has expired" in fetch("localhost:12090", "/ready")[1])
+    assert "does not name localhost" in run(f"{issue} --any-host")
+    until("it is ready again", lambda: fetch("localhost:12090", "/ready")[0] == 200)
+
+
+def a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest():
+    os.mkdir("place")
+    process = server("data")
+    for number in range(3):
+        put(f"/{number}")
+        run("minfs backup create --with-content place")
+    made = backups()
+    stop(process)
+    schedule("data", "every: 6h")
+    for seconds in [YEAR, -YEAR, 0]:
+        process = server("data", before=clock(seconds))
+        until("the schedule has ended its run", lambda: metric("localhost:12090", "minfs_backup_age_seconds") is not None)
+        run(f"{clock(seconds)} minfs backup prune --keep-within 7d place")
+        stop(process)
+        now = backups()
+        assert now[:-1] == made, (made, now)
+        made = now
+    assert f"A newer backup exists: {made[-1]}" in run(f"minfs backup extract place/{made[3]} /0 got")
+
+
+def a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
+    disk("place", "size=50m")
+    stop(server("data"))
+    schedule("data", "every: 2s")
+    process = server("data")
+    until("there is a backup", backups)
+    until("the disk is unmounted", lambda: works("umount place"))
+    until("the alert fires", has_failed)
+    stop(process)
+    server("data")
+    until("the alert fires again", has_failed)
+    assert "is not mounted" in Path("data/minfs.log").read_text()
+    assert os.listdir("place") == []
+    disk("place", "size=50m")
+    until("the other disk has a backup", lambda: backups() and not has_failed())
+
+
+def a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():
+    os.mkdir("place")
+    stop(server("real"))
+    schedule("real", "every: 5m")
+    server("real")
+    until("there is a backup", backups)
+    stop(server("rehearsal", "--restore place", s3="127.0.0.1:9100"))
+    assert "It is the newest backup" in Path("rehearsal.log").read_text()
+    put("/new")
+    schedule("rehearsal", "every: 1s, keep: 1s")
+    rehearsal = server("rehearsal", s3="127.0.0.1:9100")
+    until("the alert fires", has_failed)
+    stop(rehearsal)
+    until("the newest backup is the original's", lambda: works("minfs backup extract place /new got"))
+
+
+def a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups():
+    os.mkdir("place")
+    stop(server("real"))
+    schedule("real", "every: 3s")
+    run("cp -a real copy")
+    run("sed -i s/:9090/:9190/;s/:10090/:10190/ copy/config.yaml")
+    schedule("copy", "every: 1s, keep: 1s")
+    server("real")
+    until("there is a backup", backups)
+    put("/new")
+    server("copy", s3="127.0.0.1:9100")
+    until("the alert fires", has_failed)
+    until("the original has a backup", lambda: any(works(f"minfs backup extract place/{name} /new got") for name in backups()))
+
+
+def root_strangers_and_kills_do_not_stop_the_next_backup():
+    for name in ["data", "place"]:
+        os.mkdir(name)
+        os.chown(name, 4711, 4711)
+    shutil.copy(shutil.which("minfs"), "minfs")
+    os.environ["PATH"] = f"{os.getcwd()}:{os.environ['PATH']}"
+    account = "setpriv --reuid 4711 --regid 4711 --clear-groups"
+    server("data", before=account)
+    put("/file")
+    run("minfs backup create --with-content place")
+    first = backups()[0]
+    cluster = next(Path("place/content").iterdir())
+    strangers = [Path(os.fsdecode(name)) for name in [b"place/caf\xe9", b"place/Icon\r"]]
+    strangers += [cluster / first / ".DS_Store", cluster / os.fsdecode(b"\xff")]
+    killed = "backup-20200101T000000.000Z"
+    leftovers = [Path(f"place/{killed}.state"), Path(f"place/{first}.json.a1.tmp"), cluster / first / "000007.b2.tmp"]
+    for path in [*strangers, *leftovers, Path("place/backup-20990101T000000.000Z.json")]:
+        path.write_text("something")
+    run(f"{account} minfs backup create --with-content place")
+    assert not any(path.exists() for path in leftovers)
+    os.makedirs("got/.minfs-extract-killed/root")
+    assert "A newer backup may exist" in run("minfs backup extract place / got")
+    assert os.listdir("got") == ["file"]
+    os.remove("place/backup-20990101T000000.000Z.json")
+    run(f"{account} minfs backup prune --keep-last 1 place")
+    assert all(path.exists() for path in strangers)
+    run("minfs backup list ''", code=2)
+    # The owner of a directory with other things gets no backup.
+    os.makedirs("home/letters")
+    os.chown("home", 4711, 4711)
+    run("minfs backup create home")
+    assert {path.stat().st_uid for path in Path("home").glob("backup-*")} == {0}
+
+
+def the_restore_of_the_manual_works_on_a_new_site():
+    os.mkdir("place")
+    os.mkdir("mnt")
+    old = server("old", "--mount mnt --bucket photos")
+    name = os.fsdecode(b"\xe4" * 200)
+    os.mkdir(f"mnt/{name}")
+    random_file(f"mnt/{name}/{name}.doc", 10)
+    put("/file", 500_000)
+    run("minfs user add anna")
+    key = ":".join(run("minfs -q user key anna").split()[:2])
+    run("minfs backup create --with-content place")
+    stop(old)
+    run("minfs backup extract place / got")
+    assert Path("got", name, f"{name}.doc").is_file()
+    run(["minfs", "backup", "extract", "place", f"/{name}/{name}.doc", "."])
+    assert Path(f"{name}.doc").is_file()
+
+    addresses = [f"127.0.2.{number}" for number in (1, 2, 3)]
+    run(["minfs", "init-cluster", "--dir", "new", *addresses])
+    hosts = [Path("new", address).absolute() for address in addresses]
+    os.environ |= {"MINFS_SERVER": ",".join(f"{address}:9090" for address in addresses), "MINFS_SECURITY_DIR": "new/admin"}
+
+    def variables(host, unit):
+        lines = (host / f"etc/minfs/{unit}.env").read_text().replace("=/etc/minfs", f"={host}/etc/minfs").splitlines()
+        return dict(line.split("=", 1) for line in lines if re.match(r"\w+=", line))
+
+    def with_variables(host, unit, command):
+        return ["env", *(f"{name}={value}" for name, value in variables(host, unit).items()), *command.split()]
+
+    def meta_servers():
+        options = "--config {0}/etc/minfs/config.yaml --node-id {1} --data-dir {0}/metaserver --bootstrap-with-peers"
+        return [start(host.name, "metaserver " + options.format(host, variables(host, "metaserver")["NODE_ID"])) for host in hosts]
+
+    def serves():
+        return all(fetch(f"{address}:11001", "/ready")[0] == 200 for address in addresses)
+
+    running = meta_servers()
+    for host in hosts:
+        options = f"--advertise {host.name}:8001 --listen {host.name} --metaserver {os.environ['MINFS_SERVER']} --data-dir {host}/blocks"
+        start(f"{host.name}-data", with_variables(host, "dataserver", f"dataserver {options}"))
+    until("the new site serves", serves)
+
+    # The commands of the manual, with the paths of this test. It plays the part of systemd and of sudo.
+    manual = (Path(__file__).parent / "../../docs/guides/backup.md").read_text()
+    section = manual.split("## Restore a cluster")[1].split("\n## ")[0]
+    commands = [line.strip() for block in section.split("```")[1::2] for line in block.strip().splitlines()]
+    assert len(commands) == 6, commands
+    for command in commands:
+        command, _, where = command.partition("#")
+        command = re.sub(r"^sudo (-u minfs )?", "", command.strip()).replace("/mnt/backups", "place")
+        if command == "systemctl stop minfs-metaserver":
+            for process in running:
+                process.kill()
+                process.wait()
+        elif command == "systemctl start minfs-metaserver":
+            running = meta_servers()
+        elif command.startswith("minfs fsck"):
+            until("all files are healthy", functools.partial(works, command))
+        else:
+            for host in hosts if "all MetaServers" in where else hosts[:1]:
+                own = command.replace("/var/lib/minfs", str(host)).replace("/etc/minfs", f"{host}/etc/minfs")
+                run(own.replace("NODE_ID", variables(host, "metaserver")["NODE_ID"]).replace(" restore ", " restore --yes "))
+    run("minfs get /file back")
+    assert Path("back").read_bytes() == Path("file").read_bytes()
+
+    start("s3", with_variables(hosts[0], "s3", f"minfs s3 --listen {addresses[0]}:9000"))
+    curl = f"curl -s -m 20 --cacert new/admin/ca.pem -w %{{http_code}} https://{addresses[0]}:9000/photos"
+    until("the gateway serves", lambda: works(curl))
+    began = time.monotonic()
+    said = run(f"{curl} --aws-sigv4 aws:amz:us-east-1:s3 -u {key} -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD'")
+    assert said.endswith("403"), said
+    assert time.monotonic() - began < 10
+
+
+TESTS = [
+    the_restore_of_the_manual_works_on_a_new_site,
+    readers_take_their_host_then_their_zone_then_the_fastest,
+    a_disk_without_inodes_is_full,
+    a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready,
+    a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest,
+    a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart,
+    a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing,
+    a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups,
+    root_strangers_and_kills_do_not_stop_the_next_backup,
+]
+
+if __name__ == "__main__":
+    main({test.__name__: test for test in TESTS}, at_once=4)

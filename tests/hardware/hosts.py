@@ -1,0 +1,210 @@
+"""Hosts for tests of bad days: a slow link between two of them, small disks, and wrong clocks.
+
+Each test runs in a network and a mount namespace of its own, so it may use the default ports. It needs root.
+
+    python3 SUITE.py BIN_DIR [TEST...]
+"""
+
+import collections
+import fcntl
+import os
+import select
+import shlex
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+NEAR, FAR = "10.66.0.1", "10.66.0.2"
+KEYS = {"MINFS_ACCESS_KEY": "tester", "MINFS_SECRET_KEY": "a-made-up-secret"}
+processes = []
+
+
+def words(command):
+    return shlex.split(command) if isinstance(command, str) else command
+
+
+def run(command, code=0, **options):
+    """Checks the exit code, and returns all output."""
+    done = subprocess.run(
+        words(command), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600, check=False, **options
+    )
+    said = done.stdout.decode(errors="replace")
+    assert code is None or done.returncode == code, f"{command}: exit {done.returncode}: {said}"
+    return said
+
+
+def works(command):
+    return subprocess.run(words(command), capture_output=True, timeout=120, check=False).returncode == 0
+
+
+def start(name, command):
+    with open(f"{name}.log", "ab") as log:
+        processes.append(subprocess.Popen(words(command), stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+    return processes[-1]
+
+
+def stop(process):
+    process.terminate()
+    process.wait(60)
+
+
+def until(what, fact, seconds=60):
+    end = time.monotonic() + seconds
+    while not (found := fact()):
+        assert time.monotonic() < end, f"not within {seconds} s: {what}"
+        time.sleep(0.1)
+    return found
+
+
+def fetch(address, path):
+    """The status and the text of a page of the monitoring."""
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address}{path}", timeout=5) as page:
+            return page.status, page.read().decode()
+    except urllib.error.HTTPError as refused:
+        return refused.code, refused.read().decode()
+    except OSError:
+        return 0, ""
+
+
+def metric(address, name):
+    lines = (line.split() for line in fetch(address, "/metrics")[1].splitlines())
+    return next((float(line[1]) for line in lines if line[0] == name), None)
+
+
+def random_file(name, size):
+    Path(name).write_bytes(os.urandom(size))
+
+
+def disk(name, options):
+    os.makedirs(name, exist_ok=True)
+    run(f"mount -t tmpfs -o {options} none {name}")
+
+
+def server(name, more="", before="", s3="127.0.0.1:9000"):
+    """Starts `minfs server`, and waits until it serves."""
+    Path(f"{name}.log").write_text("")
+    process = start(name, f"{before} minfs server --data {os.getcwd()}/{name} --s3 {s3} {more}")
+    until(f"{name} serves", lambda: s3.split(":")[1] in Path(f"{name}.log").read_text() or process.poll() is not None)
+    assert process.poll() is None, Path(f"{name}.log").read_text()
+    return process
+
+
+def meta_server(host, replication):
+    peer = f'{{id: m, raft_addr: "{host}:10090", grpc_addr: "{host}:9090"}}'
+    cluster = f"{{default_replication: {replication}, min_write_replicas: 1}}"
+    Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peer}]}}\n")
+    os.environ["MINFS_SERVER"] = f"{host}:9090"
+    start("m", "metaserver --config config.yaml --node-id m --data-dir m --bootstrap")
+    run("minfs mkdir /up")
+
+
+def data_server(number, host, more="", before=""):
+    options = f"--id d{number} --data-dir d{number} --advertise {host}:800{number} --listen {host} {more}"
+    process = start(f"d{number}", f"{before} dataserver {options} --metaserver {os.environ['MINFS_SERVER']}")
+    until(f"d{number} is ready", lambda: fetch(f"{host}:1100{number}", "/ready")[0] == 200)
+    return process
+
+
+def clock(seconds):
+    """The beginning of a command whose wall clock is wrong."""
+    library, orders = Path("preload.so").absolute(), Path(f"clock{seconds}").absolute()
+    if not library.exists():
+        run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).parent / "../faults/preload.c", "-ldl"])
+    orders.write_bytes(struct.pack("4q", seconds * 1000, 0, 0, 0))
+    return f"env LD_PRELOAD={library} MINFS_FAULTS_PRELOAD={orders}"
+
+
+def delay_line(ends, seconds):
+    """Passes the packets of two tun devices to each other, later. Not every kernel has netem."""
+    waiting = collections.deque()
+    while True:
+        select.select(ends, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else None)
+        due = time.monotonic() + seconds
+        for end, other in (ends, ends[::-1]):
+            try:
+                while True:
+                    waiting.append((due, other, os.read(end, 2048)))
+            except BlockingIOError:
+                pass
+        while waiting and waiting[0][0] <= time.monotonic():
+            _, end, packet = waiting.popleft()
+            try:
+                os.write(end, packet)
+            except OSError:
+                # That end is not up yet.
+                pass
+        time.sleep(0.001)
+
+
+def link(mbit):
+    """Makes the host FAR, 30 ms from NEAR, behind a queue of 100 ms. Returns the beginning of a command that runs there."""
+    ends = [os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK) for _ in range(2)]
+    set_interface, tun_without_header = 0x400454CA, 0x1001
+    for end, name in zip(ends, [b"near", b"far"], strict=True):
+        fcntl.ioctl(end, set_interface, struct.pack("16sH22x", name, tun_without_header))
+    line = f"import hosts; hosts.delay_line({ends}, 0.0145)"
+    processes.append(subprocess.Popen([sys.executable, "-c", line], pass_fds=ends, cwd=Path(__file__).parent))
+    host = start("far", "unshare --net sleep 3600").pid
+    until("the far host exists", lambda: os.readlink(f"/proc/{host}/ns/net") != os.readlink("/proc/self/ns/net"))
+    run(f"ip link set far netns {host}")
+    there = f"nsenter --net=/proc/{host}/ns/net"
+    for on, device, own, other in [("", "near", NEAR, FAR), (there, "far", FAR, NEAR)]:
+        run(f"{on} ip link set lo up")
+        run(f"{on} ip link set {device} up txqueuelen 10000")
+        run(f"{on} ip address add {own} dev {device}")
+        run(f"{on} ip route add {other} dev {device} congctl cubic")
+        run(f"{on} tc qdisc replace dev {device} root tbf rate {mbit}mbit burst {max(4000, mbit * 500)} latency 100ms")
+    return there
+
+
+def carried():
+    """The bytes that have come from the far host, and that have gone there."""
+    line = next(line.split() for line in Path("/proc/net/dev").read_text().splitlines() if "near:" in line)
+    return int(line[1]), int(line[9])
+
+
+def run_alone(test):
+    run("ip link set lo up")
+    with tempfile.TemporaryDirectory() as folder:
+        # A flush takes no time there, and the namespace takes the rest away.
+        disk(folder, "mode=755")
+        os.chdir(folder)
+        try:
+            test()
+        except BaseException:
+            for log in [*Path().glob("*.log"), *Path().glob("*/minfs.log")]:
+                print(f"--- {log}", *[line for line in log.read_text(errors="replace").splitlines() if " INFO " not in line][-8:], sep="\n")
+            raise
+        finally:
+            for process in processes:
+                process.kill()
+            os.chdir("/")
+            run(f"umount --lazy {folder}")
+
+
+def main(tests, at_once):
+    """Runs the tests, which are functions by their names, each in a process of its own."""
+    programs, names = os.path.abspath(sys.argv[1]), sys.argv[2:] or list(tests)
+    if os.environ.get("MINFS_IN_NAMESPACE"):
+        return run_alone(tests[names[0]])
+    inherited = {name: value for name, value in os.environ.items() if "proxy" not in name.lower() and name[:4] != "AWS_"}
+    path = f"{programs}:{os.environ['PATH']}"
+    environment = inherited | KEYS | {"PATH": path, "MINFS_IN_NAMESPACE": "1", "MINFS_SERVER": "localhost:9090"}
+
+    def passes(name):
+        command = ["unshare", "--net", "--mount", sys.executable, "-u", os.path.abspath(sys.argv[0]), programs, name]
+        began = time.monotonic()
+        done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+        verdict = "FAILED" if done.returncode else "ok"
+        print(f"{done.stdout.decode(errors='replace')}{verdict}: {name}, {time.monotonic() - began:.0f} s", flush=True)
+        return done.returncode == 0
+
+    with ThreadPoolExecutor(at_once) as pool:
+        return sys.exit(not all(list(pool.map(passes, names))))
