@@ -19,7 +19,7 @@ def bucket_that_comes_back(world, door, path, then, is_whole):
     """A deleted one comes back itself, with its versions and its quota. Else it is a copy."""
     place, last = world.deleted.get(then.identity, (None, None))
     is_writer = door.user == WRITER
-    if is_whole and place == path and not (is_writer and (last.quota or last.is_protected())):
+    if is_whole and place == path and not (is_writer and last.is_protected()):
         return replace(then, versioning=last.versioning, quota=last.quota)
     return replace(then, identity=next(numbers), quota=None, versioning=then.versioning and not is_writer)
 
