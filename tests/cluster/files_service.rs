@@ -135,6 +135,7 @@ impl Files {
         let request = HistoryRequest {
             target: target(path),
             deleted,
+            newest: 0,
         };
         let pages = self.0.history(request).await.unwrap().into_inner();
         let pages: Vec<HistoryPage> = pages.try_collect().await.unwrap();

@@ -374,7 +374,40 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`] (there never was anything with this name, or all of it has expired).
     pub async fn history(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
-        self.versions(target, false).await
+        self.versions(target, false, 0).await
+    }
+
+    /// The last `count` versions of [`Self::history`]. 0: all.
+    ///
+    /// # Errors
+    /// Those of [`Self::history`].
+    pub async fn newest_versions(&self, target: impl Into<Target>, count: u32) -> Result<Vec<Version>> {
+        let mut versions = self.versions(target, false, count).await?;
+        // A server of release 0.4.0 sends all.
+        let older = versions.len().saturating_sub(count as usize);
+        Ok(versions.split_off(if count == 0 { 0 } else { older }))
+    }
+
+    /// The end of [`Self::history`]: `count` versions or more, and so many that they are all or `is_enough` accepts them.
+    ///
+    /// # Errors
+    /// Those of [`Self::history`].
+    pub fn recent_history<'a>(
+        &'a self,
+        target: Target,
+        mut count: u32,
+        is_enough: impl Fn(&[Version]) -> bool + Send + 'a,
+    ) -> BoxFuture<'a, Result<Vec<Version>>> {
+        Box::pin(async move {
+            loop {
+                let versions = self.versions(target.clone(), false, count).await?;
+                if count == 0 || versions.len() < count as usize || is_enough(&versions) {
+                    return Ok(versions);
+                }
+                // From what came, so a server of release 0.4.0, which sends all, is asked twice at most.
+                count = u32::try_from(versions.len().saturating_mul(8)).unwrap_or(0);
+            }
+        })
     }
 
     /// The names in a directory that were deleted, each with its last version.
@@ -382,7 +415,7 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`], [`Error::FailedPrecondition`] (not a directory).
     pub async fn deleted(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
-        self.versions(target, true).await
+        self.versions(target, true, 0).await
     }
 
     /// A page of what is below a directory, in the byte order of whole keys, as an object store lists it.

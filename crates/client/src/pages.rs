@@ -34,10 +34,16 @@ impl Client {
         })
     }
 
-    pub(super) async fn versions(&self, target: impl Into<Target>, deleted: bool) -> Result<Vec<Version>> {
+    pub(super) async fn versions(
+        &self,
+        target: impl Into<Target>,
+        deleted: bool,
+        newest: u32,
+    ) -> Result<Vec<Version>> {
         let request = HistoryRequest {
             target: Some(checked(target)?),
             deleted,
+            newest,
         };
         let mut answers: Answers<HistoryRequest, HistoryPage> =
             Answers::new(self, request, |server, request| {

@@ -161,7 +161,7 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
     let mut any = false;
     for directory in session.directories(bucket, path) {
         let history = match session.client().stat(directory).await {
-            Err(Error::NotFound(_)) => session.client().history(directory).await.ok()?,
+            Err(Error::NotFound(_)) => session.client().newest_versions(directory, 1).await.ok()?,
             _ => continue,
         };
         let last = history.last()?;
@@ -170,8 +170,17 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
         }
         last.node.as_ref()?.extended.get(IMPLICIT)?;
         // Somebody may have deleted it with everything that was in it. That stays deleted.
-        let then = session.client().at(Moment::of_change(last.until).before());
-        then.list(directory).await.ok().filter(Vec::is_empty)?;
+        let is_empty = match last.deleted_files {
+            Some(files) => files == 0,
+            // This walks every name that was deleted in it.
+            None => {
+                let then = session.client().at(Moment::of_change(last.until).before());
+                then.list(directory).await.ok()?.is_empty()
+            }
+        };
+        if !is_empty {
+            return None;
+        }
         let target = Some(Target::from(directory));
         let steps = vec![
             Operation::Restore(Restore {

@@ -284,7 +284,10 @@ pub(super) async fn history(
     call: &Call,
     request: v1::HistoryRequest,
 ) -> Result<BoxStream<v1::HistoryPage>, Failure> {
-    let target = target_from_proto(request.target)?;
+    let (target, newest) = (target_from_proto(request.target)?, request.newest);
+    if request.deleted && newest != 0 {
+        return Err(Refusal::invalid_argument("`newest` cannot be combined with `deleted`").into());
+    }
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
     let asked = (reader.clone(), target.clone());
@@ -305,15 +308,32 @@ pub(super) async fn history(
         if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
             return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
         }
+        let after = end_of_older(view, &place, newest)?;
         // The stream does not keep the entry, which may be large.
-        Ok(Dentry { entry: None, ..place })
+        Ok((Dentry { entry: None, ..place }, after))
     };
-    let place = backend.scanner.scan(call, find).await?;
+    let (place, after) = backend.scanner.scan(call, find).await?;
     let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
         reader.check(view, place.directory, &place.name, &target)?;
         versions(view, &place, after, size)
     };
-    Ok(pages(backend.clone(), call, Stamp::default(), read))
+    Ok(pages(backend.clone(), call, after, read))
+}
+
+/// When the last past entry before the `newest` versions of a name ended. The first stamp if there is none, or `newest` is 0.
+fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Stamp, StorageError> {
+    if newest == 0 {
+        return Ok(Stamp::default());
+    }
+    let (mut left, mut until) = (newest - u32::from(place.entry.is_some()), Stamp::PRESENT);
+    while let Some(past) = view.past_before(place.directory, &place.name, until)? {
+        if left == 0 {
+            return Ok(past.until);
+        }
+        left -= u32::from(past.stood());
+        until = past.until.before();
+    }
+    Ok(Stamp::default())
 }
 
 /// The versions of a name that ended after `after`, oldest first. The present one comes last.
@@ -382,6 +402,7 @@ fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Ve
     let until = past.until;
     Ok(v1::Version {
         is_interim: past.is_interim(),
+        deleted_files: deleted_files(view, &past)?,
         node: Some(node(view, name, past.entry, until.before())?),
         until: until.0,
         ended_by: match past.ended_by {
@@ -393,6 +414,19 @@ fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Ve
         .into(),
         caller: past.caller,
     })
+}
+
+/// See `Version::deleted_files`.
+fn deleted_files(view: &StateView<'_>, past: &PastEntry) -> Result<Option<u64>, StorageError> {
+    if !past.entry.is_directory() || past.ended_by != Change::Deleted {
+        return Ok(None);
+    }
+    let horizon = view.counters()?.horizon;
+    // Expiry does not update the totals, and those of a retained directory leave out its versions.
+    let record = view.directory(past.entry.inode)?.filter(|record| {
+        record.deleted == Some(past.until) && past.until > horizon.max(record.horizon) && !record.retained
+    });
+    Ok(record.map(|record| record.totals.files))
 }
 
 /// What is at `target`, and where.

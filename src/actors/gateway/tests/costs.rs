@@ -91,6 +91,7 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
     let history = v1::HistoryRequest {
         target: target(),
         deleted: true,
+        newest: 0,
     };
     let (mut pages, mut deleted) = (files.history(history).await.unwrap().into_inner(), Vec::new());
     while let Some(page) = pages.message().await.unwrap() {
@@ -102,6 +103,36 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
         );
     }
     assert_eq!(deleted, names);
+}
+
+#[actix::test]
+async fn the_newest_versions_come_in_one_page_and_tell_what_a_deleted_directory_has() {
+    use crate::actors::testing::{create, delete, mkdir};
+
+    let rig = Rig::leading().await;
+    let mut files = FileSystemClient::new(rig.channel.clone());
+    let emptied = || [mkdir("/d"), create("/d/f"), delete("/d/f"), delete("/d")];
+    let mut ops: Vec<Op> = (0..100).flat_map(|_| emptied()).collect();
+    ops.extend([mkdir("/d"), create("/d/f"), delete("/d"), mkdir("/d")]);
+    rig.with(move |neighbour, _| drop(neighbour.apply_ops(ops))).await;
+    let mut answers = Vec::new();
+    for newest in [1, 3, 0, 1000] {
+        let request = v1::HistoryRequest {
+            target: Some("/d".into()),
+            deleted: false,
+            newest,
+        };
+        let mut pages = files.history(request).await.unwrap().into_inner();
+        let mut answer: Vec<Vec<Option<u64>>> = Vec::new();
+        while let Some(page) = pages.message().await.unwrap() {
+            answer.push(page.versions.iter().map(|it| it.deleted_files).collect());
+        }
+        answers.push(answer);
+    }
+    assert_eq!(answers[0], vec![vec![None::<u64>]]);
+    assert_eq!(answers[1], vec![vec![Some(0_u64), Some(1), None]]);
+    assert_eq!(answers[2].concat().len(), 102);
+    assert_eq!(answers[2], answers[3]);
 }
 
 #[actix::test]

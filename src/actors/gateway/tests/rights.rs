@@ -230,7 +230,7 @@ impl Secured {
             }
             Rpc::History => ask_for_stream!(files.history(v1::HistoryRequest {
                 target,
-                deleted: false
+                ..Default::default()
             })),
             Rpc::ListSnapshots => ask!(files.list_snapshots(v1::ListSnapshotsRequest {})),
             Rpc::Watch => ask_for_stream!(files.watch(v1::WatchRequest {
