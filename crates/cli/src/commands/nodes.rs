@@ -133,11 +133,12 @@ impl Rm {
             Ok(node) if node.kind() == Kind::Directory && node.files > 0 && !self.recursive => {
                 Err(refusals::not_empty(path).into())
             }
-            Err(missing @ Error::NotFound(_)) if self.forever => match client.history(path).await?.is_empty()
-            {
-                true => Err(missing),
-                false => Ok(()),
-            },
+            Err(missing @ Error::NotFound(_)) if self.forever => {
+                match client.newest_versions(path, 1).await?.is_empty() {
+                    true => Err(missing),
+                    false => Ok(()),
+                }
+            }
             found => found.map(drop),
         }
     }

@@ -172,11 +172,12 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
     let mut before = None;
     if has_history(client).await? {
         // Only the delete's own moment is sure to have what it has removed.
-        let mut versions = client
-            .history(first.as_str())
-            .await
-            .unwrap_or_default()
-            .into_iter();
+        let versions = client.recent_history(first.as_str().into(), 4, move |versions| {
+            versions
+                .iter()
+                .any(|version| (1..=earlier).contains(&version.until))
+        });
+        let mut versions = versions.await.unwrap_or_default().into_iter();
         let deleted =
             versions.find(|version| version.until > earlier && version.ended_by() == Change::Deleted);
         before = deleted.map(|version| Moment::of_change(version.until).before());

@@ -119,12 +119,16 @@ async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
 }
 
-/// The place that the name has in the present, and its versions.
+/// The place that the name has in the present, and its newest versions.
 async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> {
     let (client, folder) = (visit.client(), place.parent());
     let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
     let path = place.name().to_owned();
-    let versions = match client.history(Target { directory, path }).await {
+    // An event depends on the version before it, so one more is needed than is listed.
+    let versions = client.recent_history(Target { directory, path }, 2 * VERSIONS as u32, |versions| {
+        versions.iter().filter(|version| !version.is_interim).count() > VERSIONS
+    });
+    let versions = match versions.await {
         // A deleted folder has no history.
         Err(Error::NotFound(_) | Error::Denied(_)) => return Ok((place.present(), Vec::new())),
         versions => versions?,

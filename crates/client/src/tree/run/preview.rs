@@ -11,10 +11,15 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             .is_none_or(|above| above.effect() != Action::Create);
         let asks = self.plan.restores() && self.plan.tries && step.action == Action::Create && has_place;
         let then = step.pair.then().filter(|then| asks && is_folder(then))?;
-        let found = try_join(
-            self.present.history(step.to.target.clone()),
-            self.present.snapshots(),
-        );
+        let inode = then.inode;
+        let history = self
+            .present
+            .recent_history(step.to.target.clone(), 4, move |versions| {
+                versions
+                    .iter()
+                    .any(|it| it.node.as_ref().is_some_and(|node| node.inode == inode))
+            });
+        let found = try_join(history, self.present.snapshots());
         let (mut versions, past) = found.await.ok()?;
         versions.retain(|it| it.node.as_ref().is_some_and(|node| node.inode == then.inode));
         let last = versions
