@@ -173,18 +173,15 @@ fn has_had(view: &StateView<'_>, place: &Dentry, block: BlockId) -> Result<bool,
     if place.entry.as_ref().map_or(Ok(false), has)? {
         return Ok(true);
     }
-    let mut after = Stamp::default();
-    loop {
-        match view.next_past(place.directory, &place.name, after)? {
-            Some((name, past)) if name == place.name => {
-                if has(&past.entry)? {
-                    return Ok(true);
-                }
-                after = past.until;
-            }
-            _ => return Ok(false),
+    // The newest first: a transfer usually reads a version that has just been replaced.
+    let mut until = Stamp::PRESENT;
+    while let Some(past) = view.past_before(place.directory, &place.name, until)? {
+        if has(&past.entry)? {
+            return Ok(true);
         }
+        until = past.until.before();
     }
+    Ok(false)
 }
 
 /// All snapshots, and how far back the past is readable.
@@ -592,4 +589,48 @@ pub(super) fn node(
         }
     }
     Ok(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::testing::{TestState, allocate, create, delete, finalize, register_data_server};
+    use crate::domain::command::{AllocationPlan, Outcome};
+    use crate::storage::tables::meter::ReadBudget;
+
+    #[test]
+    fn a_block_of_the_last_version_is_found_without_reading_the_older_ones() {
+        let state = TestState::empty();
+        state.apply(register_data_server(1)).unwrap();
+        for _ in 0..50 {
+            state.apply(create("/f")).unwrap();
+            state.apply(delete("/f")).unwrap();
+        }
+        let plan = AllocationPlan {
+            block_size: 4,
+            replication: 1,
+            servers: vec![state.servers()[0].server],
+        };
+        state.apply(create("/f")).unwrap();
+        let Ok(Outcome::Allocated { inode, blocks }) = state.apply(allocate("/f", 4, Some(plan))) else {
+            panic!("/f is not allocated")
+        };
+        state.apply(finalize("/f", inode, 4)).unwrap();
+        state.apply(delete("/f")).unwrap();
+        let place = Dentry {
+            directory: InodeId::ROOT,
+            name: "f".to_owned(),
+            entry: None,
+        };
+        let found = |block: BlockId, work: u64| {
+            let found = state.reader().read(|view| {
+                view.set_budget(ReadBudget::of_work(work));
+                Ok(has_had(view, &place, block).ok())
+            });
+            found.unwrap()
+        };
+        assert_eq!(found(blocks.first, 10), Some(true));
+        let other = BlockId(blocks.first.0 + 1);
+        assert_eq!((found(other, 10), found(other, 1000)), (None, Some(false)));
+    }
 }
