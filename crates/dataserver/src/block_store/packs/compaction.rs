@@ -49,14 +49,17 @@ impl Index {
         most.map(|(.., file)| file.clone())
     }
 
+    /// Whether another pack than `pack` is stale. Packs become stale only while the store opens, so an old answer can only
+    /// keep a tombstone too many.
+    fn has_other_stale(&self, pack: u32) -> bool {
+        self.packs
+            .iter()
+            .any(|(number, other)| other.stale && *number != pack)
+    }
+
     /// Whether the record that `head` replaces still exists somewhere, while `pack` is being removed.
-    fn is_needed(&self, head: &Head, pack: u32) -> bool {
-        let other = head.replaces != pack && self.packs.contains_key(&head.replaces);
-        other
-            || self
-                .packs
-                .iter()
-                .any(|(number, other)| other.stale && *number != pack)
+    fn is_needed(&self, head: &Head, pack: u32, has_other_stale: bool) -> bool {
+        has_other_stale || head.replaces != pack && self.packs.contains_key(&head.replaces)
     }
 }
 
@@ -70,8 +73,9 @@ impl Compaction {
             };
             let records = pack.contents()?.heads;
             let mut index = store.index();
+            let has_other_stale = index.has_other_stale(pack.number);
             let tombstones = records.iter().filter(|head| head.length.is_none());
-            let needed = tombstones.filter(|head| index.is_needed(head, pack.number));
+            let needed = tombstones.filter(|head| index.is_needed(head, pack.number, has_other_stale));
             let needed = needed.map(Head::size).sum();
             if let Some(known) = index.packs.get_mut(&pack.number)
                 && known.tombstones < needed
@@ -93,11 +97,15 @@ impl Compaction {
     /// Those of the operating system. The pack stays, and a later compaction goes on.
     pub fn step(&mut self) -> io::Result<Option<usize>> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
+        let has_other_stale = self.store.index().has_other_stale(self.pack.number);
         while bytes < STEP
             && let Some(head) = self.records.next()
         {
             bytes += head.size() as usize;
-            changes.extend(self.change(&head)?.map(|change| (head.block, change)));
+            changes.extend(
+                self.change(&head, has_other_stale)?
+                    .map(|change| (head.block, change)),
+            );
         }
         if bytes == 0 {
             self.remove()?;
@@ -110,11 +118,14 @@ impl Compaction {
     }
 
     /// What must be written elsewhere before this record goes.
-    fn change(&self, head: &Head) -> io::Result<Option<Change>> {
+    fn change(&self, head: &Head, has_other_stale: bool) -> io::Result<Option<Change>> {
         let pack = self.pack.number;
         let (state, needed) = {
             let index = self.store.index();
-            (index.get(head.block), index.is_needed(head, pack))
+            (
+                index.get(head.block),
+                index.is_needed(head, pack, has_other_stale),
+            )
         };
         let replaces = if needed { head.replaces } else { 0 };
         if let Some(from) = head.place(pack)
