@@ -22,6 +22,9 @@ use crate::visit::Visit;
 /// How long the history of a folder is read.
 const READING: Duration = Duration::from_millis(700);
 
+/// The history of a folder with more files and kept versions is not read: it would take longer than [`READING`].
+const MAX_FILES: u64 = 20_000;
+
 /// A longer pause ends a burst, in milliseconds.
 const PAUSE_MS: i64 = 2000;
 
@@ -143,6 +146,10 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
 
 /// The changes below a folder by their moments, and whether these are all. Earlier folders of this name count, too.
 async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts>, bool), Error> {
+    let folder = client.stat_link(place.path.as_str()).await;
+    if folder.is_ok_and(|folder| folder.files + folder.version_files > MAX_FILES) {
+        return Ok((BTreeMap::new(), false));
+    }
     let key = key_of(place.path.as_str()).unwrap_or_default();
     let mut request = ListObjectsRequest {
         target: Some("/".into()),
