@@ -10,14 +10,38 @@ use tokio::time::timeout;
 /// A check runs at most a tenth of the time.
 const PAUSE: u32 = 9;
 
+/// A check that takes so long is costly. After a good result it rests [`LONG_PAUSE`] times its duration, up to [`LONGEST_REST`].
+const COSTLY: Duration = Duration::from_secs(1);
+const LONG_PAUSE: u32 = 300;
+const LONGEST_REST: Duration = Duration::from_secs(3600);
+
 /// How long a page waits for a check under way.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 type Running<T> = Shared<BoxFuture<'static, Option<T>>>;
 
+#[derive(Clone)]
+struct Last<T> {
+    result: T,
+    ended: Instant,
+    took: Duration,
+    /// The `inputs` with which the check began, if its result is good.
+    good_for: Option<u64>,
+}
+
+impl<T> Last<T> {
+    /// For how long it is not renewed.
+    fn rest(&self, inputs: u64) -> Duration {
+        let rest = self.took * PAUSE;
+        match self.took >= COSTLY && self.good_for == Some(inputs) {
+            true => rest.max(LONGEST_REST.min(self.took * LONG_PAUSE)),
+            false => rest,
+        }
+    }
+}
+
 struct State<T> {
-    /// The last result, and until when it is not renewed.
-    last: Option<(T, Instant)>,
+    last: Option<Last<T>>,
     running: Option<Running<T>>,
 }
 
@@ -33,26 +57,74 @@ impl<T> Default for Cached<T> {
 impl<T: Clone + Send + Sync + 'static> Cached<T> {
     /// The newest result. It holds for `at_least` so long. `None`: the first check is under way.
     pub(crate) async fn get(&self, at_least: Duration, check: BoxFuture<'static, T>) -> Option<T> {
+        self.get_for(at_least, 0, |_| false, check).await
+    }
+
+    /// The same, but a good result of a costly check holds far longer while `inputs` stays the same. That is a hash of what
+    /// the result depends on.
+    pub(crate) async fn get_for(
+        &self,
+        at_least: Duration,
+        inputs: u64,
+        is_good: fn(&T) -> bool,
+        check: BoxFuture<'static, T>,
+    ) -> Option<T> {
         let (last, running) = {
             let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let last = state.last.clone();
-            if state.running.is_none() && last.as_ref().is_none_or(|(_, until)| *until <= Instant::now()) {
+            let is_due = last
+                .as_ref()
+                .is_none_or(|last| last.ended.elapsed() >= at_least.max(last.rest(inputs)));
+            if state.running.is_none() && is_due {
                 let shared = self.0.clone();
                 let task = tokio::spawn(async move {
                     let began = Instant::now();
                     let result = check.await;
-                    let until = Instant::now() + at_least.max(began.elapsed() * PAUSE);
+                    let last = Last {
+                        result: result.clone(),
+                        ended: Instant::now(),
+                        took: began.elapsed(),
+                        good_for: is_good(&result).then_some(inputs),
+                    };
                     let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                    (state.last, state.running) = (Some((result.clone(), until)), None);
+                    (state.last, state.running) = (Some(last), None);
                     result
                 });
                 state.running = Some(task.map(Result::ok).boxed().shared());
             }
-            (last.map(|(result, _)| result), state.running.clone())
+            (last.map(|last| last.result), state.running.clone())
         };
         match running {
             Some(running) => timeout(PATIENCE, running).await.ok().flatten().or(last),
             None => last,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_costly_check_with_a_good_result_and_the_same_inputs_rests_long() {
+        let rest = |ms, good_for| {
+            let (ended, took) = (Instant::now(), Duration::from_millis(ms));
+            Last {
+                result: (),
+                ended,
+                took,
+                good_for,
+            }
+            .rest(7)
+            .as_secs()
+        };
+        assert_eq!(
+            [2000, 60_000, 1_000_000].map(|ms| rest(ms, Some(7))),
+            [600, 3600, 9000]
+        );
+        assert_eq!(
+            [rest(500, Some(7)), rest(2000, Some(8)), rest(2000, None)],
+            [4, 18, 18]
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! The cluster: whether all is well, and then the details.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, SystemTime};
 
 use askama::Template;
@@ -118,7 +119,9 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         let of_user = visit.client().clone();
         let survey = async move { view::fault_tolerance(&of_user).await.ok().flatten() };
         (fsck, tolerance) = tokio::join!(
-            console.fsck.get(CHECKS.0, Box::pin(check)),
+            console
+                .fsck
+                .get_for(CHECKS.0, health_hash(upkeep), is_healthy, Box::pin(check)),
             console.tolerance.get(CHECKS.0, Box::pin(survey))
         );
         let check = Box::pin(data_server_certificates(client.clone(), upkeep.clone()));
@@ -196,6 +199,39 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
             .collect(),
     };
     visit.page("cluster", "Cluster", &page)
+}
+
+fn is_healthy(fsck: &std::result::Result<(FileCheck, Time), Error>) -> bool {
+    fsck.as_ref().is_ok_and(|(check, _)| check.verdict().is_healthy())
+}
+
+/// A hash of what changes when healthy files lose replicas.
+fn health_hash(upkeep: &GetUpkeepResponse) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    [
+        upkeep.repairs_running,
+        upkeep.repairs_waiting,
+        upkeep.unrepairable,
+    ]
+    .hash(&mut hasher);
+    upkeep.waiting_for_reports.hash(&mut hasher);
+    for server in &upkeep.data_servers {
+        (
+            &server.id,
+            &server.status,
+            &server.disk_failure,
+            server.corrupt_blocks,
+        )
+            .hash(&mut hasher);
+        [
+            server.alive,
+            server.blank,
+            server.draining,
+            server.maintenance_ms > 0,
+        ]
+        .hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// What is wrong, and what to do.
