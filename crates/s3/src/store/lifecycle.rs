@@ -6,6 +6,7 @@
 //! The gateway deletes with its own rights. Invariant: a rule deletes only what its author could delete. So it stays in the
 //! directory that has it, and follows no link.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
@@ -34,6 +35,28 @@ const MAX_EXPIRED_UPLOADS: usize = 10_000;
 
 /// Expired objects that are deleted at the same time.
 const DELETED_AT_ONCE: usize = 16;
+
+/// What decides which objects and versions of a bucket have expired. They expire at midnight, so the day is enough.
+#[derive(Debug, PartialEq)]
+struct Pass {
+    day: i64,
+    rules: Vec<Rule>,
+    has_versions: bool,
+}
+
+impl Pass {
+    fn of(bucket: &Node, now: i64) -> Pass {
+        Pass {
+            day: now.div_euclid(DAY_MS),
+            rules: rules_of(bucket),
+            // What a bucket without versioning shows of its past ends with `history.keep`.
+            has_versions: Versioning::of(bucket) != Versioning::Never,
+        }
+    }
+}
+
+/// The buckets whose last pass left nothing to do, by inode. The same pass does not list them again.
+type Settled = HashMap<u64, Pass>;
 
 /// Whether an object that was stored at `stored_ms` has expired. AWS counts days from the midnight behind it.
 fn has_expired(expiration: Expiration, stored_ms: i64, now: i64) -> bool {
@@ -71,11 +94,12 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
 /// Applies the rules of all buckets now, and then about every [`INTERVAL`].
 pub(crate) async fn run(session: Session) {
     let (mut clock, mut read) = (ExpiryClock::default(), Instant::now());
+    let mut settled = Settled::new();
     loop {
         let last_change = session.client().last_change(session.store.root.as_str()).await;
         let elapsed = std::mem::replace(&mut read, Instant::now()).elapsed();
         let now = clock.now(now_ms(), last_change.map_or(0, Moment::unix_ms), elapsed);
-        if let Err(failure) = apply_rules(&session, now).await {
+        if let Err(failure) = apply_rules(&session, now, &mut settled).await {
             log::warn!("the lifecycle rules could not be applied: {failure}");
         }
         // Gateways that start together do not go on together.
@@ -84,11 +108,14 @@ pub(crate) async fn run(session: Session) {
 }
 
 /// Deletes what has expired at `now`, Unix milliseconds.
-pub(crate) async fn apply_rules(session: &Session, now: i64) -> Result<()> {
+async fn apply_rules(session: &Session, now: i64, settled: &mut Settled) -> Result<()> {
+    let before = std::mem::take(settled);
     for (name, _) in buckets::buckets(session, |_| true, usize::MAX).await? {
         let applied = match session.client().stat_link(&session.bucket_path(&name)).await {
             Ok(node) if node.kind() == Kind::Directory => {
-                apply_rules_of(&session.pinned_to(&node), &node, now).await
+                let last = before.get(&node.inode);
+                let applied = apply_rules_of(&session.pinned_to(&node), &node, now, last).await;
+                applied.map(|pass| settled.extend(pass.map(|pass| (node.inode, pass))))
             }
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(failure) => Err(failure.into()),
@@ -103,20 +130,34 @@ pub(crate) async fn apply_rules(session: &Session, now: i64) -> Result<()> {
     Ok(())
 }
 
-async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> {
-    let rules = rules_of(node);
-    // What a bucket without versioning shows of its past ends with `history.keep`.
-    let has_versions = Versioning::of(node) != Versioning::Never;
-    for rule in &rules {
+/// Returns this pass if it leaves nothing to do. `last`: what the one before has returned.
+async fn apply_rules_of(
+    session: &Session,
+    node: &Node,
+    now: i64,
+    last: Option<&Pass>,
+) -> Result<Option<Pass>> {
+    let pass = Pass::of(node, now);
+    // A deletion may have failed, or may make a delete marker expire.
+    let is_unsettled = last != Some(&pass) && expire_listed(session, node, &pass, now).await?;
+    // Uploads expire at any time of the day.
+    expire_uploads(session, &node.name, &pass.rules, now).await?;
+    Ok((!is_unsettled).then_some(pass))
+}
+
+/// Deletes the objects and versions that have expired. Returns whether it deleted any, or failed to.
+async fn expire_listed(session: &Session, node: &Node, pass: &Pass, now: i64) -> Result<bool> {
+    let (rules, has_versions, mut any) = (&pass.rules, pass.has_versions, false);
+    for rule in rules {
         if let Some(expiration) = rule
             .expiration
             .filter(|when| *when != Expiration::ExpiredDeleteMarker)
         {
-            expire_objects(session, &node.name, &rule.filter, expiration, now).await?;
+            any |= expire_objects(session, &node.name, &rule.filter, expiration, now).await?;
         }
         if let Some(noncurrent) = rule.noncurrent.filter(|_| has_versions) {
             let mut chooser = Noncurrent::new(&rule.filter, noncurrent, now);
-            expire_versions(session, &node.name, &rule.filter, |version, _| {
+            any |= expire_versions(session, &node.name, &rule.filter, |version, _| {
                 chooser.has_expired(version)
             })
             .await?;
@@ -136,9 +177,9 @@ async fn apply_rules_of(session: &Session, node: &Node, now: i64) -> Result<()> 
                 && next.is_none_or(|next| next.is_latest)
                 && is_due(version)
         };
-        expire_versions(session, &node.name, &rule.filter, is_expired_marker).await?;
+        any |= expire_versions(session, &node.name, &rule.filter, is_expired_marker).await?;
     }
-    expire_uploads(session, &node.name, &rules, now).await
+    Ok(any)
 }
 
 async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i64) -> Result<()> {
@@ -185,15 +226,16 @@ fn time_of(version: &ObjectVersion) -> i64 {
     Moment::of_change(version.stored).unix_ms()
 }
 
-/// Deletes the present objects that have expired, except those that somebody has changed since they were listed.
+/// Deletes the present objects that have expired, except those that somebody has changed since they were listed. Returns
+/// whether any had expired.
 async fn expire_objects(
     session: &Session,
     bucket: &str,
     filter: &Filter,
     expiration: Expiration,
     now: i64,
-) -> Result<()> {
-    let mut wanted = all_of(filter);
+) -> Result<bool> {
+    let (mut wanted, mut any) = (all_of(filter), false);
     loop {
         let (found, next) = list::list(session, bucket, &wanted).await?;
         let old = found.into_iter().filter_map(|found| {
@@ -213,23 +255,25 @@ async fn expire_objects(
             })
             .await;
         if !old.is_empty() {
+            any = true;
             log::info!("{} objects of the bucket {bucket:?} have expired", old.len());
         }
         delete::tidy(session, bucket, old.iter().map(|(key, _)| key.clone()).collect()).await;
-        let Some(next) = next else { return Ok(()) };
+        let Some(next) = next else { return Ok(any) };
         wanted.after = next;
     }
 }
 
 /// Deletes the versions and delete markers that `has_expired` chooses. It gets each in the order of the list, with the next one
-/// of the same page. The MetaServers refuse what would change the present object.
+/// of the same page. The MetaServers refuse what would change the present object. Returns whether it deleted any, or
+/// failed to for another reason than a lock.
 async fn expire_versions(
     session: &Session,
     bucket: &str,
     filter: &Filter,
     mut has_expired: impl FnMut(&ObjectVersion, Option<&ObjectVersion>) -> bool,
-) -> Result<()> {
-    let mut wanted = all_of(filter);
+) -> Result<bool> {
+    let (mut wanted, mut any) = (all_of(filter), false);
     loop {
         let (found, next) = list::list_versions(session, bucket, &wanted).await?;
         let (mut keys, mut deletions) = (Vec::new(), Vec::new());
@@ -247,6 +291,8 @@ async fn expire_versions(
             .into_iter()
             .zip(session.client().change_each(deletions).await?)
         {
+            // A lock may last for years.
+            any |= result.as_ref().err().and_then(Error::reason) != Some(Reason::ObjectLocked);
             match result.map_err(|failure| (failure.reason(), failure)) {
                 Ok(_) => gone.push(key),
                 Err((Some(Reason::NotFound | Reason::ConditionFailed | Reason::ObjectLocked), _)) => (),
@@ -261,7 +307,7 @@ async fn expire_versions(
             log::info!("{} versions in the bucket {bucket:?} have expired", gone.len());
         }
         delete::tidy(session, bucket, gone).await;
-        let Some(next) = next else { return Ok(()) };
+        let Some(next) = next else { return Ok(any) };
         wanted.after = next;
     }
 }
@@ -354,6 +400,22 @@ mod tests {
             "[null,1]",
         ];
         assert_eq!(actions.map(applied), [1, 0, 0]);
+    }
+
+    #[test]
+    fn a_pass_is_the_same_until_midnight_or_until_the_rules_change() {
+        let pass = |days: u32, now: i64| {
+            let json = format!(r#"{{"rules":[{{"status":"Enabled","expiration":{{"days":{days}}}}}]}}"#);
+            let bucket = Node {
+                extended: [(LIFECYCLE.to_owned(), json.into_bytes())].into(),
+                ..Node::default()
+            };
+            Pass::of(&bucket, now)
+        };
+        let first = pass(2, 100 * DAY_MS);
+        assert_eq!(first, pass(2, 101 * DAY_MS - 1));
+        assert_ne!(first, pass(2, 101 * DAY_MS));
+        assert_ne!(first, pass(1, 100 * DAY_MS));
     }
 
     #[test]
