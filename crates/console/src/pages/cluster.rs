@@ -201,7 +201,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
     visit.page("cluster", "Cluster", &page)
 }
 
-fn is_healthy(fsck: &std::result::Result<(FileCheck, Time), Error>) -> bool {
+fn is_healthy(fsck: &Result<(FileCheck, Time), Error>) -> bool {
     fsck.as_ref().is_ok_and(|(check, _)| check.verdict().is_healthy())
 }
 
