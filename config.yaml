@@ -68,11 +68,11 @@ raft:
   # it as a member calls it, even if `peers` lists none of the others.
   bootstrap_wait: 3s
   snapshot_interval: 120s          # the least time between two Raft snapshots; the first one after a start does not wait
-  snapshot_threshold: 8192         # a node makes a Raft snapshot when it has applied so many log entries since the last one
+  snapshot_threshold: 8192         # a node makes a Raft snapshot when it has applied so many log entries since the last one; a large state waits for more
 
 # Background work of the leader: repair, rebalancing and garbage collection.
 scheduler:
-  fsck_interval: 30s               # time between two checks of all replicas; the repair of a reported loss does not wait for it
+  fsck_interval: 30s               # time between two checks of the replicas that have changed; the repair of a reported loss does not wait for it
   gc_interval: 1m                  # time between two passes of garbage collection
   block_size: 4194304              # the size of a block; the Java SDK works only with 4 MiB
   max_concurrent_repairs: 100      # full blocks that are copied at once; more if they are smaller

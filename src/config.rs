@@ -157,7 +157,7 @@ section! {
 section! {
     /// `scheduler`: upkeep (FSCK, garbage collection, repairs).
     Scheduler in "scheduler" {
-        /// `fsck_interval`: the time between two FSCK passes over all blocks. Changes that DataServers report are
+        /// `fsck_interval`: the time between two FSCK passes over what has changed. Changes that DataServers report are
         /// handled earlier.
         fsck_interval: Duration = seconds(30), duration;
         /// `gc_interval`: the time between two passes of garbage collection.

@@ -15,6 +15,7 @@ pub use crate::storage::fuzzing::{command, snapshot};
 
 use crate::actors::data_servers::block_report::BlockReport;
 use crate::domain::command::RequestId;
+use crate::domain::upkeep::block_set::BlockSet;
 
 /// Takes any bytes. Panics if an invariant is violated.
 pub type Target = fn(&[u8]);
@@ -159,15 +160,13 @@ fn block_reports(heartbeat: &dfs::HeartbeatRequest) {
     let mut report = BlockReport::default();
     report.replace(&corrupt.clone().into(), blocks.clone());
     report.replace(sent, corrupt.clone());
-    let (good, bad) = (report.blocks(), report.corrupt());
-    for list in [&good, &bad] {
-        assert!(list.is_sorted_by(|a, b| a < b));
-    }
-    assert!(blocks.iter().all(|block| good.binary_search(block).is_ok()));
-    assert!(
-        bad.iter()
-            .all(|block| good.binary_search(block).is_err() && corrupt.contains(block))
-    );
+    let is_sound = |[good, bad]: [&BlockSet; 2]| {
+        blocks.iter().all(|block| good.contains(*block))
+            && bad
+                .iter()
+                .all(|block| !good.contains(block) && corrupt.contains(&block))
+    };
+    assert!(report.blocks().is_some_and(is_sound));
     assert!(
         report.replace(sent, corrupt.clone()).is_none(),
         "the same report again changes nothing"

@@ -290,7 +290,7 @@ fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus
     gauge(
         registry,
         "repairs_waiting",
-        "Repairs of replicas that are not ordered yet",
+        "Repairs of replicas that are planned and not ordered yet, at most 10,000",
         waiting,
     );
     gauge(

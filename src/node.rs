@@ -421,7 +421,12 @@ fn start_tasks(
         interval: config.snapshot_interval,
         threshold: config.snapshot_threshold,
     };
-    let snapshots = take_snapshots(core.raft.clone(), policy, core.space.subscribe());
+    let snapshots = take_snapshots(
+        core.raft.clone(),
+        core.log.clone(),
+        policy,
+        core.space.subscribe(),
+    );
     let silence = config.timing().election_timeout_max * 2;
     let watch_raft = watch_raft(
         core.raft.clone(),

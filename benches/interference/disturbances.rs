@@ -331,7 +331,7 @@ impl Disturbance for Reports {
             .max_decoding_message_size(64 << 20);
         // A DataServer without heartbeats gets no new blocks.
         let alive = fleet.beat_steadily(INTERVAL);
-        fleet.fill(&mut client, 0, self.blocks).await;
+        fleet.fill(&mut client, self.blocks).await;
         drop(alive);
         // The first reports cause more work than later ones, so they are not measured.
         fleet.beat_once().await;

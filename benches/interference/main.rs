@@ -30,8 +30,6 @@ mod etcd_records;
 #[allow(dead_code)]
 #[path = "../metadata/etcd_wire.rs"]
 mod etcd_wire;
-#[allow(dead_code)]
-#[path = "../reports/fleet.rs"]
 mod fleet;
 #[allow(dead_code)]
 #[path = "../metadata/machine.rs"]
@@ -49,7 +47,6 @@ mod support;
 #[allow(dead_code)]
 #[path = "../metadata/system.rs"]
 mod system;
-#[path = "../reports/wire.rs"]
 mod wire;
 #[allow(dead_code)]
 #[path = "../metadata/workload.rs"]

@@ -1,270 +1,190 @@
-//! Simulated DataServers: they only send heartbeats. Their blocks exist in the namespace.
-//!
-//! Most files are large: a file of 400 GiB has 100,000 blocks. One request allocates them, the MetaServer places them,
-//! and then the file is finalized. A directory of small files is there for the check. Each DataServer then reports
-//! exactly the blocks that were placed on it. So FSCK and garbage collection find every replica in its place and have
-//! nothing to do.
+//! Simulated DataServers. They have no bytes: they report the blocks that were placed on them, and carry out orders at once.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::stream::{self, StreamExt};
-use hdrhistogram::Histogram;
-use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    CreateNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest, HeartbeatRequest,
-};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
-use tonic::transport::Channel;
+use minfs::domain::upkeep::block_set::BlockSet;
+use minfs_client::Client;
+use minfs_proto::admin::ReportBlocksRequest;
+use minfs_proto::dfs::HeartbeatRequest;
+use minfs_proto::dfs::command::Action;
+use minfs_proto::reports::{BlockChanges, MAX_BLOCKS, digest_of};
+use prost::Message;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
 
 use crate::support::cluster::Cluster;
-use crate::wire::{Line, encoded};
 
-/// The shortest interval between two heartbeats of a real DataServer.
-pub const INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two heartbeats of a real DataServer: without changes, with changes, and with changes in a long full list.
+const INTERVAL: Duration = Duration::from_secs(5);
+const BUSY_INTERVAL: Duration = Duration::from_millis(500);
+const LIST_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The default size of a block, bytes.
-const BLOCK: u64 = 4 << 20;
-
-/// The number of blocks of a large file. The answer with their locations has some MiB.
-const BLOCKS_A_FILE: u64 = 100_000;
-
-/// A directory of small files, and the number of blocks of each file.
-pub const SMALL: &str = "/small";
-const BLOCKS_A_SMALL_FILE: u64 = 2;
-
-/// The number of replicas of each block: the default.
-const REPLICAS: u64 = 3;
-
-/// No process listens on these ports, because no request goes to a DataServer.
-const FIRST_PORT: u16 = 32_100;
-
-/// The number of registrations and first reports at the same time.
-const AT_ONCE: usize = 16;
-
-/// The order of the blocks in a report.
-#[derive(Clone, Copy, Debug)]
-pub enum Order {
-    /// By block number.
-    Ascending,
-    /// By file name (`10.dat` before `9.dat`). A DataServer that reads its directories gets this order.
-    ByName,
+/// What all DataServers have done so far.
+#[derive(Default)]
+pub struct Counts {
+    /// The bytes of their requests.
+    pub bytes: AtomicU64,
+    pub copies: AtomicU64,
+    pub deletes: AtomicU64,
 }
 
-/// Simulated DataServers. Each has its own connection to the leader.
-pub struct Fleet(Vec<DataServer>);
-
-#[derive(Clone)]
-struct DataServer {
-    line: Line,
-    number: u16,
-    blocks: Arc<[u64]>,
-    beat: Bytes,
+#[derive(Default)]
+struct Disk {
+    blocks: BlockSet,
+    digest: u64,
+    unreported: Vec<u64>,
 }
 
-impl DataServer {
-    fn new(number: u16, channel: Channel) -> DataServer {
-        let mut server = DataServer {
-            line: Line::new(channel),
-            number,
-            blocks: Arc::default(),
-            beat: Bytes::new(),
-        };
-        server.reports(Arc::default());
-        server
-    }
-
-    fn reports(&mut self, blocks: Arc<[u64]>) {
-        self.beat = encoded(&HeartbeatRequest {
-            data_server_id: format!("data-server-{}", FIRST_PORT + self.number),
-            data_server_addr: format!("0.0.0.0:{}", FIRST_PORT + self.number),
-            block_count: blocks.len() as u64,
-            free_space: 2 << 40,
-            block_ids_report: blocks.iter().copied().collect(),
-            total_capacity: 4 << 40,
-            ..HeartbeatRequest::default()
+impl Disk {
+    /// Both lists are ascending.
+    fn change(&mut self, removed: &[u64], added: &[u64]) {
+        self.blocks.edit(None, removed, added, |block, has_come| {
+            self.digest = match has_come {
+                true => self.digest.wrapping_add(digest_of(block, false)),
+                false => self.digest.wrapping_sub(digest_of(block, false)),
+            };
+            self.unreported
+                .extend((self.unreported.len() < MAX_BLOCKS).then_some(block));
         });
-        self.blocks = blocks;
     }
 
-    async fn beat(&mut self) -> usize {
-        self.line.beat(self.beat.clone()).await.unwrap()
+    fn take_changes(&mut self, list_from: Option<u64>) -> BlockChanges {
+        let mut named = std::mem::take(&mut self.unreported);
+        let mut listed = self.blocks.range(list_from.unwrap_or(u64::MAX)..u64::MAX);
+        named.sort_unstable();
+        let (mut good, gone): (Vec<_>, _) = named.into_iter().partition(|block| self.blocks.contains(*block));
+        good.extend(listed.by_ref().take(MAX_BLOCKS));
+        good.sort();
+        BlockChanges {
+            good,
+            gone,
+            page: list_from.map(|from| from..=listed.next().map_or(u64::MAX, |next| next - 1)),
+            digest: self.digest,
+            held: self.blocks.span(),
+            ..BlockChanges::default()
+        }
     }
+}
+
+/// DataServers that send heartbeats until they are stopped.
+pub struct Fleet {
+    /// By their addresses.
+    servers: HashMap<String, (Arc<Mutex<Disk>>, AbortHandle)>,
+    pub counts: Arc<Counts>,
+}
+
+/// No process listens there: nobody asks a DataServer for anything.
+fn address(host: u64, disk: u64) -> String {
+    format!("127.1.{}.{}:{}", host / 200, host % 200 + 1, 32_100 + disk)
 }
 
 impl Fleet {
-    /// Registers `count` DataServers without blocks at the leader.
-    pub async fn registered(cluster: &Cluster, leader: usize, count: u16) -> Fleet {
-        let servers = (0..count).map(|n| DataServer::new(n, cluster.channel(leader)));
-        let mut fleet = Fleet(servers.collect());
-        fleet.beat_once().await;
-        fleet
-    }
-
-    /// Every DataServer sends one heartbeat.
-    pub async fn beat_once(&mut self) {
-        stream::iter(&mut self.0)
-            .for_each_concurrent(AT_ONCE, async |server| {
-                server.beat().await;
-            })
-            .await;
-    }
-
-    /// Makes `small` small files, and large files until every DataServer holds about `each` blocks. The next heartbeats
-    /// report these blocks for the first time.
-    pub async fn fill(&mut self, client: &mut MetaServerServiceClient<Channel>, small: u64, each: u64) {
-        let directory = CreateNodeRequest {
-            path: SMALL.to_owned(),
-            r#type: FileType::Directory as i32,
-        };
-        client.create_node(directory).await.unwrap();
-        let mut held = Held::default();
-        for n in 0..small {
-            write(client, format!("{SMALL}/{n}"), BLOCKS_A_SMALL_FILE, &mut held).await;
+    /// Starts `count` DataServers, `per_host` on each host. With `sends_lists` they are like those of the release 0.4.0.
+    pub async fn start(cluster: &Cluster, (count, per_host): (u64, u64), sends_lists: bool) -> Fleet {
+        let (mut servers, counts) = (HashMap::new(), Arc::<Counts>::default());
+        for n in 0..count {
+            let (addr, disk) = (address(n / per_host, n % per_host), Arc::<Mutex<Disk>>::default());
+            let heartbeat = HeartbeatRequest {
+                data_server_id: format!("ds-{n}"),
+                data_server_addr: addr.clone(),
+                free_space: 4 << 40,
+                total_capacity: 20 << 40,
+                ..HeartbeatRequest::default()
+            };
+            let client = cluster.any_client().await;
+            let task = tokio::spawn(report(
+                client,
+                heartbeat,
+                disk.clone(),
+                counts.clone(),
+                sends_lists,
+            ));
+            servers.insert(addr, (disk, task.abort_handle()));
         }
-        let mut left = self.0.len() as u64 * each / REPLICAS - small * BLOCKS_A_SMALL_FILE;
-        for n in 0.. {
-            let blocks = left.min(BLOCKS_A_FILE);
-            if blocks == 0 {
+        Fleet { servers, counts }
+    }
+
+    /// The DataServer at `addr` gets these blocks, which are ascending.
+    pub fn store(&self, addr: &str, blocks: &[u64]) {
+        if let Some((disk, _)) = self.servers.get(addr) {
+            disk.lock().unwrap().change(&[], blocks);
+        }
+    }
+
+    /// Stops the DataServers of the first host. Returns how many replicas they had.
+    pub fn lose_host(&mut self, per_host: u64) -> usize {
+        let lose = |disk| {
+            let (disk, task) = self.servers.remove(&address(0, disk)).unwrap();
+            task.abort();
+            disk.lock().unwrap().blocks.len()
+        };
+        (0..per_host).map(lose).sum()
+    }
+}
+
+async fn report(
+    client: Client,
+    heartbeat: HeartbeatRequest,
+    disk: Arc<Mutex<Disk>>,
+    counts: Arc<Counts>,
+    sends_lists: bool,
+) {
+    let mut list_from = None;
+    for sequence in 1.. {
+        let (began, mut has_more) = (Instant::now(), false);
+        let changes = BlockChanges {
+            sequence,
+            ..disk.lock().unwrap().take_changes(list_from.take())
+        };
+        let answer = if sends_lists {
+            let blocks = disk.lock().unwrap().blocks.clone();
+            let request = HeartbeatRequest {
+                block_ids_report: blocks.iter().collect(),
+                ..heartbeat.clone()
+            };
+            counts
+                .bytes
+                .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
+            client.heartbeat(request).await.ok()
+        } else {
+            let request = ReportBlocksRequest::new(&heartbeat, &changes);
+            counts
+                .bytes
+                .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
+            let answer = client
+                .report_blocks(request)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
+            (list_from, has_more) = (answer.list_from, answer.has_more);
+            answer.heartbeat()
+        };
+        let orders = answer.unwrap_or_default().commands;
+        let [removed, added] = [
+            (Action::DeleteBlock, &counts.deletes),
+            (Action::CopyBlock, &counts.copies),
+        ]
+        .map(|(action, count)| {
+            let mut blocks = Vec::from_iter(
+                orders
+                    .iter()
+                    .filter(|it| it.action() == action)
+                    .map(|it| it.block_id),
+            );
+            count.fetch_add(blocks.len() as u64, Ordering::Relaxed);
+            blocks.sort_unstable();
+            blocks
+        });
+        disk.lock().unwrap().change(&removed, &added);
+        while list_from.is_none() && began.elapsed() < INTERVAL {
+            sleep(if sends_lists { LIST_INTERVAL } else { BUSY_INTERVAL }).await;
+            if has_more || !disk.lock().unwrap().unreported.is_empty() {
                 break;
             }
-            left -= blocks;
-            write(client, format!("/large-{n}"), blocks, &mut held).await;
         }
-        for server in &mut self.0 {
-            let place = format!("127.0.0.1:{}", FIRST_PORT + server.number);
-            server.reports(held.remove(&place).unwrap_or_default().into());
-        }
-        assert!(
-            held.is_empty(),
-            "blocks were placed on unknown DataServers: {:?}",
-            held.keys()
-        );
-    }
-
-    /// Sets the order of the blocks in all later reports.
-    pub fn put_in_order(&mut self, order: Order) {
-        for server in &mut self.0 {
-            let mut blocks = server.blocks.to_vec();
-            match order {
-                Order::Ascending => blocks.sort_unstable(),
-                Order::ByName => blocks.sort_by_cached_key(|block| format!("{block}.dat")),
-            }
-            server.reports(blocks.into());
-        }
-    }
-
-    /// The smallest and the largest number of blocks on a DataServer, and the bytes of the longest heartbeat.
-    pub fn sizes(&self) -> (usize, usize, usize) {
-        let counts = self.0.iter().map(|server| server.blocks.len());
-        let bytes = self.0.iter().map(|server| server.beat.len());
-        (
-            counts.clone().min().unwrap_or(0),
-            counts.max().unwrap_or(0),
-            bytes.max().unwrap_or(0),
-        )
-    }
-
-    /// Sends one heartbeat after the other for this time. The DataServers take turns.
-    pub async fn beat_in_turn(&mut self, length: Duration) -> Beats {
-        let mut beats = Beats::new();
-        let begun = Instant::now();
-        while begun.elapsed() < length {
-            for server in &mut self.0 {
-                let sent = Instant::now();
-                let commands = server.beat().await;
-                beats.add(sent, commands);
-            }
-        }
-        beats
-    }
-
-    /// Each DataServer sends a heartbeat every `interval`, evenly spread, until the result is dropped.
-    pub fn beat_steadily(&self, interval: Duration) -> Steady {
-        let beats = Arc::new(Mutex::new(Beats::new()));
-        let (begun, count) = (Instant::now(), self.0.len() as u32);
-        let mut tasks = JoinSet::new();
-        for (server, n) in self.0.iter().zip(0..) {
-            let (mut server, beats) = (server.clone(), beats.clone());
-            let mut due = begun + interval * n / count;
-            tasks.spawn(async move {
-                loop {
-                    sleep_until(due).await;
-                    let commands = server.beat().await;
-                    beats.lock().unwrap().add(due, commands);
-                    due += interval;
-                }
-            });
-        }
-        Steady { beats, _tasks: tasks }
-    }
-}
-
-/// Blocks by the address of the DataServer that holds them.
-type Held = HashMap<String, Vec<u64>>;
-
-/// Makes a file. No DataServer has reported its blocks yet.
-async fn write(client: &mut MetaServerServiceClient<Channel>, path: String, blocks: u64, held: &mut Held) {
-    let size = (blocks * BLOCK) as i64;
-    let asked = GetBlockLocationsRequest {
-        path: path.clone(),
-        size,
-        staged: false,
-    };
-    let given = client.get_block_locations(asked).await.unwrap().into_inner();
-    for block in given.block_locations {
-        for place in block.locations {
-            held.entry(place).or_default().push(block.block_id);
-        }
-    }
-    let finalized = FinalizeWriteRequest {
-        path,
-        inode: given.inode,
-        size,
-        md5: "0123456789abcdef0123456789abcdef".to_owned(),
-        staged_block: 0,
-    };
-    client.finalize_write(finalized).await.unwrap();
-}
-
-/// A fleet that sends heartbeats until this value is dropped.
-pub struct Steady {
-    beats: Arc<Mutex<Beats>>,
-    _tasks: JoinSet<()>,
-}
-
-impl Steady {
-    /// The heartbeats that were answered since the last call.
-    pub fn take(&self) -> Beats {
-        std::mem::replace(&mut self.beats.lock().unwrap(), Beats::new())
-    }
-}
-
-/// Answered heartbeats.
-pub struct Beats {
-    /// Nanoseconds from the time when a heartbeat was due to its answer.
-    pub latencies: Histogram<u64>,
-    /// The number of commands in the answers.
-    pub commands: usize,
-}
-
-impl Beats {
-    fn new() -> Beats {
-        Beats {
-            latencies: Histogram::new(3).unwrap(),
-            commands: 0,
-        }
-    }
-
-    fn add(&mut self, due: Instant, commands: usize) {
-        self.latencies.record(due.elapsed().as_nanos() as u64).unwrap();
-        self.commands += commands;
-    }
-
-    pub fn count(&self) -> u64 {
-        self.latencies.len()
     }
 }

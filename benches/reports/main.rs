@@ -1,314 +1,258 @@
-//! Measures the cost of block reports: heartbeats of DataServers that hold many blocks. As in normal operation, each
-//! report almost always has the same blocks as the one before.
+//! Measures what many full DataServers cost the leader: while clients write, in a failover, and when a host is lost.
 //!
 //!     cargo bench --bench reports
 //!
-//! The first part has three DataServers with 100,000 blocks each, which send one heartbeat after the other. The second
-//! part has a thousand DataServers with 10,000 blocks each, which send a heartbeat every five seconds.
-//! `MINFS_BENCH_SERVERS`, `MINFS_BENCH_BLOCKS` and `MINFS_BENCH_SECONDS` change the thousand, the 10,000 and the length
-//! of the window (60 s, which include one pass of garbage collection and two of FSCK). With the argument `few` or
-//! `many`, only the first or the second part runs. `docs/performance/methods.md` has the method.
+//! The MetaServers are real, and the DataServers are simulated. `MINFS_BENCH_SERVERS` (6), `MINFS_BENCH_PER_HOST` (1) and
+//! `MINFS_BENCH_BLOCKS` (4,000,000 on each) give their size. With `MINFS_BENCH_LISTS=1` they send full lists.
+//! `docs/performance/methods.md` has the method.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../metadata/cpu.rs"]
-mod cpu;
 mod fleet;
-#[path = "../metadata/machine.rs"]
-mod machine;
 #[path = "../../tests/support/mod.rs"]
 mod support;
-mod wire;
-mod written;
 
-use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
-use minfs_proto::admin::CheckFilesRequest;
-use minfs_proto::admin::admin_service_client::AdminServiceClient;
-use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest};
-use rustix::process::{Resource, getrlimit, setrlimit};
-use tonic::transport::Channel;
+use bytes::Bytes;
+use minfs_proto::admin::GetUpkeepResponse;
+use minfs_proto::dfs::{BlockLocations, FinalizeWriteRequest, GetBlockLocationsRequest};
+use prost::Message;
+use tokio::time::sleep;
+use tonic::codegen::http::uri::PathAndQuery;
 
-use cpu::{Processes, Usage};
-use fleet::{Fleet, INTERVAL, Order, SMALL};
+use fleet::Fleet;
 use support::cluster::{Cluster, Setup};
-use support::memory::{Memory, memory};
-use written::Written;
 
-/// The same allocator as in the server, because the client shares the machine with the servers that are measured.
+/// The same allocator as in the server, because the fleet shares the machine with the servers that are measured.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long an ordinary client sends stats, with heartbeats and without. Without heartbeats, the DataServers still
-/// count as alive for this time.
-const ASKING: Duration = Duration::from_secs(8);
+/// The default size of a block, and its replicas.
+const BLOCK: u64 = 4 << 20;
+const REPLICAS: u64 = 3;
 
-/// The number of small files for the check.
-const SMALL_FILES: u64 = 1_000;
+/// The blocks of a large file: 400 GiB. The answer with their locations has some MiB.
+const BLOCKS_A_FILE: u64 = 100_000;
 
-/// The file for the stats of the ordinary client.
-const ASKED: &str = "/ordinary";
+/// The pause between the small files that clients write.
+const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
-fn main() -> ExitCode {
+/// No step of the bench takes longer.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+fn main() {
     // `cargo test --all-targets` also runs this program, but must not start a measurement.
-    if !std::env::args().any(|argument| argument == "--bench") {
-        return ExitCode::SUCCESS;
+    if std::env::args().any(|argument| argument == "--bench") {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(measure());
     }
-    if let Err(error) = machine::check_disk() {
-        eprintln!("bench: {error}");
-        return ExitCode::FAILURE;
-    }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build();
-    runtime.unwrap().block_on(measure());
-    ExitCode::SUCCESS
 }
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
-async fn measure() {
-    let wanted = |part: &str| {
-        let named = |argument: &String| ["few", "many"].contains(&argument.as_str());
-        let mut named = std::env::args().filter(named).peekable();
-        named.peek().is_none() || named.any(|name| name == part)
-    };
-    for (label, value) in machine::facts() {
-        println!("{label}: {value}");
-    }
-    if wanted("few") {
-        few_large_ones().await;
-    }
-    if wanted("many") {
-        many().await;
-    }
+/// A `GetBlockLocationsResponse` whose blocks stay encoded. The first few show where all are.
+#[derive(Message)]
+struct Allocation {
+    #[prost(uint64, tag = "1")]
+    inode: u64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    blocks: Vec<Bytes>,
 }
 
-/// A cluster, its leader and its processes.
 struct Site {
     cluster: Cluster,
     leader: usize,
-    processes: Processes,
-    client: MetaServerServiceClient<Channel>,
+    fleet: Fleet,
+    files: u64,
 }
 
 impl Site {
-    async fn new() -> Site {
-        let mut cluster = Cluster::formed(Setup::default()).await;
-        let leader = cluster.leader().await;
-        let processes = Processes::of(&cluster, leader);
-        eprintln!("the leader is process {}", processes.leader);
-        let client =
-            MetaServerServiceClient::new(cluster.channel(leader)).max_decoding_message_size(64 << 20);
-        Site {
-            cluster,
-            leader,
-            processes,
-            client,
+    /// Makes a file, and gives its blocks to the DataServers.
+    async fn write(&mut self, blocks: u64) {
+        self.files += 1;
+        let (path, size) = (format!("/{}", self.files), (blocks * BLOCK) as i64);
+        let request = tonic::Request::new(GetBlockLocationsRequest {
+            path: path.clone(),
+            size,
+            staged: false,
+        });
+        let mut grpc =
+            tonic::client::Grpc::new(self.cluster.channel(self.leader)).max_decoding_message_size(64 << 20);
+        grpc.ready().await.unwrap();
+        let call = PathAndQuery::from_static("/dfs_project.MetaServerService/GetBlockLocations");
+        let answer = grpc
+            .unary(request, call, tonic_prost::ProstCodec::default())
+            .await;
+        let Allocation {
+            inode,
+            blocks: placed,
+        } = answer.unwrap().into_inner();
+        let mut placed = placed
+            .into_iter()
+            .map(|block| BlockLocations::decode(block).unwrap());
+        let first = placed.next().unwrap();
+        let mut round = vec![first.clone()];
+        round.extend(placed.take_while(|block| block.locations != first.locations));
+        let mut offsets = std::collections::HashMap::<_, Vec<u64>>::new();
+        for (block, offset) in round.iter().zip(0..) {
+            block
+                .locations
+                .iter()
+                .for_each(|addr| offsets.entry(addr).or_default().push(offset));
         }
-    }
-
-    async fn at_rest(&self) {
-        cpu::quiet(&self.processes.all(), Duration::from_secs(20))
+        for (addr, offsets) in offsets {
+            let rounds = (0..blocks).step_by(round.len());
+            let held = rounds.flat_map(|start| offsets.iter().map(move |offset| start + offset));
+            let held = held
+                .filter(|index| *index < blocks)
+                .map(|index| first.block_id + index);
+            self.fleet.store(addr, &Vec::from_iter(held));
+        }
+        let finalized = FinalizeWriteRequest {
+            path,
+            inode,
+            size,
+            ..FinalizeWriteRequest::default()
+        };
+        self.cluster
+            .raw(self.leader)
+            .finalize_write(finalized)
             .await
             .unwrap();
     }
 
-    fn used(&self) -> Usage {
-        Usage::now(&self.processes).unwrap()
-    }
-
-    async fn written(&mut self) -> Written {
-        Written::so_far(&mut self.cluster, self.leader).await
-    }
-
-    fn resident(&self) -> u64 {
-        memory(self.processes.leader, Memory::Now) >> 20
-    }
-
-    /// Sends stats of an empty file, one after the other. Returns the latencies in nanoseconds.
-    async fn ask(&self, length: Duration) -> Histogram<u64> {
-        let mut client = self.client.clone();
-        let mut latencies = Histogram::new(3).unwrap();
-        let begun = Instant::now();
-        while begun.elapsed() < length {
-            let sent = Instant::now();
-            let path = ASKED.to_owned();
-            client.get_node_info(GetNodeInfoRequest { path }).await.unwrap();
-            latencies.record(sent.elapsed().as_nanos() as u64).unwrap();
+    /// Writes small files until the upkeep `is_done`. Returns how many seconds that took.
+    async fn write_until(&mut self, mut is_done: impl FnMut(&Fleet, &GetUpkeepResponse) -> bool) -> f64 {
+        let (client, began) = (self.cluster.client(self.leader).await, Instant::now());
+        while !client
+            .upkeep()
+            .await
+            .is_ok_and(|upkeep| is_done(&self.fleet, &upkeep))
+        {
+            assert!(began.elapsed() < PATIENCE, "{}", self.cluster.log(self.leader));
+            for _ in 0..5 {
+                self.write(1).await;
+                sleep(WRITE_PAUSE).await;
+            }
         }
-        latencies
+        began.elapsed().as_secs_f64()
     }
 
-    /// Compares the small files with the reports, as `minfs fsck` does. Returns two times in milliseconds: the leader's
-    /// processor time, and the time until the answer.
-    async fn check(&self) -> (f64, f64) {
-        const ROUNDS: u32 = 5;
-        let mut admin = AdminServiceClient::new(self.cluster.channel(self.leader));
-        let (used, begun) = (self.used(), Instant::now());
-        for _ in 0..ROUNDS {
-            let asked = CheckFilesRequest {
-                path: SMALL.to_owned(),
-                ..CheckFilesRequest::default()
-            };
-            let answer = admin.check_files(asked).await.unwrap().into_inner();
-            assert_eq!(answer.counts.unwrap().healthy, SMALL_FILES);
-        }
-        let (used, took) = (self.used().since(&used), begun.elapsed());
-        let each = |seconds: f64| seconds * 1e3 / f64::from(ROUNDS);
-        (each(used.leader), each(took.as_secs_f64()))
-    }
-}
-
-/// The latency at a quantile, in milliseconds.
-fn ms(latencies: &Histogram<u64>, quantile: f64) -> f64 {
-    latencies.value_at_quantile(quantile) as f64 / 1e6
-}
-
-/// Three DataServers, because each block has three replicas.
-async fn few_large_ones() {
-    const SERVERS: u16 = 3;
-    const BLOCKS: u64 = 100_000;
-    const WINDOW: Duration = Duration::from_secs(10);
-    let mut site = Site::new().await;
-    let mut fleet = Fleet::registered(&site.cluster, site.leader, SERVERS).await;
-    fleet.fill(&mut site.client, 0, BLOCKS).await;
-    println!(
-        "\n| {BLOCKS} unchanged blocks | heartbeats | bytes each | leader, ms of processor each | p50, ms | p99, ms | log entries | bytes written |"
-    );
-    println!("|---|--:|--:|--:|--:|--:|--:|--:|");
-    for (name, order) in [
-        ("in ascending order", Order::Ascending),
-        ("in the order of file names", Order::ByName),
-    ] {
-        fleet.put_in_order(order);
-        fleet.beat_once().await;
-        site.at_rest().await;
-        let (written, used) = (site.written().await, site.used());
-        let beats = fleet.beat_in_turn(WINDOW).await;
-        let (used, now) = (site.used().since(&used), site.written().await);
-        if (now.files, now.changed) != (written.files, written.changed) {
-            println!("files changed: {written:?} {now:?}");
-        }
-        assert_eq!(
-            beats.commands, 0,
-            "the leader sent orders, although every block is in its place"
-        );
+    /// Writes small files for some time, and prints the rates of that time.
+    async fn window(&mut self, name: &str, length: Duration) {
+        let now = |site: &Site| {
+            let counts = [&site.fleet.counts.bytes, &site.fleet.counts.copies];
+            let [bytes, copies] = counts.map(|count| count.load(Ordering::Relaxed) as f64);
+            [
+                bytes * 8e-6,
+                site.cluster.processor_time(site.leader).as_secs_f64(),
+                copies,
+            ]
+        };
+        let (before, began) = (now(self), Instant::now());
+        let seconds = self.write_until(|_, _| began.elapsed() >= length).await;
+        let after = now(self);
+        let [mbit, cores, copies] = [0, 1, 2].map(|at| (after[at] - before[at]) / seconds);
         println!(
-            "| {name} | {} | {} | {:.3} | {:.2} | {:.2} | {} | {} |",
-            beats.count(),
-            fleet.sizes().2,
-            used.leader * 1e3 / beats.count() as f64,
-            ms(&beats.latencies, 0.5),
-            ms(&beats.latencies, 0.99),
-            now.index - written.index,
-            now.bytes - written.bytes
+            "{name}: {mbit:.3} Mbit/s of reports, {cores:.3} cores of the leader, {copies:.0} copies a second"
         );
+    }
+
+    /// The leader's memory without its mapped files, in bytes.
+    fn heap(&self) -> f64 {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.cluster.process(self.leader))).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+        kib.unwrap()
+            .trim()
+            .trim_end_matches(" kB")
+            .parse::<f64>()
+            .unwrap()
+            * 1024.0
     }
 }
 
-async fn many() {
-    let servers = u16::try_from(setting("MINFS_BENCH_SERVERS", 1000)).unwrap();
-    let blocks = setting("MINFS_BENCH_BLOCKS", 10_000);
+async fn measure() {
+    let (servers, per_host) = (
+        setting("MINFS_BENCH_SERVERS", 6),
+        setting("MINFS_BENCH_PER_HOST", 1),
+    );
+    let replicas = servers * setting("MINFS_BENCH_BLOCKS", 4_000_000);
     let window = Duration::from_secs(setting("MINFS_BENCH_SECONDS", 60));
-    // Each DataServer needs a connection.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).unwrap();
-
-    let mut site = Site::new().await;
-    let file = CreateNodeRequest {
-        path: ASKED.to_owned(),
-        r#type: FileType::File as i32,
+    let setup = Setup {
+        // The simulated disks take any number of copies at once.
+        scheduler: "{ max_concurrent_repairs: 10000 }",
+        ..Setup::default()
     };
-    site.client.create_node(file).await.unwrap();
-    site.at_rest().await;
-    let resident = site.resident();
-    let mut fleet = Fleet::registered(&site.cluster, site.leader, servers).await;
-    // A DataServer without heartbeats gets no new blocks, so heartbeats continue while the files are made.
-    let alive = fleet.beat_steadily(INTERVAL);
-    fleet.fill(&mut site.client, SMALL_FILES, blocks).await;
-    fleet.put_in_order(Order::Ascending);
-    drop(alive);
-    let (fewest, most, bytes) = fleet.sizes();
-    println!(
-        "\n{servers} DataServers, {fewest} to {most} blocks each, {bytes} bytes a heartbeat at most, every {INTERVAL:?}\n"
-    );
-    fleet.beat_once().await;
-
-    // The client is measured without heartbeats, with them, and without them again. This shows changes of the machine
-    // itself.
-    let mut asked = vec![("without heartbeats", site.ask(ASKING).await)];
-    let steady = fleet.beat_steadily(INTERVAL);
-    tokio::time::sleep(2 * INTERVAL).await;
-    drop(steady.take());
-    let (written, used) = (site.written().await, site.used());
-    let begun = Instant::now();
-    tokio::time::sleep(window).await;
-    let (used, length) = (site.used().since(&used), begun.elapsed().as_secs_f64());
-    let (beats, now) = (steady.take(), site.written().await);
-    let peak = memory(site.processes.leader, Memory::Peak) >> 20;
-    asked.push(("with heartbeats", site.ask(ASKING).await));
-    drop(steady);
-    fleet.beat_once().await;
-    let checked = site.check().await;
-    fleet.beat_once().await;
-    asked.push(("without heartbeats", site.ask(ASKING).await));
-
-    let share = |seconds: f64| 100.0 * seconds / length;
-    println!("| in {length:.0} s | |\n|---|--:|");
-    println!("| heartbeats answered | {} |", beats.count());
-    println!("| leader, % of one core | {:.1} |", share(used.leader));
-    println!(
-        "| leader, ms of processor a heartbeat | {:.3} |",
-        used.leader * 1e3 / beats.count() as f64
-    );
-    let followers = used.followers.map(share);
-    println!(
-        "| followers, % of one core | {:.1}, {:.1} |",
-        followers[0], followers[1]
-    );
-    println!(
-        "| clients (heartbeats and stats), % of one core | {:.1} |",
-        share(used.client)
-    );
-    println!(
-        "| everything else on the machine, % of one core | {:.1} |",
-        share(used.others)
-    );
-    println!(
-        "| leader, resident, MiB: with empty files, now, at most | {resident}, {}, {peak} |",
-        site.resident()
-    );
-    println!(
-        "| from when a heartbeat is due to its answer, ms: p50, p99, most | {:.2}, {:.2}, {:.2} |",
-        ms(&beats.latencies, 0.5),
-        ms(&beats.latencies, 0.99),
-        ms(&beats.latencies, 1.0)
-    );
-    println!("| commands in the answers | {} |", beats.commands);
-    println!("| log entries | {} |", now.index - written.index);
-    println!("| bytes written by the leader | {} |", now.bytes - written.bytes);
-    let untouched = (now.files, now.changed) == (written.files, written.changed);
-    println!("| its files of log and state are unchanged | {untouched} |");
-    println!(
-        "| a check of {SMALL_FILES} small files: ms of the leader's processor, ms until the answer | {:.0}, {:.0} |",
-        checked.0, checked.1
-    );
-    println!(
-        "\n| one client that sends stats without a pause | stats a second | p50, ms | p99, ms |\n|---|--:|--:|--:|"
-    );
-    for (when, latencies) in asked {
-        println!(
-            "| {when} | {:.0} | {:.3} | {:.3} |",
-            latencies.len() as f64 / ASKING.as_secs_f64(),
-            ms(&latencies, 0.5),
-            ms(&latencies, 0.99)
-        );
+    let mut cluster = Cluster::formed(setup).await;
+    let leader = cluster.leader().await;
+    let fleet = Fleet::start(&cluster, (servers, per_host), setting("MINFS_BENCH_LISTS", 0) > 0).await;
+    let mut site = Site {
+        cluster,
+        leader,
+        fleet,
+        files: 0,
+    };
+    let client = site.cluster.client(leader).await;
+    while client
+        .upkeep()
+        .await
+        .map_or(0, |upkeep| upkeep.data_servers.len() as u64)
+        < servers
+    {
+        sleep(WRITE_PAUSE).await;
     }
+    let empty = site.heap();
+    for _ in 0..replicas / REPLICAS / BLOCKS_A_FILE {
+        site.write(BLOCKS_A_FILE).await;
+    }
+    println!("{servers} DataServers, {per_host} on each host, {replicas} replicas");
+
+    let sum = |upkeep: &GetUpkeepResponse, of: fn(&minfs_proto::admin::DataServerUpkeep) -> u64| {
+        upkeep.data_servers.iter().map(of).sum::<u64>()
+    };
+    let all = replicas / REPLICAS / BLOCKS_A_FILE * BLOCKS_A_FILE * REPLICAS;
+    let is_checked = |_: &Fleet, upkeep: &GetUpkeepResponse| sum(upkeep, |it| it.block_bytes / BLOCK) >= all;
+    site.write_until(is_checked).await;
+    site.window("while clients write", window).await;
+
+    let (term, began) = (site.cluster.answers(leader).await.term, Instant::now());
+    site.cluster.kill(leader);
+    site.leader = site
+        .cluster
+        .new_leader(&site.cluster.others(leader), term)
+        .await
+        .0;
+    site.write(1).await;
+    println!("failover: a write after {:.1?}", began.elapsed());
+    site.write_until(|_, upkeep| sum(upkeep, |it| it.blocks) >= all)
+        .await;
+    println!("failover: all lists after {:.1?}", began.elapsed());
+    site.write_until(is_checked).await;
+    println!("failover: all blocks checked after {:.1?}", began.elapsed());
+    println!(
+        "memory of the new leader: {:.2} bytes for each replica",
+        (site.heap() - empty) / replicas as f64
+    );
+
+    let counts = site.fleet.counts.clone();
+    let ordered = [&counts.copies, &counts.deletes].map(|count| count.load(Ordering::Relaxed));
+    println!("copies and deletes so far, which only the balance has ordered: {ordered:?}");
+    let lost = site.fleet.lose_host(per_host);
+    let down = site
+        .write_until(|_, upkeep| upkeep.data_servers.iter().any(|it| it.status == "down"))
+        .await;
+    let first = site
+        .write_until(|_, upkeep| upkeep.repairs_running + upkeep.repairs_waiting > 0)
+        .await;
+    println!("a host with {lost} replicas is down after {down:.1} s, and copies begin {first:.1} s later");
+    site.window("during the repair", window).await;
 }

@@ -114,6 +114,10 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_SEEDS={size(1000, 20_000)}", units, "simulation::"),
             tools="s3 rsync",
         ),
+        "reports-model": Part(
+            "more seeds for the simulation of block reports, repair and garbage collection",
+            larger(f"MINFS_SIMULATED_SEEDS={size(1000, 10000)}", "--lib", "plans_are_those_of_a_full_pass"),
+        ),
         "backup-model": Part(
             "more seeds for the model of a place of backups",
             larger(f"MINFS_SEEDS={size(300, 3000)}", "--lib", "the_newest_sound_backup"),

@@ -47,6 +47,7 @@ pub fn write(mut state: State, last: LogId, now_ms: i64, storage: &mut Storage) 
                     own_from: ALL_OWN,
                     zone: String::new(),
                     assembles: false,
+                    assembles_wide: false,
                     mode: ServerMode::Normal,
                 })?;
             }

@@ -102,16 +102,24 @@ pub trait ReadTables {
     fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
         Ok(())
     }
-    /// Up to `limit` runs of stored blocks whose first block is `from` or later, in the order of their blocks.
-    fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
+    /// Up to `limit` runs of stored blocks whose first block is in this range, in the order of their blocks.
+    fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
+    /// The same from a block on.
+    fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
+        self.runs_within(from.0..u64::MAX, limit)
+    }
     /// The blocks with moved replicas among `count` blocks from `first` on, in order.
     fn moved_in(&self, first: BlockId, count: u64) -> Result<Vec<(BlockId, Vec<ServerId>)>, Self::Error>;
     /// The garbage record whose first block is `first`.
     fn garbage(&self, first: BlockId) -> Result<Option<Garbage>, Self::Error>;
     /// The garbage record that contains `block`.
     fn garbage_of(&self, block: BlockId) -> Result<Option<Garbage>, Self::Error>;
-    /// Up to `limit` garbage records whose first block is `from` or later, in the order of their blocks.
-    fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, Self::Error>;
+    /// Up to `limit` garbage records whose first block is in this range, in the order of their blocks.
+    fn garbage_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<Garbage>, Self::Error>;
+    /// The same from a block on.
+    fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, Self::Error> {
+        self.garbage_within(from.0..u64::MAX, limit)
+    }
     /// A directory whose deletion has expired and whose children still have records; and when it was deleted.
     fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
     /// The newest list of pieces that no entry has any more, and whose runs still count it. Or patched blocks

@@ -126,6 +126,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UpkeepOp::AddServedTime { .. }
             | UpkeepOp::BeginEpoch { .. },
         ) => OLDEST_FORMAT,
+        Op::Upkeep(UpkeepOp::SetDataServerAssembles { wide: true, .. }) => 15,
         Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. } | UpkeepOp::PlaceBlocks { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
         Op::Upkeep(UpkeepOp::SetReplication { .. }) => 15,
@@ -335,12 +336,15 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             server: server.0,
             status: status_to_proto(*status).into(),
         }),
-        UpkeepOp::SetDataServerAssembles { server, assembles } => {
-            P::SetDataServerAssembles(pb::SetDataServerAssembles {
-                server: server.0,
-                assembles: *assembles,
-            })
-        }
+        UpkeepOp::SetDataServerAssembles {
+            server,
+            assembles,
+            wide,
+        } => P::SetDataServerAssembles(pb::SetDataServerAssembles {
+            server: server.0,
+            assembles: *assembles,
+            wide: *wide,
+        }),
         UpkeepOp::SetDataServerZone { server, zone } => P::SetDataServerZone(pb::SetDataServerZone {
             server: server.0,
             zone: zone.clone(),
@@ -485,6 +489,7 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::SetDataServerAssembles(c) => Op::Upkeep(UpkeepOp::SetDataServerAssembles {
             server: ServerId(c.server),
             assembles: c.assembles,
+            wide: c.wide,
         }),
         P::SetDataServerZone(c) => Op::Upkeep(UpkeepOp::SetDataServerZone {
             server: ServerId(c.server),

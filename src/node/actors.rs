@@ -79,7 +79,7 @@ impl Actors {
             state: core.reader.clone(),
             calls: calls.clone(),
             tls: core.channels.tls().clone(),
-            log_flushes: core.log_flushes.clone(),
+            log_flushes: core.log.flushes(),
             keep_past: core.settings.config.history.keep,
             backups,
             get_tolerance: surveyor.clone().recipient(),

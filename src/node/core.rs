@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 
 use actix::prelude::*;
-use minfs_daemon::metrics::Durations;
 use minfs_daemon::record::Recorder;
 use minfs_daemon::{copies, monitoring};
 use minfs_security::old_clients::{OldClients, port_for_old_clients};
@@ -55,8 +54,8 @@ pub(super) struct Core {
     pub lease: GrantedLease,
     pub patience: Patience,
     pub confirmations: Confirmations,
-    /// How long writes to the Raft log take until they are on the disk.
-    pub log_flushes: Durations,
+    /// The Raft log.
+    pub log: LogStore,
     /// The counts of the connections to all ports.
     pub connections: ConnectionMetrics,
     pub store: Addr<StoreActor>,
@@ -132,7 +131,7 @@ impl Core {
             lease,
             confirmations,
             patience: log.patience(),
-            log_flushes: log.flushes(),
+            log,
             connections: ConnectionMetrics::default(),
             store,
             applied,

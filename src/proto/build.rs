@@ -7,10 +7,11 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 
 /// The services that a MetaServer has for clients, DataServers and operators.
-const SERVICES: [&str; 3] = [
+const SERVICES: [&str; 4] = [
     "dfs_project.MetaServerService",
     "minfs.v1.FileSystem",
     "minfs.admin.AdminService",
+    "minfs.admin.Reports",
 ];
 
 /// The types that are part of the client's view of a cluster, which can be serialized.

@@ -8,7 +8,7 @@ use std::any::TypeId;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 
-use crate::limits::MAX_EXTENTS;
+use crate::limits::MAX_WIDE_EXTENTS;
 use crate::{blocks, dfs, v1};
 
 /// The most operations or files of one request.
@@ -61,11 +61,11 @@ fn check_extents(block: &[u8]) -> Result<(), Status> {
             .flat_map(|extent| values(extent, 3))
             .flat_map(fields)
     };
-    let has_too_many = values(block, 9).nth(MAX_EXTENTS).is_some() || stored().nth(MAX_FIELDS).is_some();
+    let has_too_many = values(block, 9).nth(MAX_WIDE_EXTENTS).is_some() || stored().nth(MAX_FIELDS).is_some();
     match has_too_many || stored().any(|(tag, _)| tag == 9) {
         false => Ok(()),
         true => Err(Status::invalid_argument(format!(
-            "a block can have {MAX_EXTENTS} extents of stored blocks, with {MAX_FIELDS} fields together"
+            "a block can have {MAX_WIDE_EXTENTS} extents of stored blocks, with {MAX_FIELDS} fields together"
         ))),
     }
 }
@@ -189,9 +189,9 @@ mod tests {
             locations: vec!["localhost:8001".to_owned(); count],
             ..Default::default()
         };
-        assert!(passes(with(stored(33), MAX_EXTENTS)));
-        assert!(!passes(with(stored(33), MAX_EXTENTS + 1)));
-        assert!(!passes(with(stored(1000), MAX_EXTENTS)));
+        assert!(passes(with(stored(33), MAX_WIDE_EXTENTS)));
+        assert!(!passes(with(stored(33), MAX_WIDE_EXTENTS + 1)));
+        assert!(!passes(with(stored(1000), MAX_WIDE_EXTENTS)));
         assert!(!passes(with(with(stored(33), 1), 9)));
     }
 

@@ -213,7 +213,8 @@ impl BlockIds {
         hash.digest128()
     }
 
-    fn len(&self) -> usize {
+    /// The size of the encoded list, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
         self.packed.len() + self.more.len()
     }
 
@@ -222,16 +223,16 @@ impl BlockIds {
     }
 
     fn encode(&self, tag: u32, buf: &mut impl BufMut) {
-        if self.len() > 0 {
+        if self.encoded_bytes() > 0 {
             encode_key(tag, WireType::LengthDelimited, buf);
-            encode_varint(self.len() as u64, buf);
+            encode_varint(self.encoded_bytes() as u64, buf);
             buf.put_slice(&self.packed);
             buf.put_slice(&self.more);
         }
     }
 
     fn encoded_len(&self, tag: u32) -> usize {
-        match self.len() {
+        match self.encoded_bytes() {
             0 => 0,
             len => key_len(tag) + encoded_len_varint(len as u64) + len,
         }
@@ -243,7 +244,7 @@ impl BlockIds {
         buf: &mut impl Buf,
         ctx: DecodeContext,
     ) -> Result<(), DecodeError> {
-        if wire_type == WireType::LengthDelimited && self.len() == 0 {
+        if wire_type == WireType::LengthDelimited && self.encoded_bytes() == 0 {
             let mut packed = Bytes::new();
             prost::encoding::bytes::merge(wire_type, &mut packed, buf, ctx)?;
             check(&packed)?;
@@ -261,7 +262,7 @@ impl BlockIds {
 
 impl PartialEq for BlockIds {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.bytes().eq(other.bytes())
+        self.encoded_bytes() == other.encoded_bytes() && self.bytes().eq(other.bytes())
     }
 }
 

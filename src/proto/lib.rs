@@ -6,6 +6,7 @@
 //! - [`admin`]: the service for operators
 //! - [`raft`]: messages between MetaServers, and the entries of the Raft log
 //! - [`address`], [`channel`], [`metadata`]: connections and request metadata, for every client and server
+//! - [`reports`]: the heartbeats that name only changed blocks
 //! - [`refusals`]: the reason and the wording of each refusal
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`etcd`]: the registrations in etcd
@@ -35,6 +36,7 @@ pub mod old_servers;
 pub mod path;
 pub mod pem;
 pub mod refusals;
+pub mod reports;
 pub mod state_hash;
 pub mod text_file;
 mod timeout;

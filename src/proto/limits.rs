@@ -19,8 +19,14 @@ pub const STREAM_PART: u64 = 1 << 30;
 /// A client reads so many bytes of content whose size is not known before it allocates.
 pub const STREAM_START: u64 = STREAM_PART / 64;
 
-/// The most extents of a patched block.
+/// The most extents of a patched block that a DataServer of the release 0.4.0 assembles.
 pub const MAX_EXTENTS: usize = 128;
+
+/// The most extents of a patched block, if a later DataServer is there to assemble it.
+pub const MAX_WIDE_EXTENTS: usize = 512;
+
+/// From state format 15 on, a write is refused if its block keeps bytes of more stored blocks. The writer merges the small ones.
+pub const MAX_LAYERS: usize = 64;
 
 /// The most ranges of one `Write`.
 pub const MAX_RANGES: usize = 1024;

@@ -53,6 +53,10 @@ const HEARTBEAT_INTERVALS: u32 = 4;
 /// The pause between two attempts to send entries or a snapshot to a peer whose disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
+/// The pause after a stream for log entries could not be opened. openraft waits for its backoff only when a request is taken from it,
+/// so it would call a dead peer without any pause.
+const REOPEN_PAUSE: Duration = Duration::from_millis(50);
+
 /// The time between two warnings about one peer that refuses calls.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
@@ -384,7 +388,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if self.heartbeats_only {
             return stream_append_sequential(self, input, option);
         }
-        Box::pin(async move { Ok(self.pipelined(input).await?.boxed()) })
+        Box::pin(async move {
+            let error = match self.pipelined(input).await {
+                Ok(results) => return Ok(results.boxed()),
+                Err(error) => error,
+            };
+            tokio::time::sleep(REOPEN_PAUSE).await;
+            Err(error)
+        })
     }
 
     async fn vote(

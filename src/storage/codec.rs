@@ -126,6 +126,9 @@ struct DataServerRecord {
     /// Since format 13.
     #[prost(bool, tag = "8")]
     assembles: bool,
+    /// Since format 15.
+    #[prost(bool, tag = "9")]
+    assembles_wide: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -384,6 +387,7 @@ pub fn encode_data_server(server: &DataServer) -> Vec<u8> {
         mode: mode.into(),
         until_ms,
         assembles: server.assembles,
+        assembles_wide: server.assembles_wide,
     })
 }
 
@@ -403,6 +407,7 @@ pub fn decode_data_server(server: ServerId, bytes: &[u8]) -> Result<DataServer, 
         own_from: encoding::own_from_from_proto(record.own_from),
         zone: record.zone,
         assembles: record.assembles,
+        assembles_wide: record.assembles_wide,
         mode,
     })
 }

@@ -25,6 +25,7 @@ use crate::domain::apply::apply;
 use crate::domain::command::Applied;
 use crate::domain::state::SessionId;
 use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::regions::{ChangedRecords, RecordChanges};
 use crate::encoding;
 
 pub mod changes;
@@ -84,6 +85,7 @@ pub struct Storage {
     dir: StateDir,
     current: Arc<ArcSwap<Generation>>,
     changes: watch::Sender<RecentChanges>,
+    changed_blocks: watch::Sender<RecordChanges>,
     recalls: Arc<Recalls>,
     costs: costs::ApplyCosts,
     snapshots: snapshot::SnapshotStore,
@@ -163,6 +165,7 @@ impl Storage {
             dir,
             current: Arc::new(ArcSwap::new(generation)),
             changes: watch::Sender::new(RecentChanges::since(last_stamp)),
+            changed_blocks: watch::Sender::default(),
             recalls: Arc::default(),
             costs: costs::ApplyCosts::default(),
             snapshots,
@@ -180,6 +183,7 @@ impl Storage {
         StateReader {
             current: self.current.clone(),
             changes: self.changes.subscribe(),
+            changed_blocks: self.changed_blocks.subscribe(),
             recalls: self.recalls.clone(),
         }
     }
@@ -226,7 +230,11 @@ impl Storage {
         }
         let changes = txn.take_changes();
         let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
+        let blocks = std::mem::take(&mut txn.changed_blocks);
         txn.commit()?;
+        if !blocks.is_empty() {
+            self.changed_blocks.send_modify(|changed| changed.add(&blocks));
+        }
         recalled
             .into_iter()
             .for_each(|session| self.recalls.of(session).notify_waiters());
@@ -306,6 +314,7 @@ impl Storage {
         old.remove_when_unused();
         // Nobody told this node which names changed between the two states.
         self.changes.send_replace(RecentChanges::since(last_stamp));
+        self.changed_blocks.send_modify(RecordChanges::forget);
         Ok(())
     }
 
@@ -365,6 +374,7 @@ impl UnverifiedState {
 pub struct StateReader {
     current: Arc<ArcSwap<Generation>>,
     changes: watch::Receiver<RecentChanges>,
+    changed_blocks: watch::Receiver<RecordChanges>,
     recalls: Arc<Recalls>,
 }
 
@@ -386,6 +396,11 @@ impl StateReader {
     /// The names that changed lately, always up to date.
     pub fn changes(&self) -> watch::Receiver<RecentChanges> {
         self.changes.clone()
+    }
+
+    /// See [`RecordChanges::since`].
+    pub fn changed_blocks(&self, since: Option<u64>) -> ChangedRecords {
+        self.changed_blocks.borrow().since(since)
     }
 
     /// Completes when a lease of `session` is recalled after this call, and sometimes without that.

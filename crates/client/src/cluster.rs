@@ -8,7 +8,8 @@ use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
     CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, EndMountRequest,
     GetBlockSizesRequest, GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse,
-    ListMountsRequest, Mount, SetPastReplicasRequest, VerifyStateRequest, VerifyStateResponse,
+    ListMountsRequest, Mount, ReportBlocksRequest, ReportBlocksResponse, SetPastReplicasRequest,
+    VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
@@ -68,6 +69,20 @@ impl Client {
     /// [`Error::InvalidArgument`] when the heartbeat has no id or no address.
     pub async fn heartbeat(&self, heartbeat: HeartbeatRequest) -> Result<HeartbeatResponse> {
         rpc::heartbeat(self, heartbeat).await
+    }
+
+    /// The same with only the blocks that have changed. `None`: the leader is too old for that.
+    ///
+    /// # Errors
+    /// Those of [`Self::heartbeat`].
+    pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<Option<ReportBlocksResponse>> {
+        match rpc::report_blocks(self, report).await {
+            Err(Error::Server {
+                code: tonic::Code::Unimplemented,
+                ..
+            }) => Ok(None),
+            answer => answer.map(Some),
+        }
     }
 
     /// The leader and the followers. Asks one server after the other until one of them knows a leader.

@@ -39,6 +39,7 @@ calls! {
     Read meta.get_cluster_info(dfs::GetClusterInfoRequest) -> dfs::GetClusterInfoResponse;
     Read meta.get_replication_info(dfs::GetReplicationInfoRequest) -> dfs::GetReplicationInfoResponse;
     Read meta.heartbeat(dfs::HeartbeatRequest) -> dfs::HeartbeatResponse;
+    Read reports.report_blocks(admin::ReportBlocksRequest) -> admin::ReportBlocksResponse;
 
     Read admin.check_files(admin::CheckFilesRequest) -> admin::CheckFilesResponse;
     Read admin.get_fault_tolerance(admin::GetFaultToleranceRequest) -> admin::GetFaultToleranceResponse;

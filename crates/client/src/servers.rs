@@ -11,6 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
+use minfs_proto::admin::reports_client::ReportsClient;
 use minfs_proto::channel;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -99,6 +100,10 @@ impl Server {
 
     pub(super) fn meta(&self) -> MetaServerServiceClient<Channel> {
         MetaServerServiceClient::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
+    }
+
+    pub(super) fn reports(&self) -> ReportsClient<Channel> {
+        ReportsClient::new(self.channel())
     }
 
     pub(super) fn admin(&self) -> AdminServiceClient<Channel> {

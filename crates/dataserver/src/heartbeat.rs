@@ -1,8 +1,9 @@
 //! Sends heartbeats to the leader and passes on its orders.
 //!
 //! `DataServer` starts one task. It sends a heartbeat every `heartbeat_interval`, and soon after the list of
-//! blocks has changed ([`HeartbeatSchedule`]). Each heartbeat has a full block report. The client finds the
-//! leader, also after a failover. The task continues while no MetaServer answers.
+//! blocks has changed ([`HeartbeatSchedule`]). A heartbeat names the changed blocks ([`minfs_proto::reports`]);
+//! a leader of the release 0.4.0 gets all. The client finds the leader, also after a failover. The task continues while no
+//! MetaServer answers.
 //!
 //! Invariant: orders are carried out only if they come from the cluster that the blocks belong to, and not from an old copy of it.
 
@@ -11,9 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::{self as client, Client, Options, Source};
-use minfs_proto::admin::Role;
+use minfs_proto::admin::{ReportBlocksRequest, Role};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
+use minfs_proto::old_servers::OldServers;
 use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
@@ -22,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use super::assembler::Assembler;
 use super::blank::Blank;
 use super::block_states::BlockStates;
-use super::block_store::{BlockStore, DiskFailure, Inventory, Space};
+use super::block_store::{BlockStore, DiskFailure, Space};
 use super::copies::CopyCheck;
 use super::members::Members;
 use super::meta_servers;
@@ -64,7 +66,7 @@ impl HeartbeatSchedule {
     }
 
     /// The time of the next heartbeat. `last` is the time of the previous one, `changed` the time of the
-    /// first change since then, `blocks` the number of reported blocks.
+    /// first change since then, `blocks` the number of blocks in a full report, else 0.
     pub fn next(&self, last: Instant, changed: Option<Instant>, blocks: usize) -> Instant {
         let regular = last + self.interval;
         let gap = match blocks > Self::MANY_BLOCKS {
@@ -78,12 +80,24 @@ impl HeartbeatSchedule {
     }
 }
 
-/// The part of a heartbeat that is about the disk.
-struct Report {
-    inventory: Inventory,
-    space: Space,
-    failure: Option<DiskFailure>,
+/// What one report leaves for the next.
+#[derive(Default)]
+struct Reporting {
+    sequence: u64,
+    /// The page that the leader has asked for.
+    list_from: Option<u64>,
+    /// The leader has asked for the first page, or for the one behind the last.
+    is_listing: bool,
+    /// Copies wait for this DataServer.
+    has_more: bool,
+    /// Whether the leader takes only full reports.
+    old: OldServers,
+    /// How many blocks the last of those had.
+    blocks: usize,
 }
+
+/// The name of the leader in [`Reporting::old`].
+const LEADER: &str = "";
 
 /// The heartbeat task.
 pub(super) struct HeartbeatSender {
@@ -143,13 +157,12 @@ impl HeartbeatSender {
 
     /// Ends only if this DataServer is a copy.
     async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> io::Error {
-        let mut changes = self.store.changes();
+        let (mut changes, mut reporting) = (self.store.changes(), Reporting::default());
         loop {
             let began = Instant::now();
             // Changes from here on may be missing in this report, so they trigger another one.
             changes.borrow_and_update();
-            let mut blocks = 0;
-            match self.send(client, &mut blocks).await {
+            match self.send(client, &mut reporting).await {
                 Ok(answer) if answer.unregistered => {
                     self.handle_answer(client, answer).await;
                     // The next heartbeat registers this DataServer.
@@ -158,8 +171,13 @@ impl HeartbeatSender {
                     }
                 }
                 Ok(answer) => {
-                    outage.record_success();
+                    if reporting.list_from.is_none() {
+                        outage.record_success();
+                    }
                     self.handle_answer(client, answer).await;
+                    if reporting.is_listing {
+                        continue;
+                    }
                 }
                 Err(client::Error::FailedPrecondition(_)) if self.follow_new_epoch(client).await => continue,
                 Err(error) => {
@@ -176,15 +194,15 @@ impl HeartbeatSender {
                 tokio::time::sleep_until(began + BLANK_INTERVAL.min(self.schedule.interval)).await;
                 continue;
             }
-            self.pause(began, blocks, &mut changes).await;
+            self.pause(began, &reporting, &mut changes).await;
         }
     }
 
     /// Waits until the next heartbeat is due.
-    async fn pause(&self, last: Instant, blocks: usize, changes: &mut watch::Receiver<u64>) {
-        let mut changed = None;
+    async fn pause(&self, last: Instant, reporting: &Reporting, changes: &mut watch::Receiver<u64>) {
+        let mut changed = (reporting.has_more || reporting.list_from.is_some()).then_some(last);
         loop {
-            let due = self.schedule.next(last, changed, blocks);
+            let due = self.schedule.next(last, changed, reporting.blocks);
             tokio::select! {
                 () = tokio::time::sleep_until(due) => return,
                 change = changes.changed(), if changed.is_none() => match change {
@@ -213,32 +231,16 @@ impl HeartbeatSender {
         }
     }
 
-    async fn send(&self, client: &Client, blocks: &mut usize) -> client::Result<HeartbeatResponse> {
-        let Report {
-            inventory,
-            space,
-            failure,
-        } = self.report().await;
-        *blocks = inventory.good.len();
-        let heartbeat = HeartbeatRequest {
-            data_server_id: self.id.clone(),
-            data_server_addr: self.addr.clone(),
-            block_count: inventory.good.len() as u64,
-            free_space: space.free,
-            block_ids_report: inventory.good.into(),
-            total_capacity: space.total,
-            corrupt_block_ids: inventory.corrupt,
-            cluster_id: self.owning_cluster.cluster().unwrap_or_default().to_owned(),
-            leaving: false,
-            connection: 0,
-            zone: self.zone.clone(),
-            disk_failure: failure.map(|failure| failure.why).unwrap_or_default(),
-            blank: self.blank.is_blank(),
-            assembles: true,
-            process: self.copies.process,
+    async fn send(&self, client: &Client, reporting: &mut Reporting) -> client::Result<HeartbeatResponse> {
+        let space = self.space().await;
+        let sent = async {
+            match self.send_changes(client, space, reporting).await? {
+                Some(answer) => Ok(answer),
+                None => self.send_all(client, space, reporting).await,
+            }
         };
         // The client has its own timeout. This one is a safeguard.
-        let answer = timeout(HEARTBEAT_TIMEOUT * 2, client.heartbeat(heartbeat)).await;
+        let answer = timeout(HEARTBEAT_TIMEOUT * 3, sent).await;
         let answer = answer.map_err(|_| client::Error::Unavailable("no answer".to_owned()))??;
         // The position of another cluster must not replace that of this one.
         let is_own = self.owning_cluster.accepts(&answer.cluster_id);
@@ -248,32 +250,83 @@ impl HeartbeatSender {
         }
     }
 
-    /// What the disk has. A disk that fails or hangs must not prevent the heartbeat that says so.
-    async fn report(&self) -> Report {
+    /// `None`: the leader takes only full reports.
+    async fn send_changes(
+        &self,
+        client: &Client,
+        space: Space,
+        reporting: &mut Reporting,
+    ) -> client::Result<Option<HeartbeatResponse>> {
+        let list_from = reporting.list_from.take();
+        (reporting.is_listing, reporting.has_more, reporting.blocks) = (false, false, 0);
+        if reporting.old.contains(LEADER) {
+            return Ok(None);
+        }
+        let (mut changes, failure) = self.store.disk().take_changes(list_from);
+        reporting.sequence += 1;
+        changes.sequence = reporting.sequence;
+        let request = ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes);
+        let answer = client.report_blocks(request).await;
+        let Some(answer) = answer.inspect_err(|_| self.store.disk().report_again(&changes))? else {
+            reporting.old.add(LEADER);
+            return Ok(None);
+        };
+        // A list that must begin again waits, so that a fault makes no busy loop.
+        reporting.is_listing = answer.list_from > list_from;
+        (reporting.list_from, reporting.has_more) = (answer.list_from, answer.has_more);
+        let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
+        answer.heartbeat().ok_or_else(malformed).map(Some)
+    }
+
+    async fn send_all(
+        &self,
+        client: &Client,
+        space: Space,
+        reporting: &mut Reporting,
+    ) -> client::Result<HeartbeatResponse> {
+        let (inventory, failure) = self.store.disk().report();
+        reporting.blocks = inventory.good.len();
+        let heartbeat = HeartbeatRequest {
+            block_count: inventory.good.len() as u64,
+            block_ids_report: inventory.good.into(),
+            corrupt_block_ids: inventory.corrupt,
+            ..self.heartbeat(space, failure)
+        };
+        client.heartbeat(heartbeat).await
+    }
+
+    /// A heartbeat without blocks.
+    fn heartbeat(&self, space: Space, failure: Option<DiskFailure>) -> HeartbeatRequest {
+        HeartbeatRequest {
+            data_server_id: self.id.clone(),
+            data_server_addr: self.addr.clone(),
+            free_space: space.free,
+            total_capacity: space.total,
+            cluster_id: self.owning_cluster.cluster().unwrap_or_default().to_owned(),
+            zone: self.zone.clone(),
+            disk_failure: failure.map(|failure| failure.why).unwrap_or_default(),
+            blank: self.blank.is_blank(),
+            assembles: true,
+            process: self.copies.process,
+            ..HeartbeatRequest::default()
+        }
+    }
+
+    /// The space on the disk. A disk that fails or hangs must not prevent the heartbeat that says so.
+    async fn space(&self) -> Space {
         let disk = self.store.disk();
         if disk.failure().is_none() {
             let store = self.store.clone();
-            let mut asked = tokio::task::spawn_blocking(move || (store.space(), store.disk().report()));
+            let mut asked = tokio::task::spawn_blocking(move || store.space());
             while disk.failure().is_none() {
                 match timeout(SPACE_TICK, &mut asked).await {
-                    Ok(Ok((Ok(space), (inventory, failure)))) => {
-                        return Report {
-                            inventory,
-                            space,
-                            failure,
-                        };
-                    }
+                    Ok(Ok(Ok(space))) => return space,
                     Ok(_) => break,
                     Err(_) => (),
                 }
             }
         }
-        let (space, (inventory, failure)) = (self.store.no_space(), disk.report());
-        Report {
-            inventory,
-            space,
-            failure,
-        }
+        self.store.no_space()
     }
 
     /// Passes on the leader's orders. If the MetaServers belong to another cluster, waits until they belong

@@ -101,7 +101,7 @@ const COMPACTION_RATE: u64 = 32 << 20;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A rescan takes at most one part in [`RESCAN_SHARE`] of the time.
-const RESCAN_SHARE: u32 = 20;
+const RESCAN_SHARE: u32 = 100;
 
 /// Why a DataServer did not start.
 #[derive(Debug, thiserror::Error)]

@@ -53,7 +53,10 @@ impl Monitored for Monitor {
             let failed = u64::from(self.store.disk().failure().is_some());
             let help = "1 if the disk takes no blocks: it has errors, is read-only, is not mounted, or hangs";
             registry.register("disk_failed", help, ConstGauge::new(failed));
-            let (good, corrupt) = self.store.counts();
+            let (good, corrupt) = match self.store.disk().failure() {
+                Some(failure) if !failure.readable => (0, 0),
+                Some(_) | None => self.store.counts(),
+            };
             let help = "Blocks on this DataServer that can be read";
             registry.register("stored_blocks", help, ConstGauge::new(good as u64));
             let help = "Damaged blocks on this DataServer";

@@ -11,13 +11,19 @@ use minfs_proto::ids::BlockId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::block_store::{BlockStore, ReadError};
+use super::block_store::{BlockReader, BlockStore, ReadError};
 use super::pipeline::BATCH;
 
 /// The time between two looks at a disk that cannot be read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 const FILE: &str = "scrub";
+
+/// A block counts for at least so many bytes, because a small one costs a seek, too.
+const MIN_BLOCK_BYTES: usize = 32 << 10;
+
+/// A step reads small blocks until it has so many bytes, or a tenth of those of a second.
+const STEP_BYTES: usize = 1 << 20;
 
 /// The shortest time between two writes of the file.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -110,14 +116,23 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, positi
         if at.last == 0 {
             at.began = now();
         }
-        let (mut read, mut damaged) = (0_u64, 0_u64);
-        while let Some(block) = store.next_after(BlockId(at.last)) {
+        let mut scrub = Scrub {
+            last: at.last,
+            ..Scrub::default()
+        };
+        while !scrub.is_done {
             while store.disk().failure().is_some_and(|failure| !failure.readable) {
                 tokio::time::sleep(UNREADABLE_PAUSE).await;
             }
-            read += 1;
-            damaged += u64::from(!scrub(&store, block, &pace).await);
-            at.last = block.0;
+            let (step_began, of_step) = (Instant::now(), store.clone());
+            let most = STEP_BYTES.min(usize::try_from(rate / 10).unwrap_or(usize::MAX));
+            let step = tokio::task::spawn_blocking(move || (scrub.step(&of_step, most), scrub));
+            let Ok((bytes, after)) = step.await else {
+                return log::error!("the scrub has failed, and stops until the next start");
+            };
+            scrub = after;
+            at.last = scrub.last;
+            tokio::time::sleep(pace.pause(bytes, step_began.elapsed())).await;
             if saved.elapsed() >= SAVE_INTERVAL {
                 at.save(&store).await;
                 saved = Instant::now();
@@ -133,47 +148,59 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, positi
             whole.save(&store).await;
         }
         log::debug!(
-            "{read} blocks were scrubbed in {:?}, {damaged} are damaged",
-            began.elapsed()
+            "{} blocks were scrubbed in {:?}, {} are damaged",
+            scrub.read,
+            began.elapsed(),
+            scrub.damaged
         );
         tokio::time::sleep_until(began + pause).await;
     }
 }
 
-/// Reads one block. Returns false if it is damaged.
-async fn scrub(store: &BlockStore, block: BlockId, pace: &Pace) -> bool {
-    let opening = {
-        let store = store.clone();
-        tokio::task::spawn_blocking(move || store.read(block))
-    };
-    let mut result = match opening.await {
-        Ok(opened) => opened.map(Some),
-        Err(_) => return true,
-    };
-    loop {
-        let mut reader = match result {
-            Ok(Some(reader)) => reader,
-            Ok(None) | Err(ReadError::Missing(_)) => return true,
-            Err(ReadError::Corrupt(_) | ReadError::Damaged { .. }) => return false,
-            Err(e @ ReadError::Io { .. }) => {
-                log::warn!("{e}");
-                return true;
+/// A pass between two of its steps.
+#[derive(Default)]
+struct Scrub {
+    /// The last block that was read to its end.
+    last: u64,
+    /// The block behind it, if a part of it was read.
+    reading: Option<(BlockId, BlockReader)>,
+    is_done: bool,
+    read: u64,
+    damaged: u64,
+}
+
+impl Scrub {
+    /// Reads about `most` bytes, and blocks meanwhile. Returns for how many bytes that counts.
+    fn step(&mut self, store: &BlockStore, most: usize) -> usize {
+        let mut counted = 0;
+        while counted <= most && store.disk().failure().is_none_or(|failure| failure.readable) {
+            let (block, opened, least) = match self.reading.take() {
+                Some((block, reader)) => (block, Ok(reader), 0),
+                None => match store.next_after(BlockId(self.last)) {
+                    Some(block) => (block, store.read(block), MIN_BLOCK_BYTES),
+                    None => {
+                        self.is_done = true;
+                        break;
+                    }
+                },
+            };
+            let result = opened.and_then(|mut reader| {
+                let bytes: usize = reader.next(BATCH)?.iter().map(bytes::Bytes::len).sum();
+                Ok((bytes, reader))
+            });
+            counted += least.max(result.as_ref().map_or(0, |(bytes, _)| *bytes));
+            match result {
+                Ok((bytes, reader)) if bytes > 0 => {
+                    self.reading = Some((block, reader));
+                    continue;
+                }
+                Ok(_) | Err(ReadError::Missing(_)) => (),
+                Err(ReadError::Corrupt(_) | ReadError::Damaged { .. }) => self.damaged += 1,
+                Err(e @ ReadError::Io { .. }) => log::warn!("{e}"),
             }
-        };
-        let began = Instant::now();
-        let reading = tokio::task::spawn_blocking(move || {
-            let pieces = reader.next(BATCH)?;
-            let bytes: usize = pieces.iter().map(bytes::Bytes::len).sum();
-            Ok((bytes, (bytes > 0).then_some(reader)))
-        });
-        result = match reading.await {
-            Ok(Ok((bytes, reader))) => {
-                tokio::time::sleep(pace.pause(bytes, began.elapsed())).await;
-                Ok(reader)
-            }
-            Ok(Err(e)) => Err(e),
-            Err(_) => return true,
-        };
+            (self.last, self.read) = (block.0, self.read + 1);
+        }
+        counted
     }
 }
 
@@ -203,7 +230,7 @@ mod tests {
         assert!(position.borrow().oldest_unchecked().abs_diff(now() - 100) < 60);
         let (mut passes, began) = (position.subscribe(), Instant::now());
         tokio::select! {
-            () = run(store.clone(), 2000, Duration::from_secs(3600), position) => unreachable!(),
+            () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_secs(3600), position) => unreachable!(),
             ended = passes.changed() => ended.unwrap(),
         }
         assert_eq!((passes.borrow().last, passes.borrow().checked), (0, 200));

@@ -9,7 +9,6 @@
 //! it. The blocks that it brought are ignored everywhere ([`DataServer::own_from`]).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
@@ -25,6 +24,7 @@ use super::messages::{AdmitDataServer, HeartbeatError, HeartbeatReceived};
 use super::registration::committed;
 use crate::domain::command::{Refusal, UpkeepOp};
 use crate::domain::state::{ALL_OWN, DataServer};
+use crate::domain::upkeep::block_set::BlockSet;
 
 /// The most conflicts that are kept.
 const MAX_CONFLICTS: usize = 64;
@@ -155,14 +155,12 @@ pub fn own_from(
     servers: &[DataServer],
     numbers_end: u64,
 ) -> Option<BlockId> {
-    let mut held = heartbeat.blocks.numbers();
-    held.extend(&heartbeat.corrupt);
-    if held.is_empty() {
+    let Some(held) = heartbeat.held() else {
         return ALL_OWN;
-    }
+    };
     // A DataServer may have a new id after every start. Then the record of its address is about the same disk.
     let before = servers.iter().rev().find(|known| known.addr == received.addr);
-    let allocated = held.iter().all(|block| (1..numbers_end).contains(block));
+    let allocated = *held.start() > 0 && *held.end() < numbers_end;
     match before {
         Some(before) if allocated || before.own_from != ALL_OWN => before.own_from,
         Some(_) | None if received.of_this_cluster => ALL_OWN,
@@ -186,15 +184,12 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
         return refuse("has not reported its blocks yet: start it, and try again");
     }
     let above_blocks_of = |server: &DataServer| {
-        let Some(reported) = view.reported(server.server) else {
-            return BlockId(0);
-        };
-        let lists = [reported.blocks(), reported.corrupt()];
-        let highest = lists.iter().filter_map(|list| {
-            let skipped = list.partition_point(|&block| block < SKIPPED_BELOW);
-            list[..skipped].last()
-        });
-        highest.max().map_or(BlockId(0), |&highest| BlockId(highest + 1))
+        let lists = view
+            .reported(server.server)
+            .into_iter()
+            .flat_map(|(lists, _)| lists);
+        let highest = lists.filter_map(|list| list.last_below(SKIPPED_BELOW));
+        highest.max().map_or(BlockId(0), |highest| BlockId(highest + 1))
     };
     // All of them at once: then a block that is written from now on may go to any that is admitted later.
     let not_admitted = servers.iter().filter(|other| other.own_from.is_none());
@@ -205,13 +200,9 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
     })
 }
 
-/// The blocks of a sorted report that may belong to this cluster.
-pub fn own_part(report: Arc<[u64]>, own_from: Option<BlockId>) -> Arc<[u64]> {
-    let from = own_from.map_or(u64::MAX, |from| from.0);
-    match report.partition_point(|&block| block < from) {
-        0 => report,
-        foreign => report[foreign..].into(),
-    }
+/// The blocks of a report that may belong to this cluster.
+pub fn own_part(report: &BlockSet, own_from: Option<BlockId>) -> BlockSet {
+    own_from.map_or_else(BlockSet::default, |from| report.starting_at(from.0))
 }
 
 impl Handler<AdmitDataServer> for DataServersActor {

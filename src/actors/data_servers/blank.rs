@@ -32,7 +32,7 @@ impl DataServersActor {
         };
         let now = Instant::now();
         // A new leader counts a DataServer as present before it has heard it. This one answers at its address.
-        if known.addr != *addr || view.reported(known.server).is_some() {
+        if known.addr != *addr || view.report(known.server).is_some() {
             admission::check_unique(received, &servers, view, self.settings.timeouts(), now)
                 .map_err(HeartbeatError::Refused)?;
         }

@@ -1,23 +1,29 @@
-//! The last block report of one DataServer, and how it differs from the one before.
+//! The blocks of one DataServer, as its reports say.
 //!
-//! A report may name 100,000 blocks. It comes every few seconds, and is nearly always the same as before, in the same
-//! order. So the digest of the bytes is compared first: only a report with another digest is decoded and sorted. A
-//! DataServer could forge a report with the same digest. It would hide only blocks of its own, and it can simply leave
-//! these out.
+//! A DataServer sends changes with a digest of all its blocks ([`minfs_proto::reports`]), or all blocks each time. It is *in step*
+//! while the digest of its last report is that of the blocks here. Otherwise it is asked for its list, page by page.
 //!
-//! Invariant: both lists are sorted and name each block once, whatever was sent. No block is in both.
-
-use std::sync::Arc;
+//! Invariants: no block is both good and damaged. The blocks of a DataServer that is not in step count for nothing.
 
 use minfs_proto::heartbeat::BlockIds;
+use minfs_proto::reports::{BlockChanges, digest_of};
 
-/// The blocks that a DataServer last reported.
-#[derive(Debug, Default)]
+use crate::domain::upkeep::block_set::BlockSet;
+
+/// The blocks that a DataServer has reported. A clone is cheap.
+#[derive(Clone, Debug, Default)]
 pub struct BlockReport {
-    sorted: Arc<[u64]>,
-    /// The digest of the blocks, as they were sent.
-    digest: Option<u128>,
-    corrupt: Arc<[u64]>,
+    good: BlockSet,
+    corrupt: BlockSet,
+    /// Of both, see [`digest_of`].
+    digest: u64,
+    is_in_step: bool,
+    /// Where the next page must begin.
+    next_page: u64,
+    /// The process and the sequence number of the last changes.
+    last_changes: Option<(u64, u64)>,
+    /// The digest of the last full list, as it was sent. Most are the same as the one before, and are not decoded.
+    last_list: Option<u128>,
 }
 
 /// How a report differs from the one before.
@@ -38,82 +44,98 @@ impl ReportChange {
     }
 }
 
-impl BlockReport {
-    /// The blocks, sorted, each once.
-    pub fn blocks(&self) -> Arc<[u64]> {
-        self.sorted.clone()
-    }
-
-    /// The damaged blocks, sorted, each once. None of them is in [`BlockReport::blocks`].
-    pub fn corrupt(&self) -> Arc<[u64]> {
-        self.corrupt.clone()
-    }
-
-    /// Replaces the last report by a new one.
-    pub fn replace(&mut self, blocks: &BlockIds, corrupt: Vec<u64>) -> ReportChange {
-        let (added, removed) = self.replace_blocks(blocks);
-        ReportChange {
-            added,
-            removed,
-            corrupted: self.replace_corrupt(corrupt),
-        }
-    }
-
-    fn replace_blocks(&mut self, sent: &BlockIds) -> (usize, Vec<u64>) {
-        let digest = Some(sent.digest());
-        if digest == self.digest {
-            return (0, Vec::new());
-        }
-        self.digest = digest;
-        let mut sorted = sent.numbers();
-        if !sorted.is_sorted_by(|a, b| a < b) {
-            sorted.sort_unstable();
-            sorted.dedup();
-        }
-        let (added, removed) = (
-            missing_from(&self.sorted, &sorted),
-            missing_from(&sorted, &self.sorted),
-        );
-        if !(added.is_empty() && removed.is_empty()) {
-            self.sorted = sorted.into();
-        }
-        (added.len(), removed)
-    }
-
-    fn replace_corrupt(&mut self, mut sent: Vec<u64>) -> usize {
-        sent.sort_unstable();
-        sent.dedup();
-        // A block in both lists counts as good: the DataServer can read it.
-        let corrupt = missing_from(&self.sorted, &sent);
-        let corrupted = missing_from(&self.corrupt, &corrupt).len();
-        if *corrupt != *self.corrupt {
-            self.corrupt = corrupt.into();
-        }
-        corrupted
-    }
+fn sorted(mut blocks: Vec<u64>) -> Vec<u64> {
+    blocks.sort_unstable();
+    blocks
 }
 
-/// The elements of `list` that are not in `from`. Both are sorted without repetitions, and so is the result.
-fn missing_from(from: &[u64], list: &[u64]) -> Vec<u64> {
-    let mut rest = from;
-    let mut missing = Vec::new();
-    for &block in list {
-        let below = rest.iter().take_while(|&&other| other < block).count();
-        rest = &rest[below..];
-        if rest.first() != Some(&block) {
-            missing.push(block);
-        }
+impl BlockReport {
+    /// The good blocks, and the damaged ones. `None`: it is not in step.
+    pub fn blocks(&self) -> Option<[&BlockSet; 2]> {
+        self.is_in_step.then_some([&self.good, &self.corrupt])
     }
-    missing
+
+    /// The page that the DataServer must send, unless it is in step.
+    pub fn list_from(&self) -> Option<u64> {
+        (!self.is_in_step).then_some(self.next_page)
+    }
+
+    /// The digest of the blocks here.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// Takes a full list. It takes as long as the list is.
+    pub fn replace(&mut self, blocks: &BlockIds, corrupt: Vec<u64>) -> ReportChange {
+        let (list, corrupt) = (Some(blocks.digest()), sorted(corrupt));
+        if list == self.last_list && self.corrupt.iter().eq(corrupt.iter().copied()) {
+            return ReportChange::default();
+        }
+        (self.last_list, self.is_in_step, self.next_page) = (list, true, 0);
+        self.edit(&BlockChanges {
+            good: sorted(blocks.numbers()),
+            corrupt,
+            page: Some(0..=u64::MAX),
+            ..BlockChanges::default()
+        })
+    }
+
+    /// Takes the changes of a DataServer's `process`. `None`: they are late or repeated, and say nothing of the present.
+    pub fn change(&mut self, process: u64, changes: &BlockChanges) -> Option<ReportChange> {
+        if (self.last_changes).is_some_and(|last| last.0 == process && last.1 >= changes.sequence) {
+            return None;
+        }
+        (self.last_changes, self.last_list) = (Some((process, changes.sequence)), None);
+        let change = self.edit(changes);
+        self.is_in_step = self.digest == changes.digest;
+        self.next_page = match &changes.page {
+            _ if self.is_in_step => 0,
+            // After the last page the list begins again.
+            Some(page) if *page.start() == self.next_page => page.end().wrapping_add(1),
+            Some(_) | None => self.next_page,
+        };
+        Some(change)
+    }
+
+    fn edit(&mut self, changes: &BlockChanges) -> ReportChange {
+        let BlockChanges {
+            good, corrupt, page, ..
+        } = changes;
+        let named = [good, corrupt, &changes.gone].into_iter().flatten().copied();
+        let named = named.filter(|block| page.as_ref().is_none_or(|page| !page.contains(block)));
+        let named = sorted(named.collect());
+        // A block in both lists counts as good: the DataServer can read it.
+        let corrupt = corrupt
+            .iter()
+            .copied()
+            .filter(|block| good.binary_search(block).is_err());
+        let (mut change, digest) = (ReportChange::default(), &mut self.digest);
+        let mut count = |block, is_corrupt, has_come| {
+            *digest = match has_come {
+                true => digest.wrapping_add(digest_of(block, is_corrupt)),
+                false => digest.wrapping_sub(digest_of(block, is_corrupt)),
+            };
+            match (is_corrupt, has_come) {
+                (false, true) => change.added += 1,
+                (false, false) => change.removed.push(block),
+                (true, has_come) => change.corrupted += usize::from(has_come),
+            }
+        };
+        let good_changed = |block, has_come| count(block, false, has_come);
+        self.good.edit(page.clone(), &named, good, good_changed);
+        let corrupt_changed = |block, has_come| count(block, true, has_come);
+        (self.corrupt).edit(page.clone(), &named, &Vec::from_iter(corrupt), corrupt_changed);
+        change
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use proptest::prelude::*;
-
     use super::*;
+
+    fn lists(report: &BlockReport) -> Option<[Vec<u64>; 2]> {
+        Some(report.blocks()?.map(|set| set.iter().collect()))
+    }
 
     #[test]
     fn the_order_and_repetitions_in_a_report_do_not_matter() {
@@ -136,7 +158,7 @@ mod tests {
                 corrupted: 0,
             };
             assert_eq!(change, expected, "{sent:?}");
-            assert_eq!(*report.blocks(), blocks, "{sent:?}");
+            assert_eq!(lists(&report), Some([blocks, vec![]]), "{sent:?}");
         }
     }
 
@@ -152,35 +174,43 @@ mod tests {
             (vec![1, 2], vec![2], vec![], vec![], 0),
         ] {
             let change = report.replace(&blocks.clone().into(), sent.clone());
-            assert_eq!(*report.corrupt(), corrupt, "{blocks:?} {sent:?}");
+            assert_eq!(lists(&report).unwrap()[1], corrupt, "{blocks:?} {sent:?}");
             assert_eq!(change.removed, removed, "{blocks:?} {sent:?}");
             assert_eq!(change.corrupted, corrupted, "{blocks:?} {sent:?}");
         }
     }
 
     #[test]
-    fn an_unchanged_report_keeps_the_same_memory() {
+    fn another_digest_asks_for_pages_and_half_a_list_counts_for_nothing() {
         let mut report = BlockReport::default();
-        report.replace(&vec![1, 2, 3].into(), vec![5, 4]);
-        let before = (report.blocks(), report.corrupt());
-        report.replace(&vec![3, 2, 1].into(), vec![4, 5]);
-        assert!(Arc::ptr_eq(&before.0, &report.blocks()));
-        assert!(Arc::ptr_eq(&before.1, &report.corrupt()));
-    }
-
-    proptest! {
-        #[test]
-        fn changes_are_the_differences_of_sets(reports in prop::collection::vec(prop::collection::vec(0..40u64, 0..40), 1..8)) {
-            let mut report = BlockReport::default();
-            let mut before = BTreeSet::new();
-            for sent in reports {
-                let after: BTreeSet<u64> = sent.iter().copied().collect();
-                let change = report.replace(&sent.into(), vec![]);
-                prop_assert_eq!(change.added, after.difference(&before).count());
-                prop_assert!(change.removed.iter().eq(before.difference(&after)));
-                prop_assert!(report.blocks().iter().eq(&after));
-                before = after;
-            }
-        }
+        let mut send = |sequence, good: &[u64], gone: &[u64], page, all: &[u64]| {
+            let digests = all.iter().map(|block| digest_of(*block, false));
+            let changes = BlockChanges {
+                sequence,
+                good: good.to_vec(),
+                gone: gone.to_vec(),
+                page,
+                digest: digests.fold(0, u64::wrapping_add),
+                ..BlockChanges::default()
+            };
+            let is_taken = report.change(1, &changes).is_some();
+            (is_taken, report.list_from(), lists(&report).map(|[good, _]| good))
+        };
+        assert_eq!(send(1, &[], &[], None, &[1, 5, 9]), (true, Some(0), None));
+        assert_eq!(
+            send(2, &[1, 5], &[], Some(0..=8), &[1, 5, 9]),
+            (true, Some(9), None)
+        );
+        let whole = (true, None, Some(vec![5, 9]));
+        assert_eq!(send(3, &[9], &[1], Some(9..=u64::MAX), &[5, 9]), whole);
+        // A late report would bring block 1 back, with a digest that fits.
+        assert_eq!(
+            send(2, &[1], &[], None, &[1, 5, 9]),
+            (false, None, Some(vec![5, 9]))
+        );
+        // The report that said that block 5 is gone was lost.
+        assert_eq!(send(5, &[7], &[], None, &[7, 9]), (true, Some(0), None));
+        let whole = (true, None, Some(vec![7, 9]));
+        assert_eq!(send(6, &[7, 9], &[], Some(0..=u64::MAX), &[7, 9]), whole);
     }
 }

@@ -9,7 +9,7 @@ use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 use crate::domain::command::UpkeepOp;
-use crate::domain::state::WITH_MOUNTS;
+use crate::domain::state::{WITH_MOUNTS, WITH_STEADY_WRITES};
 use crate::domain::tables::ReadTables;
 
 impl DataServersActor {
@@ -38,8 +38,14 @@ impl DataServersActor {
         }));
     }
 
-    /// Records whether a DataServer assembles patched blocks, if its record says otherwise.
-    pub(super) fn record_assembles(&mut self, server: ServerId, assembles: bool, ctx: &mut Context<Self>) {
+    /// Records whether a DataServer assembles patched blocks, if its record says otherwise. One that `sends_changes` is new enough
+    /// for wide blocks.
+    pub(super) fn record_assembles(
+        &mut self,
+        server: ServerId,
+        (assembles, sends_changes): (bool, bool),
+        ctx: &mut Context<Self>,
+    ) {
         self.early_assemblers.remove(&server);
         let known = self
             .state
@@ -51,10 +57,17 @@ impl DataServersActor {
             self.early_assemblers.insert(server);
             return;
         }
-        if known.assembles == assembles || !self.assembler_changes.insert(server) {
+        let wide = assembles && sends_changes && format >= WITH_STEADY_WRITES;
+        if (known.assembles, known.assembles_wide) == (assembles, wide)
+            || !self.assembler_changes.insert(server)
+        {
             return;
         }
-        let op = UpkeepOp::SetDataServerAssembles { server, assembles };
+        let op = UpkeepOp::SetDataServerAssembles {
+            server,
+            assembles,
+            wide,
+        };
         let proposal = self.proposer.propose(op).into_actor(self);
         ctx.spawn(proposal.map(move |answer, actor, _| {
             actor.assembler_changes.remove(&server);

@@ -54,7 +54,7 @@ impl Handler<CheckHealth> for DataServersActor {
 
     fn handle(&mut self, check: CheckHealth, ctx: &mut Context<Self>) {
         for server in std::mem::take(&mut self.early_assemblers) {
-            self.record_assembles(server, true, ctx);
+            self.record_assembles(server, (true, false), ctx);
         }
         let timeouts = self.settings.timeouts();
         for known in self.servers().unwrap_or_default() {

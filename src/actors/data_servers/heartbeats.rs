@@ -1,7 +1,7 @@
 //! Takes heartbeats, and answers them with orders.
 //!
 //! Nearly every heartbeat comes from a DataServer whose record is right. It is answered at once. Any other heartbeat
-//! first registers its DataServer; the mailbox is free meanwhile.
+//! first registers its DataServer; the mailbox is free meanwhile. So it is while another thread reads a long list.
 
 use std::time::Instant;
 
@@ -9,14 +9,19 @@ use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{Context, Handler, ResponseActFuture};
 use minfs_proto::ids::{BlockId, ServerId};
 
-use super::leader_view::Heartbeat;
+use super::block_report::BlockReport;
+use super::leader_view::{Heartbeat, Report};
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
+use crate::actors::unix_ms;
 use crate::domain::blocks::epoch::own_numbers_end;
 use crate::domain::command::Refusal;
 use crate::domain::state::{ALL_OWN, ServerStatus};
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
+
+/// A longer list of blocks is not read on this thread, which is Raft's, too. In bytes.
+const SHORT_LIST: usize = 16 << 10;
 
 /// The answer to a heartbeat.
 pub(super) type HeartbeatAnswer = Result<Vec<DataServerCommand>, HeartbeatError>;
@@ -56,19 +61,28 @@ impl DataServersActor {
     }
 
     /// Answers the heartbeat of a registered DataServer. `unkept`: the heartbeat, unless it is kept already.
-    fn answer(&mut self, server: ServerId, unkept: Option<Heartbeat>) -> HeartbeatAnswer {
-        if self.view.is_none() {
-            return Err(HeartbeatError::NotLeader);
-        }
+    fn answer(
+        &mut self,
+        server: ServerId,
+        unkept: Option<Heartbeat>,
+        sends_changes: bool,
+    ) -> HeartbeatAnswer {
         if let Some(heartbeat) = unkept {
             self.keep(server, heartbeat);
         }
-        Ok(self.orders_for(server))
+        let mut orders = self.orders_for(server);
+        let view = self.view.as_ref().ok_or(HeartbeatError::NotLeader)?;
+        if sends_changes {
+            let list_from = view.report(server).and_then(BlockReport::list_from);
+            orders.extend(list_from.map(DataServerCommand::List));
+            orders.extend((view.orders.repairs_wait_for(server)).then_some(DataServerCommand::ComeBack));
+        }
+        Ok(orders)
     }
 
     fn answer_after_registration(
         &mut self,
-        received: HeartbeatReceived,
+        (received, sends_changes): (HeartbeatReceived, bool),
         own_from: Option<BlockId>,
         unkept: Option<Heartbeat>,
         ctx: &mut Context<Self>,
@@ -79,8 +93,8 @@ impl DataServersActor {
         Box::pin(registered.map(move |registered, actor, ctx| {
             let server = registered?;
             actor.record_zone(server, zone, ctx);
-            actor.record_assembles(server, assembles, ctx);
-            actor.answer(server, unkept)
+            actor.record_assembles(server, (assembles, sends_changes), ctx);
+            actor.answer(server, unkept, sends_changes)
         }))
     }
 
@@ -107,21 +121,48 @@ impl Handler<HeartbeatReceived> for DataServersActor {
     type Result = ResponseActFuture<Self, HeartbeatAnswer>;
 
     fn handle(&mut self, mut received: HeartbeatReceived, ctx: &mut Context<Self>) -> Self::Result {
-        if self.view.is_none() {
+        let Some(view) = &self.view else {
             return Box::pin(fut::err(HeartbeatError::NotLeader));
-        }
+        };
         if received.blank {
             return Box::pin(fut::ready(self.check_blank(&received).map(|()| Vec::new())));
         }
-        let heartbeat = Heartbeat::take(&mut received, Instant::now());
+        let (at, term) = ((Instant::now(), unix_ms()), view.term());
+        let mut last = BlockReport::default();
+        if received.changes.is_none()
+            && let Ok(Some(known)) = self.numbers.find(&received.id, &self.state)
+        {
+            last = view.report(known.server).cloned().unwrap_or_default();
+        }
+        let is_short = received.blocks.encoded_bytes() + received.corrupt.len() <= SHORT_LIST;
+        let read = move || (Heartbeat::take(&mut received, last, at), received);
+        if is_short {
+            return self.take(read(), ctx);
+        }
+        let read = tokio::task::spawn_blocking(read).into_actor(self);
+        Box::pin(read.then(move |read, actor, ctx| match read {
+            Ok(read) if actor.view.as_ref().is_some_and(|view| view.term() == term) => actor.take(read, ctx),
+            Ok(_) => Box::pin(fut::err(HeartbeatError::NotLeader)),
+            Err(error) => Box::pin(fut::err(HeartbeatError::Unavailable(error.to_string()))),
+        }))
+    }
+}
+
+impl DataServersActor {
+    fn take(
+        &mut self,
+        (heartbeat, mut received): (Heartbeat, HeartbeatReceived),
+        ctx: &mut Context<Self>,
+    ) -> ResponseActFuture<Self, HeartbeatAnswer> {
+        let sends_changes = matches!(heartbeat.report, Report::Changes(..));
         let record = self.record_of(&received.id, &received.addr);
         if let Ok(Record::Current(server)) = record {
             if let Some(view) = &mut self.view {
                 view.conflicts.accepted(&received.id, &received.addr);
             }
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
-            self.record_assembles(server, received.assembles, ctx);
-            let mut answer = self.answer(server, Some(heartbeat));
+            self.record_assembles(server, (received.assembles, sends_changes), ctx);
+            let mut answer = self.answer(server, Some(heartbeat), sends_changes);
             // Old DataServers do not know their cluster, nor this order.
             if let Ok(orders) = &mut answer
                 && received.of_this_cluster
@@ -134,10 +175,10 @@ impl Handler<HeartbeatReceived> for DataServersActor {
             Ok((_, Err(refusal))) => Box::pin(fut::err(HeartbeatError::Refused(refusal))),
             Ok((Record::Current(server) | Record::Outdated(server), Ok(own_from))) => {
                 self.keep(server, heartbeat);
-                self.answer_after_registration(received, own_from, None, ctx)
+                self.answer_after_registration((received, sends_changes), own_from, None, ctx)
             }
             Ok((Record::Missing, Ok(own_from))) => {
-                self.answer_after_registration(received, own_from, Some(heartbeat), ctx)
+                self.answer_after_registration((received, sends_changes), own_from, Some(heartbeat), ctx)
             }
             Err(error) => Box::pin(fut::err(HeartbeatError::Unavailable(error.to_string()))),
         }

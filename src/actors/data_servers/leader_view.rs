@@ -5,20 +5,20 @@
 //! when this node becomes leader, and drops it when the leadership ends.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::reports::BlockChanges;
 use tokio::sync::watch;
 
 use super::admission::Conflicts;
 use super::allocation::{Contact, Contacts};
-use super::block_report::BlockReport;
+use super::block_report::{BlockReport, ReportChange};
 use super::health::{LastHeartbeat, Space};
 use super::messages::HeartbeatReceived;
 use super::orders::{Orders, Rewrites};
-use crate::actors::unix_ms;
+use crate::domain::upkeep::block_set::BlockSet;
 
 /// See the module.
 pub struct LeaderView {
@@ -58,10 +58,27 @@ impl BlankDirectory {
 
 /// The last block report of one DataServer.
 #[derive(Default)]
-pub struct LastReport {
+struct LastReport {
     report: BlockReport,
+    /// When it arrived.
+    at: Option<Instant>,
     at_ms: i64,
     disk_failure: Option<String>,
+}
+
+/// What a heartbeat says of blocks.
+pub enum Report {
+    /// The number of the DataServer's process, and what has changed.
+    Changes(u64, BlockChanges),
+    /// A full list, which was compared with the blocks that had the digest `before`.
+    List {
+        /// See [`BlockReport::digest`].
+        before: u64,
+        /// The blocks of the list.
+        after: BlockReport,
+        /// How they differ.
+        change: ReportChange,
+    },
 }
 
 /// The part of a heartbeat that the leader keeps.
@@ -70,10 +87,8 @@ pub struct Heartbeat {
     pub at: Instant,
     /// The same in Unix milliseconds.
     pub at_ms: i64,
-    /// All blocks, as they were sent.
-    pub blocks: BlockIds,
-    /// The damaged blocks, as they were sent.
-    pub corrupt: Vec<u64>,
+    /// The blocks.
+    pub report: Report,
     /// The space on the disk.
     pub space: Space,
     /// See [`HeartbeatReceived::connection`].
@@ -83,13 +98,28 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Moves the reports out of `received`. It arrived at `at`.
-    pub fn take(received: &mut HeartbeatReceived, at: Instant) -> Self {
+    /// Moves the reports out of `received`, which arrived `at` a time on both clocks. A full list is compared with the `last` one,
+    /// which takes as long as the list is.
+    pub fn take(
+        received: &mut HeartbeatReceived,
+        mut last: BlockReport,
+        (at, at_ms): (Instant, i64),
+    ) -> Self {
+        let report = match received.changes.take() {
+            Some((process, changes)) => Report::Changes(process, changes),
+            None => Report::List {
+                before: last.digest(),
+                change: last.replace(
+                    &std::mem::take(&mut received.blocks),
+                    std::mem::take(&mut received.corrupt),
+                ),
+                after: last,
+            },
+        };
         Heartbeat {
             at,
-            at_ms: unix_ms(),
-            blocks: std::mem::take(&mut received.blocks),
-            corrupt: std::mem::take(&mut received.corrupt),
+            at_ms,
+            report,
             space: Space {
                 free: received.free_space,
                 total: received.total_capacity,
@@ -98,27 +128,16 @@ impl Heartbeat {
             disk_failure: received.disk_failure.take(),
         }
     }
-}
 
-impl LastReport {
-    /// The blocks, sorted, each once.
-    pub fn blocks(&self) -> Arc<[u64]> {
-        self.report.blocks()
-    }
-
-    /// The damaged blocks, sorted, each once. None of them is in [`LastReport::blocks`].
-    pub fn corrupt(&self) -> Arc<[u64]> {
-        self.report.corrupt()
-    }
-
-    /// When the report arrived, in Unix milliseconds.
-    pub fn at_ms(&self) -> i64 {
-        self.at_ms
-    }
-
-    /// See [`HeartbeatReceived::disk_failure`].
-    pub fn disk_failure(&self) -> Option<String> {
-        self.disk_failure.clone()
+    /// From the lowest block of the DataServer to its highest, good or damaged.
+    pub fn held(&self) -> Option<RangeInclusive<u64>> {
+        match &self.report {
+            Report::Changes(_, changes) => changes.held.clone(),
+            Report::List { after, .. } => {
+                let spans = after.blocks()?.into_iter().filter_map(BlockSet::span);
+                spans.reduce(|one, other| *one.start().min(other.start())..=*one.end().max(other.end()))
+            }
+        }
     }
 }
 
@@ -194,7 +213,7 @@ impl LeaderView {
     /// - a replica is damaged;
     /// - the disk has failed, or works again;
     /// - a copy that was ordered has arrived;
-    /// - it is the first report of a DataServer with blocks.
+    /// - the list of a DataServer with blocks is whole, or is no longer.
     ///
     /// New blocks from clients do not count.
     pub fn keep(&mut self, server: ServerId, heartbeat: Heartbeat) -> bool {
@@ -217,11 +236,25 @@ impl LeaderView {
             contacts.withdrawn.remove(&server);
         });
         self.blank.remove(&server);
-        self.orders.heard(server, heartbeat.at);
-        let first = !self.reports.contains_key(&server);
         let last = self.reports.entry(server).or_default();
-        last.at_ms = heartbeat.at_ms;
-        let change = last.report.replace(&heartbeat.blocks, heartbeat.corrupt);
+        let (was_in_step, is_first) = (last.report.blocks().is_some(), last.at.is_none());
+        let (change, is_exact) = match heartbeat.report {
+            // A long list may be overtaken while it is compared.
+            Report::List { .. } if last.at > Some(heartbeat.at) => return false,
+            Report::List {
+                before,
+                after,
+                change,
+            } => (
+                change,
+                std::mem::replace(&mut last.report, after).digest() == before,
+            ),
+            Report::Changes(process, changes) => match last.report.change(process, &changes) {
+                Some(change) => (change, true),
+                None => return false,
+            },
+        };
+        (last.at, last.at_ms) = (Some(heartbeat.at), heartbeat.at_ms);
         let disk_changed = last.disk_failure.is_some() != heartbeat.disk_failure.is_some();
         last.disk_failure = heartbeat.disk_failure;
         match &last.disk_failure {
@@ -232,7 +265,14 @@ impl LeaderView {
             }
             None => log::warn!("the disk of DataServer number {server} works again"),
         }
-        if !first && !disk_changed && change.is_none() {
+        let Some([blocks, _]) = last.report.blocks() else {
+            if was_in_step {
+                self.orders.drop_surplus();
+            }
+            return was_in_step;
+        };
+        self.orders.heard(server, heartbeat.at);
+        if was_in_step && is_exact && !disk_changed && change.is_none() {
             return false;
         }
         log::debug!(
@@ -243,12 +283,12 @@ impl LeaderView {
         );
         let mut removed = change.removed.iter();
         let lost = removed.any(|&block| !self.orders.has_ordered_removal(server, BlockId(block)));
-        let worse = lost || disk_changed || change.corrupted > 0;
+        let worse = lost || !is_exact || disk_changed || change.corrupted > 0;
         if worse {
             self.orders.drop_surplus();
         }
-        let arrived = self.orders.reported(server, &last.blocks());
-        worse || arrived > 0 || (first && change.added > 0)
+        let arrived = self.orders.reported(server, blocks);
+        worse || arrived > 0 || !(was_in_step || is_first && blocks.is_empty())
     }
 
     /// When the last heartbeat of a DataServer arrived.
@@ -269,8 +309,19 @@ impl LeaderView {
         self.contacts.borrow().heard.get(&server).copied()
     }
 
-    /// The last block report of a DataServer; `None` before its first heartbeat.
-    pub fn reported(&self, server: ServerId) -> Option<&LastReport> {
-        self.reports.get(&server)
+    /// What the reports of a DataServer have said so far; `None` before its first heartbeat.
+    pub fn report(&self, server: ServerId) -> Option<&BlockReport> {
+        self.reports.get(&server).map(|last| &last.report)
+    }
+
+    /// The good and the damaged blocks of a DataServer, and when it reported them, in Unix milliseconds. `None`: it is not in step.
+    pub fn reported(&self, server: ServerId) -> Option<([&BlockSet; 2], i64)> {
+        let last = self.reports.get(&server)?;
+        Some((last.report.blocks()?, last.at_ms))
+    }
+
+    /// See [`HeartbeatReceived::disk_failure`].
+    pub fn disk_failure(&self, server: ServerId) -> Option<String> {
+        self.reports.get(&server)?.disk_failure.clone()
     }
 }

@@ -1,16 +1,17 @@
 //! The messages of the DataServer registry.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Instant;
 
 use actix::Message;
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::reports::BlockChanges;
 
 use crate::domain::blocks::failure_domains::places;
 use crate::domain::command::Refusal;
 use crate::domain::state::{ServerMode, ServerStatus};
+use crate::domain::upkeep::block_set::BlockSet;
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 
 /// The key of a DataServer appeared or changed in etcd.
@@ -43,8 +44,8 @@ pub struct HeartbeatReceived {
     pub blocks: BlockIds,
     /// The damaged blocks.
     pub corrupt: Vec<u64>,
-    /// How many blocks it has, as it says.
-    pub block_count: u64,
+    /// In the place of both lists: the number of its process, and what has changed.
+    pub changes: Option<(u64, BlockChanges)>,
     /// Bytes.
     pub free_space: u64,
     /// Bytes.
@@ -120,6 +121,10 @@ pub enum DataServerCommand {
         /// Its path.
         path: String,
     },
+    /// Send the page of blocks that begins with this number.
+    List(u64),
+    /// Report again soon: copies wait.
+    ComeBack,
 }
 
 /// Why a heartbeat was not taken.
@@ -166,6 +171,12 @@ impl DataServerReports {
     pub fn listed(&self) -> impl DoubleEndedIterator<Item = &DataServerReport> + Clone {
         let servers = self.servers.iter();
         servers.filter(|report| report.mode != ServerMode::Forgotten)
+    }
+
+    /// Whether operators can rely on them: they are complete, and no DataServer that runs is still sending its list.
+    pub fn are_whole(&self) -> bool {
+        let is_listing = |report: &DataServerReport| report.is_listing && report.runs();
+        self.complete && !self.servers.iter().any(is_listing)
     }
 
     /// The DataServer with this id or address.
@@ -219,13 +230,15 @@ pub struct DataServerReport {
     pub addr: String,
     /// Its replicated status.
     pub status: ServerStatus,
-    /// When its last report arrived, in Unix milliseconds by the clock of this leader; `None` before its first
-    /// heartbeat to this leader.
+    /// When its last report arrived, in Unix milliseconds by the clock of this leader; `None` until this leader
+    /// has all its blocks.
     pub reported_ms: Option<i64>,
-    /// The blocks of this cluster that it has, sorted, each once; empty before its first heartbeat to this leader.
-    pub blocks: Arc<[u64]>,
-    /// The damaged blocks, sorted, each once. None of them is in [`DataServerReport::blocks`].
-    pub corrupt: Arc<[u64]>,
+    /// The blocks of this cluster that it has; empty without `reported_ms`.
+    pub blocks: BlockSet,
+    /// The damaged blocks. None of them is in [`DataServerReport::blocks`].
+    pub corrupt: BlockSet,
+    /// Whether it is sending its list, page by page.
+    pub is_listing: bool,
     /// Whether new replicas may be placed there.
     pub takes_blocks: bool,
     /// Bytes.

@@ -1,7 +1,6 @@
 //! Answers what the DataServers reported, for the upkeep and for operators.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -9,14 +8,15 @@ use actix::{Context, Handler, MessageResult};
 
 use super::DataServersActor;
 use super::admission::own_part;
-use super::leader_view::{LastReport, LeaderView};
+use super::leader_view::LeaderView;
 use super::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use crate::domain::state::{DataServer, ServerMode, ServerStatus};
+use crate::domain::upkeep::block_set::BlockSet;
 
 /// What the DataServers that are alive have together.
 pub(super) struct Stock {
-    /// The blocks of each, sorted.
-    pub reports: Vec<Arc<[u64]>>,
+    /// The blocks of each.
+    pub reports: Vec<BlockSet>,
     /// In bytes. A DataServer that does not say how much it has counts as without a limit.
     pub free_space: u64,
 }
@@ -24,11 +24,8 @@ pub(super) struct Stock {
 impl Stock {
     /// How many replicas of these blocks are reported.
     pub fn replicas_of(&self, blocks: &Range<u64>) -> u64 {
-        let below = |report: &[u64], end| report.partition_point(|&block| block < end) as u64;
         let reports = self.reports.iter();
-        reports
-            .map(|report| below(report, blocks.end) - below(report, blocks.start))
-            .sum()
+        reports.map(|report| report.count_in(blocks.clone()) as u64).sum()
     }
 }
 
@@ -54,16 +51,15 @@ impl DataServersActor {
         let timeouts = self.settings.timeouts();
         let (last, space) = (view.last_heartbeat(known.server), view.space(known.server));
         let reported = view.reported(known.server);
-        let all = reported.map_or_else(Default::default, |reported| {
-            [reported.blocks(), reported.corrupt()]
-        });
-        let held: usize = all.iter().map(|list| list.len()).sum();
-        let [blocks, corrupt] = all.map(|list| own_part(list, known.own_from));
-        let disk_failure = reported.and_then(LastReport::disk_failure);
+        let held: usize = reported.map_or(0, |(all, _)| all.iter().map(|list| list.len()).sum());
+        let own = reported.map(|(all, _)| all.map(|list| own_part(list, known.own_from)));
+        let [blocks, corrupt] = own.unwrap_or_default();
+        let disk_failure = view.disk_failure(known.server);
         let blank = view.blank.get(&known.server);
         DataServerReport {
             server: known.server,
-            reported_ms: reported.map(LastReport::at_ms),
+            reported_ms: reported.map(|(_, at_ms)| at_ms),
+            is_listing: reported.is_none() && view.report(known.server).is_some(),
             foreign_blocks: (held - blocks.len() - corrupt.len()) as u64,
             own_from: known.own_from,
             blocks,

@@ -40,6 +40,10 @@ about! {
     dfs::GetClusterInfoRequest: _it => String::new();
     dfs::GetLeaderRequest: _it => String::new();
     dfs::HeartbeatRequest: it => it.data_server_id.clone();
+    admin::ReportBlocksRequest: it => {
+        let heartbeat: Result<dfs::HeartbeatRequest, _> = prost::Message::decode(&it.heartbeat[..]);
+        heartbeat.unwrap_or_default().data_server_id
+    };
     // Its operations are recorded one by one.
     v1::ChangeRequest: _it => String::new();
     v1::SessionRequest: _it => String::new();

@@ -32,6 +32,7 @@ const MAX_DIAGNOSTICS: usize = 8192;
 
 /// Heartbeats are a class of their own: otherwise DataServers look dead when clients are busy.
 const HEARTBEAT: &str = "/dfs_project.MetaServerService/Heartbeat";
+const REPORT_BLOCKS: &str = "/minfs.admin.Reports/ReportBlocks";
 
 /// Watches last as long as their clients. So they are a class of their own, too.
 const WATCH: &str = "/minfs.v1.FileSystem/Watch";
@@ -118,6 +119,11 @@ impl ClientAdmission {
                 (&self.diagnostics, MAX_DIAGNOSTIC_BYTES, &self.client_memory)
             }
             HEARTBEAT => (&self.heartbeats, MAX_REQUEST_BYTES, &self.heartbeat_memory),
+            REPORT_BLOCKS => (
+                &self.heartbeats,
+                minfs_proto::reports::MAX_BYTES,
+                &self.heartbeat_memory,
+            ),
             WATCH => (&self.watches, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),
             RENEW_SESSION => (&self.renewals, MAX_DIAGNOSTIC_BYTES, &self.client_memory),
             CHANGE_IN_SESSION => (&self.steps, MAX_CLIENT_REQUEST_BYTES, &self.client_memory),

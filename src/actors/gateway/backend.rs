@@ -264,5 +264,5 @@ impl Backend {
 /// To a new leader every replica without a report would look missing.
 pub(super) fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
     let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
-    reports.complete.then_some(()).ok_or(waits)
+    reports.are_whole().then_some(()).ok_or(waits)
 }

@@ -107,6 +107,7 @@ mod tests {
             status: crate::domain::state::ServerStatus::Healthy,
             reported_ms: Some(1),
             corrupt: [].into(),
+            is_listing: false,
             takes_blocks: true,
             addr: "localhost:8001".into(),
             blocks: [1, 2, 3].into(),

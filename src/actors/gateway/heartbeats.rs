@@ -5,10 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use minfs_proto::address::HostPort;
+use minfs_proto::admin::reports_client::ReportsClient;
+use minfs_proto::admin::{ReportBlocksRequest, ReportBlocksResponse};
 use minfs_proto::cluster_id::is_later_epoch;
 use minfs_proto::dfs::command::Action;
 use minfs_proto::dfs::{Command, HeartbeatRequest, HeartbeatResponse, TicketKey};
+use minfs_proto::ids::BlockId;
+use minfs_proto::reports::BlockChanges;
 use minfs_security::tickets::{Operation, ticket};
+use prost::Message;
 
 use super::backend::Backend;
 use super::call::Call;
@@ -33,6 +38,40 @@ pub(super) async fn receive(
     call: &Call,
     mut request: HeartbeatRequest,
 ) -> Result<HeartbeatResponse, Failure> {
+    admit(backend, call, &mut request).await?;
+    if request.leaving {
+        return leave(backend, call, request).await;
+    }
+    let addr = checked_address(&request, call.client_ip())?;
+    match backend.leadership.other_leader(call)? {
+        Some(leader) => forward(backend, call, leader, request).await,
+        None => Ok(take(backend, call, (request, addr), None).await?.0),
+    }
+}
+
+/// The same for a heartbeat that names only the changed blocks.
+pub(super) async fn receive_changes(
+    backend: &Arc<Backend>,
+    call: &Call,
+    report: ReportBlocksRequest,
+) -> Result<ReportBlocksResponse, Failure> {
+    let parts = report.into_parts().filter(|(request, _)| !request.leaving);
+    let (mut request, changes) =
+        parts.ok_or_else(|| Refusal::invalid_argument("the block report is malformed"))?;
+    admit(backend, call, &mut request).await?;
+    let addr = checked_address(&request, call.client_ip())?;
+    if let Some(leader) = backend.leadership.other_leader(call)? {
+        let report = ReportBlocksRequest::new(&request, &changes);
+        let send = |channel, report| async move { ReportsClient::new(channel).report_blocks(report).await };
+        return backend.leadership.forward_on(call, leader, report, send).await;
+    }
+    let (answer, mut response) = take(backend, call, (request, addr), Some(changes)).await?;
+    response.answer = answer.encode_to_vec();
+    Ok(response)
+}
+
+/// Checks that the caller speaks for this DataServer, and notes its connection.
+async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatRequest) -> Result<(), Failure> {
     if let Some(name) = &call.asker.data_server
         && *name != request.data_server_id
     {
@@ -64,13 +103,16 @@ pub(super) async fn receive(
             report_disconnect(backend, connection, &request.data_server_id);
         }
     }
-    if request.leaving {
-        return leave(backend, call, request).await;
-    }
-    let addr = checked_address(&request, call.client_ip())?;
-    if let Some(leader) = backend.leadership.other_leader(call)? {
-        return forward(backend, call, leader, request).await;
-    }
+    Ok(())
+}
+
+/// Passes a heartbeat from `addr` to the registry of this leader.
+async fn take(
+    backend: &Arc<Backend>,
+    call: &Call,
+    (request, addr): (HeartbeatRequest, String),
+    changes: Option<BlockChanges>,
+) -> Result<(HeartbeatResponse, ReportBlocksResponse), Failure> {
     let cluster_id = backend.cluster_id(call).await;
     let of_this_cluster = is_of_cluster(&request, &cluster_id)?;
     if of_this_cluster {
@@ -81,7 +123,7 @@ pub(super) async fn receive(
         id: request.data_server_id,
         blocks: request.block_ids_report,
         corrupt: request.corrupt_block_ids,
-        block_count: request.block_count,
+        changes: changes.map(|changes| (request.process, changes)),
         free_space: request.free_space,
         total_capacity: request.total_capacity,
         zone: request.zone,
@@ -102,14 +144,14 @@ pub(super) async fn receive(
         addr,
     };
     let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
-    let mut response = response(cluster_id, orders);
+    let (mut response, for_changes) = response(cluster_id, orders);
     response.unregistered = request.blank;
     response.position = copies::position(backend, &response.cluster_id)?;
     add_tickets(backend, &id, &mut response)?;
     let is_checked = of_this_cluster && !request.blank;
     let process = if is_checked { request.process } else { 0 };
     backend.copies.accepted(id, process, sender, &response.position);
-    Ok(response)
+    Ok((response, for_changes))
 }
 
 async fn forward(
@@ -217,28 +259,30 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
     Ok(())
 }
 
-fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> HeartbeatResponse {
+fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatResponse, ReportBlocksResponse) {
     let mut response = HeartbeatResponse {
         cluster_id,
         ..HeartbeatResponse::default()
     };
-    for order in orders {
-        let (action, block, targets) = match order {
-            DataServerCommand::Delete(block) => (Action::DeleteBlock, block, Vec::new()),
-            DataServerCommand::Copy { block, from } => (Action::CopyBlock, block, vec![from]),
-            DataServerCommand::Rewrite { path } => {
-                response.rewrite_path = path;
-                continue;
-            }
-        };
-        response.commands.push(Command {
+    let (mut for_changes, commands) = (ReportBlocksResponse::default(), &mut response.commands);
+    let mut command = |action: Action, block: BlockId, targets| {
+        commands.push(Command {
             action: action.into(),
             block_id: block.0,
             targets,
             ..Command::default()
         });
+    };
+    for order in orders {
+        match order {
+            DataServerCommand::Delete(block) => command(Action::DeleteBlock, block, Vec::new()),
+            DataServerCommand::Copy { block, from } => command(Action::CopyBlock, block, vec![from]),
+            DataServerCommand::Rewrite { path } => response.rewrite_path = path,
+            DataServerCommand::List(from) => for_changes.list_from = Some(from),
+            DataServerCommand::ComeBack => for_changes.has_more = true,
+        }
     }
-    response
+    (response, for_changes)
 }
 
 /// Checks who sends a heartbeat, and returns the address where other servers reach the sender.

@@ -252,8 +252,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             let server = self
                 .replica_map
                 .and_then(|replica_map| replica_map.server(replica));
-            let reported =
-                server.is_some_and(|server| server.alive && server.blocks.binary_search(&block.0).is_ok());
+            let reported = server.is_some_and(|server| server.alive && server.blocks.contains(block.0));
             if let Some(server) = self.server(replica)? {
                 let healthy = server.status == ServerStatus::Healthy;
                 found.push(((reported, healthy), replica));
@@ -275,6 +274,10 @@ impl<'v, 'e> Locator<'v, 'e> {
             };
             if able.iter().any(is_present) {
                 able.retain(is_present);
+            }
+            // Only these take every patched block.
+            if able.iter().any(|server| server.assembles_wide) {
+                able.retain(|server| server.assembles_wide);
             }
             self.assemblers = Some(able.iter().map(|server| server.server).collect());
         }

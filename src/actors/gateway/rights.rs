@@ -45,7 +45,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::GetLeader | Rpc::GetClusterInfo => Rule::Anybody,
         // They do nothing any more.
         Rpc::SyncWAL | Rpc::RequestWALSync => Rule::Anybody,
-        Rpc::Heartbeat => Rule::DataServer,
+        Rpc::Heartbeat | Rpc::ReportBlocks => Rule::DataServer,
         Rpc::CreateNode | Rpc::DeleteNode | Rpc::FinalizeWrite | Rpc::Change => Rule::Change,
         Rpc::GetNodeInfo | Rpc::ListDirectory | Rpc::Stat | Rpc::List => Rule::See,
         // New blocks need the right to write, where they are allocated.

@@ -8,6 +8,7 @@ use futures::future::{OptionFuture, join};
 use minfs_daemon::calls::{Calls, Measured};
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::admin::admin_service_server::AdminServiceServer;
+use minfs_proto::admin::reports_server::ReportsServer;
 use minfs_proto::dfs::meta_server_service_server::MetaServerServiceServer;
 use minfs_proto::v1::file_system_server::FileSystemServer;
 use minfs_security::old_clients::OldClients;
@@ -68,6 +69,7 @@ pub fn count_calls() -> Calls {
         ContractService::NAME,
         FileSystemServer::<FileService>::NAME,
         AdminServiceServer::<OperatorService>::NAME,
+        ReportsServer::<MetaService>::NAME,
     ];
     let change = format!("/{}/Change", FileSystemServer::<FileService>::NAME);
     Calls::of(&DESCRIPTORS, &services).with_operations(&change, &files::OPERATIONS)
@@ -102,6 +104,7 @@ pub(super) fn serve(
         Guarded::new(file_system, &backend),
     );
     let operators = Guarded::new(operators, &backend);
+    let reports = Guarded::new(ReportsServer::new(MetaService(backend.clone())), &backend);
     let described = Guarded::new(reflection().build_v1()?, &backend);
     let described_for_old = Guarded::new(reflection().build_v1alpha()?, &backend);
     let routes = Routes::default()
@@ -110,6 +113,7 @@ pub(super) fn serve(
             Limited::new(file_system, admission.clone()),
             &calls,
         ))
+        .with(Measured::new(Limited::new(reports, admission.clone()), &calls))
         .with(Measured::new(Limited::new(operators, admission), &calls))
         .with(Limited::new(health, of_health))
         .with(Limited::new(described, of_reflection.clone()))

@@ -1,7 +1,9 @@
-//! The contract's gRPC service: each RPC goes to the module of its subject.
+//! The contract's gRPC service, and that for the reports of DataServers: each RPC goes to the module of its subject.
 
 use std::sync::Arc;
 
+use minfs_proto::admin::reports_server::Reports;
+use minfs_proto::admin::{ReportBlocksRequest, ReportBlocksResponse};
 use minfs_proto::dfs::meta_server_service_server::MetaServerService;
 use minfs_proto::dfs::*;
 use tonic::codegen::BoxStream;
@@ -117,5 +119,22 @@ impl MetaServerService for MetaService {
         _: Request<RequestWalSyncRequest>,
     ) -> Result<Response<Self::RequestWALSyncStream>, Status> {
         Err(status_of(Failure::Deprecated, None))
+    }
+}
+
+#[tonic::async_trait]
+impl Reports for MetaService {
+    async fn report_blocks(
+        &self,
+        request: Request<ReportBlocksRequest>,
+    ) -> Result<Response<ReportBlocksResponse>, Status> {
+        let (call, message) = self.0.accept(request);
+        if call.is_from_old_client {
+            return Err(Status::unimplemented(
+                "the port for old clients takes only Heartbeat",
+            ));
+        }
+        let answer = heartbeats::receive_changes(&self.0, &call, message).await;
+        self.0.respond(&call, answer)
     }
 }

@@ -1,18 +1,33 @@
 //! Decides when a node takes a snapshot of its state. Raft then purges the log entries that the snapshot covers.
 //!
-//! [`take_snapshots`] runs as a task beside the Raft node. Invariant: the log after the newest snapshot has at most the
-//! threshold's entries plus those of one interval, however often the process is restarted.
+//! [`take_snapshots`] runs as a task beside the Raft node.
+//!
+//! Invariant: the log after the newest snapshot has at most the threshold's entries, or a tenth of a large state, plus those of one
+//! interval, however often the process is restarted.
 
 use std::time::{Duration, Instant};
 
 use minfs_daemon::logging::LogThrottle;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::raft::log_store::LogStore;
 use crate::raft::server::Raft;
 use crate::space::{Level, SpaceStatus, SpaceWatch, mebibytes};
 
 /// How often the task checks whether a snapshot is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A snapshot copies the whole state. So it waits until the log has one part in so many of the state's bytes beyond [`SMALL_STATE`].
+const LOG_SHARE: u64 = 10;
+const SMALL_STATE: u64 = 64 << 20;
+
+/// It does not wait for more entries than these: each takes 16 bytes of memory, and is applied again after a power loss.
+const MAX_ENTRIES: u64 = 1 << 24;
+
+/// Whether a snapshot of so many bytes of `state` is worth it, after so many `entries` with so many `bytes`.
+fn is_worth(state: u64, entries: u64, bytes: u64) -> bool {
+    entries >= MAX_ENTRIES || bytes >= state.saturating_sub(SMALL_STATE) / LOG_SHARE
+}
 
 /// How often snapshots are taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +62,7 @@ enum DiskSpace {
 }
 
 /// Takes snapshots until Raft stops.
-pub async fn take_snapshots(raft: Raft, policy: SnapshotPolicy, mut space: SpaceWatch) {
+pub async fn take_snapshots(raft: Raft, log: LogStore, policy: SnapshotPolicy, mut space: SpaceWatch) {
     let is_low = |space: &SpaceStatus| space.level > Level::Enough;
     let (mut low, mut last) = (false, None::<Instant>);
     let no_space = LogThrottle::default();
@@ -76,11 +91,13 @@ pub async fn take_snapshots(raft: Raft, policy: SnapshotPolicy, mut space: Space
         if !running {
             return;
         }
-        let since = last.map(|last| last.elapsed());
-        if !policy.is_due(applied.saturating_sub(covered), since, disk_space) {
+        let (since, entries) = (last.map(|last| last.elapsed()), applied.saturating_sub(covered));
+        let size = space.borrow().measured.state;
+        if !policy.is_due(entries, since, disk_space)
+            || !low && !is_worth(size, entries, log.bytes_after(covered))
+        {
             continue;
         }
-        let size = space.borrow().measured.state;
         if !space.borrow().fits(size) {
             if no_space.is_due() {
                 log::warn!(
@@ -100,6 +117,17 @@ pub async fn take_snapshots(raft: Raft, policy: SnapshotPolicy, mut space: Space
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn snapshots_write_about_ten_times_the_log_at_any_size_of_the_state() {
+        for state in [SMALL_STATE * 16, SMALL_STATE * 160] {
+            let due = (1..)
+                .find(|entries| is_worth(state, *entries, entries * 200))
+                .unwrap();
+            assert!((10..=11).contains(&(state / (due * 200))), "{state}");
+        }
+        assert!(is_worth(SMALL_STATE, 1, 0) && is_worth(u64::MAX, MAX_ENTRIES, 0));
+    }
 
     #[test]
     fn the_first_snapshot_of_a_process_needs_no_interval_and_low_space_needs_no_threshold() {

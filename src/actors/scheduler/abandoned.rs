@@ -13,14 +13,20 @@ use minfs_proto::ids::BlockId;
 
 use super::SchedulerActor;
 use super::gc::{MAX_REMOVALS, orders_to_remove};
-use super::passes::{self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SLICE, for_each_slice};
+use super::passes::{
+    self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SliceReader, has_rested,
+};
 use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::fsck::Replica;
 use crate::domain::upkeep::gc::DueGarbage;
 use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::slices::SLICE;
 
 /// Checks take at most one part in so many of the time.
 const TIME_SHARE: u32 = 10;
+
+/// The pause between checks for each garbage record. So garbage that waits for days costs about a hundredth of a core.
+const PAUSE_PER_RECORD: Duration = Duration::from_micros(50);
 
 /// What the actor keeps between checks.
 #[derive(Default)]
@@ -41,14 +47,13 @@ async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<
     let checked = tokio::task::spawn_blocking(move || {
         let epoch_from = BlockId(sources.state.read(|view| view.counters())?.epoch_from);
         let mut due = DueGarbage::new(&replica_map, planned_ms, epoch_from, MAX_REMOVALS);
-        for_each_slice(&cancel, |from| {
-            let records = sources
-                .state
-                .read(|view| view.garbage_from(from, SLICE.records))?;
+        let (mut reader, mut next) = (SliceReader::new(&sources.state, &cancel), Some(FIRST_BLOCK));
+        while let Some(from) = next {
+            let records = reader.read(|view| view.garbage_from(from, SLICE.records))?;
             records.iter().for_each(|garbage| due.check(garbage));
-            let last = records.last().filter(|_| records.len() == SLICE.records);
-            Ok(last.map(|last| BlockId(last.run.first.0 + 1)))
-        })?;
+            let last = records.get(SLICE.records - 1);
+            next = last.map(|last| BlockId(last.run.first.0 + 1));
+        }
         Ok(due.finish())
     });
     checked.await?
@@ -58,9 +63,9 @@ impl SchedulerActor {
     /// Begins a check if there is garbage, and the last check is long enough ago.
     pub(super) fn delete_abandoned(&mut self, ctx: &mut Context<Self>) {
         let AbandonedState { running, ended } = &self.abandoned;
-        let has_rested = ended.is_none_or(|(at, took)| at.elapsed() >= took * TIME_SHARE);
-        let first = || self.state.read(|view| view.garbage_from(FIRST_BLOCK, 1));
-        if running.is_some() || !has_rested || first().is_ok_and(|first| first.is_empty()) {
+        let records = self.state.read(|view| view.garbage_len()).unwrap_or(0);
+        let pause = PAUSE_PER_RECORD * u32::try_from(records).unwrap_or(u32::MAX);
+        if running.is_some() || records == 0 || !has_rested(*ended, pause, TIME_SHARE) {
             return;
         }
         let (term, planned_ms, began) = (self.leadership.term, self.gc.planned_ms, Instant::now());

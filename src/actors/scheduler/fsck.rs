@@ -1,7 +1,7 @@
-//! Runs the passes of FSCK: compares the records of all blocks with the block reports, and carries out the plan.
+//! Runs the passes of FSCK: compares the records of blocks with the block reports, and carries out the plan.
 //!
 //! A pass is due every `scheduler.fsck_interval`. It begins early when a replica was lost, or when a copy that was ordered
-//! has arrived. The orders of a new plan replace those of the last one.
+//! has arrived. While regions are outdated, one pass follows the other. The orders of a new plan replace those of the last one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,42 +12,49 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::SchedulerActor;
 use super::messages::{FsckDue, FsckSummary};
-use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each_slice};
+use super::passes::{Cancel, PassError, PassSources, RunningPass, SHORT_PASS, SliceReader, has_rested};
 use super::proposals::{abandon_writes, move_replicas};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
-use crate::domain::state::WriteState;
 use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::balance::{Balance, Relocations, ServerUse};
-use crate::domain::upkeep::fsck::{Fsck, FsckCounts, FsckPlan, FsckSettings};
-use crate::domain::upkeep::open_writes::OpenWrites;
+use crate::domain::upkeep::balance::{Relocations, ServerUse};
+use crate::domain::upkeep::fsck::{Checked, FsckCounts, FsckPlan, FsckSettings, Ledger};
 use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::slices::{RunPart, read_runs};
+use crate::domain::upkeep::slices::read_runs;
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.
-const MAX_COPIES: usize = 10_000;
-const MAX_MOVES: usize = 65_536;
-const MAX_SURPLUS: usize = 100_000;
+const SETTINGS: FsckSettings = FsckSettings {
+    max_copies: 10_000,
+    max_moves: 65_536,
+    max_surplus: 100_000,
+    epoch_from: BlockId(0),
+};
 const MAX_RELOCATIONS: usize = 2_048;
 
 /// The most writes that one pass frees.
 const MAX_ABANDONED: usize = 4_096;
 
+/// An early pass waits so many times as long as the last one took. With copies to order it waits less: they must not run out.
+const REST: u32 = 20;
+const REST_IN_REPAIR: u32 = 3;
+
 /// What the actor keeps between passes of FSCK.
 #[derive(Default)]
 pub(super) struct FsckState {
     running: Option<RunningPass>,
-    open_writes: OpenWrites,
-    /// The result of the last complete pass.
+    ledger: Ledger,
+    /// Whether the last plan had copies.
+    is_repairing: bool,
+    /// The totals of the last pass.
     pub summary: Option<FsckSummary>,
-    /// What it found on each DataServer.
+    /// What the last pass without outdated regions found on each DataServer.
     pub servers: BTreeMap<ServerId, ServerUse>,
     /// The replicas that it moves to other DataServers.
     pub relocations: Relocations,
     /// When the last search for such replicas ended, and how long it took.
     balanced: Option<(Instant, Duration)>,
     /// The reports of the last complete pass.
-    checked: Option<Checked>,
+    checked: Option<Reports>,
     /// When the last complete pass ended, and how long it took.
     ended: Option<(Instant, Duration)>,
     /// The counts that were logged last, and when.
@@ -55,7 +62,7 @@ pub(super) struct FsckState {
 }
 
 /// Which reports a pass had: their [`generation`](DataServerReports::generation), and whether they were complete.
-type Checked = (u64, bool);
+type Reports = (u64, bool);
 
 impl FsckState {
     /// The leadership has changed: drops all results, and cancels the pass under way.
@@ -69,29 +76,26 @@ impl FsckState {
         };
     }
 
-    /// Whether a pass may begin early. Early passes take at most a twentieth of the time.
-    pub fn may_begin_early(&self, pause: Duration) -> bool {
-        !self.is_running() && has_rested(self.ended, pause)
+    /// Whether the last pass is long enough ago for one that is not due.
+    fn has_rested(&self, pause: Duration) -> bool {
+        let rest = if self.is_repairing { REST_IN_REPAIR } else { REST };
+        has_rested(self.ended, pause, rest)
+    }
+
+    /// Whether these reports call for an early pass. The loss of a DataServer does not wait for the rest after a long one.
+    pub fn is_due_for(&self, reports: &DataServerReports, pause: Duration) -> bool {
+        let is_urgent = || has_rested(self.ended, pause, 0) && !self.ledger.knows_states(&reports.into());
+        self.checked != Some((reports.generation, reports.complete))
+            && (self.has_rested(pause) || is_urgent())
     }
 
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
-
-    /// Whether the last complete pass had these reports.
-    pub fn has_checked(&self, reports: &DataServerReports) -> bool {
-        self.checked == Some((reports.generation, reports.complete))
-    }
-}
-
-/// Whether upkeep that last ended at a time, and took so long, may begin again: it takes at most a twentieth of the time.
-fn has_rested(last: Option<(Instant, Duration)>, pause: Duration) -> bool {
-    last.is_none_or(|(ended, took)| ended.elapsed() >= pause.max(took * 20))
 }
 
 /// What a pass begins with.
 struct PassInput {
-    settings: FsckSettings,
     write_lease: Duration,
     relocations: Relocations,
     /// Whether to look for more replicas to move.
@@ -100,113 +104,91 @@ struct PassInput {
 
 /// The result of a pass.
 struct FsckResult {
-    summary: FsckSummary,
+    /// `None` until each region was checked once.
+    summary: Option<FsckSummary>,
+    /// When it had read everything, and how long the next one will take, as far as this one can tell.
+    ended: (Instant, Duration),
     plan: FsckPlan,
-    servers: BTreeMap<ServerId, ServerUse>,
+    /// `None` while regions are outdated.
+    servers: Option<BTreeMap<ServerId, ServerUse>>,
     balanced: Option<(Instant, Duration)>,
     abandoned: Vec<BlockId>,
 }
 
-/// Runs a pass up to its plan. Returns `open_writes`, and which reports it had with the result.
+/// Runs a pass up to its plan. Returns `ledger`, and which reports it had with the result.
 async fn run_pass(
     sources: PassSources,
-    mut open_writes: OpenWrites,
-    input: PassInput,
+    mut ledger: Ledger,
+    mut input: PassInput,
     cancel: Cancel,
-) -> (OpenWrites, Result<(Checked, FsckResult), PassError>) {
+) -> (Ledger, Result<(Reports, FsckResult), PassError>) {
     let reports = match sources.read().await {
         Ok(reports) => reports,
-        Err(error) => return (open_writes, Err(error)),
+        Err(error) => return (ledger, Err(error)),
     };
     let (generation, complete) = (reports.generation, reports.complete);
     let replica_map = ReplicaMap::from(&reports);
-    let state = sources.state;
+    input.balances &= complete;
     let pass = tokio::task::spawn_blocking(move || {
-        let found = compare_all(&state, &replica_map, &mut open_writes, &input, &cancel);
-        let found = found.and_then(|mut found| {
-            // Repairs must not wait for this.
-            if complete && input.balances && found.plan.copies.is_empty() {
-                balance(&state, &replica_map, &mut found, &cancel)?;
-            }
-            Ok(((generation, complete), found))
-        });
-        (open_writes, found)
+        let found = compare(&sources.state, &replica_map, &mut ledger, &input, &cancel)?;
+        Ok((ledger, found))
     });
-    pass.await
-        .unwrap_or_else(|error| (OpenWrites::default(), Err(error.into())))
+    match pass.await.unwrap_or_else(|error| Err(PassError::from(error))) {
+        Ok((ledger, found)) => (ledger, Ok(((generation, complete), found))),
+        Err(error) => (Ledger::default(), Err(error)),
+    }
 }
 
-/// Compares all records with the reports, on the present thread.
-fn compare_all(
+/// Compares the records with the reports, on the present thread.
+fn compare(
     state: &StateReader,
     replica_map: &ReplicaMap,
-    open_writes: &mut OpenWrites,
+    ledger: &mut Ledger,
     input: &PassInput,
     cancel: &Cancel,
 ) -> Result<FsckResult, PassError> {
-    let begun = Instant::now();
+    let (begun, records) = (Instant::now(), state.changed_blocks(ledger.seen_records()));
     let settings = FsckSettings {
         epoch_from: BlockId(state.read(|view| view.counters())?.epoch_from),
-        ..input.settings
+        ..SETTINGS
     };
-    let mut fsck = Fsck::new(replica_map, &input.relocations, settings);
-    let mut bytes = 0;
-    open_writes.begin_pass();
-    for_each_slice(cancel, |from| {
-        let slice = state.read(|view| read_runs(view, from, SLICE))?;
-        fsck.check(&slice, open_writes, begun);
-        bytes += slice.parts.iter().map(content_bytes).sum::<u64>();
-        Ok(slice.next)
-    })?;
-    let mut abandoned = open_writes.end_pass(input.write_lease, begun);
-    abandoned.truncate(MAX_ABANDONED);
-    let plan = fsck.finish();
-    let finished = Instant::now();
-    let summary = FsckSummary {
-        finished,
-        took: finished - begun,
-        counts: plan.counts,
+    let mut reader = SliceReader::new(state, cancel);
+    let read = &mut |blocks, bounds| reader.read(|view| read_runs(view, blocks, bounds));
+    let Checked {
+        mut plan,
         bytes,
-    };
+        has_all,
+        was_current,
+        is_current,
+    } = ledger.check(
+        (replica_map, records),
+        (settings, &input.relocations),
+        begun,
+        read,
+    )?;
+    let mut abandoned = ledger.open_writes.end_pass(input.write_lease, begun);
+    abandoned.truncate(MAX_ABANDONED);
+    let (finished, counts) = (Instant::now(), plan.counts);
+    let (took, mut balanced) = (finished - begun, None);
+    // Repairs must not wait for this.
+    if input.balances && is_current && plan.copies.is_empty() {
+        ledger.balance(replica_map, (&mut plan, MAX_RELOCATIONS), read)?;
+        balanced = Some((Instant::now(), finished.elapsed()));
+    }
     let numbers = replica_map.servers().iter().map(|reported| reported.server);
     Ok(FsckResult {
-        summary,
-        servers: numbers.zip(plan.servers.iter().copied()).collect(),
+        summary: has_all.then_some(FsckSummary {
+            finished,
+            took,
+            counts,
+            bytes,
+        }),
+        ended: (finished, if was_current { took } else { Duration::ZERO }),
+        servers: is_current.then(|| numbers.zip(plan.servers.iter().copied()).collect()),
         plan,
-        balanced: None,
+        balanced,
         abandoned,
     })
-}
-
-/// Looks for more replicas to move, until the plan is full.
-fn balance(
-    state: &StateReader,
-    replica_map: &ReplicaMap,
-    found: &mut FsckResult,
-    cancel: &Cancel,
-) -> Result<(), PassError> {
-    let begun = Instant::now();
-    let pending = std::mem::take(&mut found.plan.relocations);
-    let mut balance = Balance::new(replica_map, &found.plan.servers, pending, MAX_RELOCATIONS);
-    for_each_slice(cancel, |from| {
-        if !balance.goes_on() {
-            return Ok(None);
-        }
-        let slice = state.read(|view| read_runs(view, from, SLICE))?;
-        balance.check(&slice);
-        Ok(slice.next)
-    })?;
-    found.plan.relocations = balance.finish();
-    found.balanced = Some((Instant::now(), begun.elapsed()));
-    Ok(())
-}
-
-/// The size of a run's content, counted at its first part. 0 for an open write.
-fn content_bytes(part: &RunPart) -> u64 {
-    match part.used.write {
-        WriteState::Written { size, .. } if part.blocks.start == part.used.run.first.0 => size,
-        WriteState::Written { .. } | WriteState::Open(_) => 0,
-    }
 }
 
 impl SchedulerActor {
@@ -217,32 +199,24 @@ impl SchedulerActor {
         }
         let (running, cancel) = RunningPass::new(self.leadership.term);
         self.fsck.running = Some(running);
-        let settings = FsckSettings {
-            max_copies: MAX_COPIES,
-            max_moves: MAX_MOVES,
-            max_surplus: MAX_SURPLUS,
-            epoch_from: BlockId(0),
-        };
-        let open_writes = std::mem::take(&mut self.fsck.open_writes);
+        let ledger = std::mem::take(&mut self.fsck.ledger);
         let input = PassInput {
-            settings,
             write_lease: self.settings.write_lease,
             relocations: self.fsck.relocations.clone(),
-            balances: self.settings.balances && has_rested(self.fsck.balanced, Duration::ZERO),
+            balances: self.settings.balances && has_rested(self.fsck.balanced, Duration::ZERO, REST),
         };
-        let pass = run_pass(self.pass_sources(), open_writes, input, cancel.clone());
+        let pass = run_pass(self.pass_sources(), ledger, input, cancel.clone());
         ctx.spawn(
-            pass.into_actor(self).map(|(open_writes, found), actor, ctx| {
-                actor.carry_out_fsck(open_writes, found, cancel, ctx)
-            }),
+            pass.into_actor(self)
+                .map(|(ledger, found), actor, ctx| actor.carry_out_fsck(ledger, found, cancel, ctx)),
         );
     }
 
     /// Carries out the plan of a pass, unless the leadership has changed.
     fn carry_out_fsck(
         &mut self,
-        open_writes: OpenWrites,
-        found: Result<(Checked, FsckResult), PassError>,
+        ledger: Ledger,
+        found: Result<(Reports, FsckResult), PassError>,
         cancel: Cancel,
         ctx: &mut Context<Self>,
     ) {
@@ -253,7 +227,7 @@ impl SchedulerActor {
             self.fsck.running = None;
             return;
         }
-        self.fsck.open_writes = open_writes;
+        self.fsck.ledger = ledger;
         let ((generation, complete), found) = match found {
             Ok(found) => found,
             Err(error) => {
@@ -263,29 +237,40 @@ impl SchedulerActor {
             }
         };
         // The corrections that did not fit into the plan must not wait for `scheduler.fsck_interval`.
-        self.fsck.checked = (found.plan.moves.len() < MAX_MOVES).then_some((generation, complete));
-        self.fsck.ended = Some((found.summary.finished, found.summary.took));
+        let is_current = found.servers.is_some();
+        self.fsck.checked =
+            (is_current && found.plan.moves.len() < SETTINGS.max_moves).then_some((generation, complete));
+        (self.fsck.ended, self.fsck.is_repairing) = (Some(found.ended), !found.plan.copies.is_empty());
         if !complete {
             let proposer = self.proposer.clone();
             let moved = async move { move_replicas(&proposer, &cancel, found.plan.moves).await };
-            ctx.spawn(
-                moved
-                    .into_actor(self)
-                    .map(|_, actor, _| actor.fsck.running = None),
-            );
+            let moved = moved.into_actor(self);
+            ctx.spawn(moved.map(move |_, actor, ctx| actor.end_fsck(is_current, ctx)));
             return;
         }
-        self.fsck.summary = Some(found.summary);
+        self.fsck.summary = found.summary.or(self.fsck.summary);
         self.fsck.balanced = found.balanced.or(self.fsck.balanced);
-        self.log_fsck(&found);
+        if is_current {
+            self.log_fsck(&found);
+        }
         self.log_balance(&found);
         self.give_orders(generation, found, cancel, ctx);
+    }
+
+    fn end_fsck(&mut self, is_current: bool, ctx: &mut Context<Self>) {
+        self.fsck.running = None;
+        if !is_current {
+            self.begin_fsck(ctx);
+        }
     }
 
     /// Sends the orders and the commands of a plan from complete reports.
     fn give_orders(&mut self, generation: u64, found: FsckResult, cancel: Cancel, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
-        self.fsck.servers = found.servers;
+        let is_current = found.servers.is_some();
+        if let Some(servers) = found.servers {
+            self.fsck.servers = servers;
+        }
         self.fsck.relocations.clone_from(&found.plan.relocations);
         let (repair, proposer) = (self.neighbours.repair.clone(), self.proposer.clone());
         let carried_out = async move {
@@ -328,13 +313,17 @@ impl SchedulerActor {
             let abandoned = abandon_writes(&proposer, &cancel, &found.abandoned).await;
             (moved, abandoned)
         };
-        ctx.spawn(carried_out.into_actor(self).map(|(moved, abandoned), actor, _| {
-            log::debug!("fsck: {moved} replicas have new places in the records");
-            if abandoned > 0 {
-                log::info!("{abandoned} writes were abandoned: their blocks are garbage");
-            }
-            actor.fsck.running = None;
-        }));
+        ctx.spawn(
+            carried_out
+                .into_actor(self)
+                .map(move |(moved, abandoned), actor, ctx| {
+                    log::debug!("fsck: {moved} replicas have new places in the records");
+                    if abandoned > 0 {
+                        log::info!("{abandoned} writes were abandoned: their blocks are garbage");
+                    }
+                    actor.end_fsck(is_current, ctx);
+                }),
+        );
     }
 
     /// Logs when balancing begins, and when it ends.
@@ -365,7 +354,7 @@ impl SchedulerActor {
             "fsck: {blocks} blocks in {} ms; {under_replicated} have too few replicas, {unrepairable} have none, \
              {over_replicated} too many; {unreported} not checked; {copies} copies, {moves} moves, {surplus} removals; \
              {open_writes} writes are open, {} abandoned",
-            found.summary.took.as_millis(),
+            found.summary.map_or(0, |summary| summary.took.as_millis()),
             found.abandoned.len(),
         );
         let kinds = |counts: &FsckCounts| {
@@ -401,6 +390,41 @@ impl Handler<FsckDue> for SchedulerActor {
     type Result = ();
 
     fn handle(&mut self, _: FsckDue, ctx: &mut Context<Self>) {
-        self.begin_fsck(ctx);
+        let was_short = self.fsck.ended.is_none_or(|(_, took)| took < SHORT_PASS);
+        if was_short || self.fsck.has_rested(Duration::ZERO) {
+            self.begin_fsck(ctx);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::testing::{TestState, report};
+
+    #[test]
+    fn the_loss_of_a_data_server_does_not_wait_for_the_rest_after_a_long_pass() {
+        let mut reports = DataServerReports {
+            servers: vec![report(1)],
+            ..DataServerReports::default()
+        };
+        let input = PassInput {
+            write_lease: Duration::MAX,
+            relocations: Relocations::new(),
+            balances: false,
+        };
+        let (state, mut fsck, cancel) = (TestState::empty(), FsckState::default(), Cancel::default());
+        compare(
+            &state.reader(),
+            &(&reports).into(),
+            &mut fsck.ledger,
+            &input,
+            &cancel,
+        )
+        .unwrap();
+        fsck.ended = Some((Instant::now(), Duration::from_secs(60)));
+        assert!(!fsck.is_due_for(&reports, Duration::ZERO));
+        reports.servers[0].alive = false;
+        assert!(fsck.is_due_for(&reports, Duration::ZERO));
     }
 }

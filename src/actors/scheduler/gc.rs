@@ -1,4 +1,4 @@
-//! Runs the passes of garbage collection: compares the block reports with all records of blocks, and carries out the
+//! Runs the passes of garbage collection: compares the block reports with the records of blocks, and carries out the
 //! plan.
 //!
 //! A pass is due every `scheduler.gc_interval`. It begins early when this node becomes leader, when the last pass has made
@@ -14,16 +14,16 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::SchedulerActor;
 use super::messages::{AllowMassDelete, GcDue, GcSummary};
-use super::passes::{Cancel, PassError, PassSources, RunningPass, SLICE, for_each_slice};
+use super::passes::{Cancel, PassError, PassSources, RunningPass, SliceReader, has_rested};
 use super::proposals::{discard_orphans, release_garbage, skip_numbers};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
 use crate::actors::unix_ms;
 use crate::domain::blocks::epoch;
 use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::fsck::Replica;
-use crate::domain::upkeep::gc::{Gc, GcPlan, GcSettings, KnownOrphans, Now, UnrecordedBlocks};
+use crate::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now, UnrecordedBlocks};
 use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::slices::read_named;
+use crate::domain::upkeep::slices::{SLICE, read_named};
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.
@@ -35,7 +35,7 @@ const MAX_ORPHANS: usize = 16_384;
 #[derive(Default)]
 pub(super) struct GcState {
     running: Option<RunningPass>,
-    unknown: KnownOrphans,
+    collector: Collector,
     /// Orphans whose deletion is held back until an operator allows it.
     held_back: BTreeSet<BlockId>,
     /// Orphans whose deletion an operator has allowed.
@@ -70,8 +70,7 @@ impl GcState {
 
     /// Whether a pass must begin early, and may. Early passes take at most a twentieth of the time.
     pub fn must_begin_early(&self, pause: Duration) -> bool {
-        let rested = |(at, took): (Instant, Duration)| at.elapsed() >= pause.max(took * 20);
-        self.begin_early && !self.is_running() && self.ended.is_none_or(rested)
+        self.begin_early && !self.is_running() && has_rested(self.ended, pause, 20)
     }
 
     pub fn is_running(&self) -> bool {
@@ -95,42 +94,42 @@ struct GcResult {
     plan: GcPlan,
 }
 
-/// Runs a pass up to its plan. Returns `unknown` with the result.
+/// Runs a pass up to its plan. Returns `collector` with the result.
 async fn run_pass(
     sources: PassSources,
-    mut unknown: KnownOrphans,
+    mut collector: Collector,
     allowed: BTreeSet<BlockId>,
     settings: GcSettings,
     cancel: Cancel,
-) -> (KnownOrphans, Result<GcResult, PassError>) {
+) -> (Collector, Result<GcResult, PassError>) {
     let reports = match sources.read().await {
         Ok(reports) => reports,
-        Err(error) => return (unknown, Err(error)),
+        Err(error) => return (collector, Err(error)),
     };
     let replica_map = ReplicaMap::from(&reports);
     let state = sources.state;
     let pass = tokio::task::spawn_blocking(move || {
-        let found = compare_all(&state, &replica_map, &mut unknown, &allowed, settings, &cancel);
-        (unknown, found)
+        let found = compare(&state, &replica_map, &mut collector, &allowed, settings, &cancel)?;
+        Ok((collector, found))
     });
-    match pass.await {
-        Ok((unknown, found)) => (
-            unknown,
-            found.map(|(summary, plan)| GcResult {
+    match pass.await.unwrap_or_else(|error| Err(PassError::from(error))) {
+        Ok((collector, (summary, plan))) => {
+            let found = GcResult {
                 reports,
                 summary,
                 plan,
-            }),
-        ),
-        Err(error) => (KnownOrphans::default(), Err(error.into())),
+            };
+            (collector, Ok(found))
+        }
+        Err(error) => (Collector::default(), Err(error)),
     }
 }
 
-/// Compares the reports with all records, on the present thread.
-fn compare_all(
+/// Compares the reports with the records, on the present thread.
+fn compare(
     state: &StateReader,
     replica_map: &ReplicaMap,
-    unknown: &mut KnownOrphans,
+    collector: &mut Collector,
     allowed: &BTreeSet<BlockId>,
     settings: GcSettings,
     cancel: &Cancel,
@@ -139,17 +138,22 @@ fn compare_all(
         instant: Instant::now(),
         unix_ms: unix_ms(),
     };
+    let (records, counters) = (
+        state.changed_blocks(collector.seen_records()),
+        state.read(|view| view.counters())?,
+    );
     let settings = GcSettings {
-        epoch_from: BlockId(state.read(|view| view.counters())?.epoch_from),
+        epoch_from: BlockId(counters.epoch_from),
         ..settings
     };
-    let mut gc = Gc::new(replica_map, settings, now, unknown, allowed);
-    for_each_slice(cancel, |from| {
-        let slice = state.read(|view| read_named(view, from, SLICE))?;
-        gc.check(&slice);
-        Ok(slice.next)
-    })?;
-    let mut plan = gc.finish();
+    let mut reader = SliceReader::new(state, cancel);
+    let read = &mut |stretch| reader.read(|view| read_named(view, stretch, SLICE));
+    let mut plan = collector.check(
+        (replica_map, records, counters.next_block),
+        (settings, allowed),
+        now,
+        read,
+    )?;
     let finished = Instant::now();
     let summary = GcSummary {
         finished,
@@ -189,11 +193,11 @@ impl SchedulerActor {
             max_releases: MAX_RELEASES,
             max_orphans: MAX_ORPHANS,
         };
-        let unknown = std::mem::take(&mut self.gc.unknown);
+        let collector = std::mem::take(&mut self.gc.collector);
         let allowed = self.gc.allowed.clone();
-        let pass = run_pass(self.pass_sources(), unknown, allowed, settings, cancel.clone());
-        ctx.spawn(pass.into_actor(self).map(move |(unknown, found), actor, ctx| {
-            if let Some(found) = actor.end_gc_pass(unknown, found, early, &cancel) {
+        let pass = run_pass(self.pass_sources(), collector, allowed, settings, cancel.clone());
+        ctx.spawn(pass.into_actor(self).map(move |(collector, found), actor, ctx| {
+            if let Some(found) = actor.end_gc_pass(collector, found, early, &cancel) {
                 actor.carry_out_gc(found, cancel, ctx);
             }
         }));
@@ -214,14 +218,15 @@ impl SchedulerActor {
         let lists = reports
             .servers
             .iter()
-            .flat_map(|report| [&*report.blocks, &*report.corrupt]);
-        epoch::skip_past(&counters, lists, rand::random())
+            .flat_map(|report| [&report.blocks, &report.corrupt]);
+        let last_below = |end| lists.clone().filter_map(|list| list.last_below(end)).max();
+        epoch::skip_past(&counters, last_below, rand::random())
     }
 
     /// Keeps the result of a pass. Returns it if its plan must be carried out.
     fn end_gc_pass(
         &mut self,
-        unknown: KnownOrphans,
+        collector: Collector,
         found: Result<GcResult, PassError>,
         early: bool,
         cancel: &Cancel,
@@ -231,7 +236,7 @@ impl SchedulerActor {
             self.gc.running = None;
             return None;
         }
-        self.gc.unknown = unknown;
+        self.gc.collector = collector;
         match found {
             Err(error) => {
                 error.log("garbage collection");
@@ -244,7 +249,8 @@ impl SchedulerActor {
                 let held_back = found.plan.held_back.difference(&gc.allowed);
                 gc.held_back = held_back.copied().collect();
                 // Drops the permission for blocks that are no orphans any more.
-                gc.allowed.retain(|block| gc.unknown.contains(*block));
+                gc.allowed.retain(|block| gc.collector.orphans.contains(*block));
+                gc.begin_early |= gc.collector.wants_all();
                 gc.ended = Some((found.summary.finished, found.summary.took));
                 gc.planned_ms = unix_ms() - i64::try_from(found.summary.took.as_millis()).unwrap_or(0);
                 gc.summary = Some(found.summary.clone());

@@ -166,7 +166,7 @@ impl SchedulerActor {
     /// Begins a pass of FSCK early if the reports have changed since the last one in a way that may call for repairs.
     /// After a restore or a recovery, also one of garbage collection.
     fn begin_fsck_if_reports_changed(&mut self, ctx: &mut Context<Self>) {
-        if self.checking_reports || !self.fsck.may_begin_early(self.settings.poll_interval) {
+        if self.checking_reports || self.fsck.is_running() {
             return;
         }
         self.checking_reports = true;
@@ -176,7 +176,8 @@ impl SchedulerActor {
             match reports {
                 Ok(reports) => {
                     let has_epochs = passes::has_epochs(&actor.state);
-                    if (reports.complete || has_epochs) && !actor.fsck.has_checked(&reports) {
+                    let pause = actor.settings.poll_interval;
+                    if (reports.complete || has_epochs) && actor.fsck.is_due_for(&reports, pause) {
                         actor.begin_fsck(ctx);
                     }
                     if has_epochs {

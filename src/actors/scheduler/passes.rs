@@ -1,11 +1,11 @@
-//! Runs a pass over all blocks: when it may begin, and how much processor time it takes.
+//! Runs a pass: when it may begin, and how much processor time it takes.
 //!
 //! A pass begins only with complete data ([`PassSources::read`]): all DataServers have reported, and this node has applied
 //! everything that was committed when the reports were taken. A majority has confirmed that. Exception: a cluster that was
 //! restored or recovered may name DataServers that are gone. It does not wait for them to correct records and to count blocks.
 //!
-//! It then reads the state on a thread of its own, in slices. Each slice has its own read transaction. After each
-//! slice the thread pauses for as long as the slice took, so a pass uses at most half of a core.
+//! It then reads the state on a thread of its own, in slices. Each slice has its own read transaction. After a few
+//! milliseconds the thread pauses for as long as it has worked, so a pass uses at most half of a core.
 //!
 //! Invariant: a cancelled pass ends after at most one slice and one pause, and has no result.
 
@@ -19,14 +19,14 @@ use minfs_proto::ids::BlockId;
 use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
 use crate::actors::raft_node::messages::{GetReadIndex, ReadError};
 use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::slices::SliceBounds;
+use crate::storage::tables::StateView;
 use crate::storage::{StateReader, StorageError};
 
-/// The size of a slice: some milliseconds of work.
-pub(super) const SLICE: SliceBounds = SliceBounds {
-    records: 2_000,
-    blocks: 200_000,
-};
+/// A pass pauses when it has worked for so long.
+const MIN_WORK: Duration = Duration::from_millis(2);
+
+/// A pass that took longer does not begin again merely because its interval is over: it rests first.
+pub(super) const SHORT_PASS: Duration = Duration::from_secs(1);
 
 /// The longest pause after a slice. A server that stops may wait for it.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
@@ -171,22 +171,38 @@ pub(super) async fn reports(
     }
 }
 
-/// Calls `step` with the first block, and then with each block that it returns, until it returns `None`. Pauses after
-/// each call.
-pub(super) fn for_each_slice(
-    cancel: &Cancel,
-    mut step: impl FnMut(BlockId) -> Result<Option<BlockId>, StorageError>,
-) -> Result<(), PassError> {
-    let mut from = FIRST_BLOCK;
-    loop {
-        if cancel.is_cancelled() {
-            return Err(PassError::Cancelled);
+/// Whether upkeep that last ended at a time, and took so long, has rested for `pause`, and for `factor` times as long as it took.
+pub(super) fn has_rested(last: Option<(Instant, Duration)>, pause: Duration, factor: u32) -> bool {
+    last.is_none_or(|(ended, took)| ended.elapsed() >= pause.max(took * factor))
+}
+
+/// Reads the slices of a pass, with pauses.
+pub(super) struct SliceReader<'p> {
+    state: &'p StateReader,
+    cancel: &'p Cancel,
+    /// The end of the last pause.
+    since: Instant,
+}
+
+impl<'p> SliceReader<'p> {
+    pub fn new(state: &'p StateReader, cancel: &'p Cancel) -> Self {
+        let since = Instant::now();
+        SliceReader { state, cancel, since }
+    }
+
+    /// Reads in a transaction of its own.
+    pub fn read<R>(
+        &mut self,
+        read: impl FnOnce(&StateView<'_>) -> Result<R, StorageError>,
+    ) -> Result<R, PassError> {
+        let worked = self.since.elapsed();
+        if worked >= MIN_WORK {
+            std::thread::sleep(worked.min(MAX_PAUSE));
+            self.since = Instant::now();
         }
-        let begun = Instant::now();
-        match step(from)? {
-            None => return Ok(()),
-            Some(next) => from = next,
+        match self.cancel.is_cancelled() {
+            true => Err(PassError::Cancelled),
+            false => Ok(self.state.read(read)?),
         }
-        std::thread::sleep(begun.elapsed().min(MAX_PAUSE));
     }
 }

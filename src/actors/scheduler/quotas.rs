@@ -84,11 +84,7 @@ async fn review(sources: PassSources, proposer: Proposer, from: BlockId) -> Resu
 }
 
 fn is_reported(replica_map: &ReplicaMap, run: &BlockRun) -> bool {
-    replica_map.servers().iter().any(|server| {
-        let first = server.blocks.partition_point(|block| *block < run.first.0);
-        server
-            .blocks
-            .get(first)
-            .is_some_and(|block| run.contains(BlockId(*block)))
-    })
+    let blocks = run.first.0..run.first.0 + run.count;
+    let mut servers = replica_map.servers().iter();
+    servers.any(|server| server.blocks.range(blocks.clone()).next().is_some())
 }

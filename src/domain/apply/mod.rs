@@ -573,9 +573,11 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
             data_servers::set_status(tables, *server, *status)
         }
         UpkeepOp::SetDataServerZone { server, zone } => data_servers::set_zone(tables, *server, zone),
-        UpkeepOp::SetDataServerAssembles { server, assembles } => {
-            data_servers::set_assembles(tables, *server, *assembles)
-        }
+        UpkeepOp::SetDataServerAssembles {
+            server,
+            assembles,
+            wide,
+        } => data_servers::set_assembles(tables, *server, (*assembles, *wide)),
         UpkeepOp::SetDataServerMode { server, mode } => data_servers::set_mode(tables, *server, *mode),
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),

@@ -210,11 +210,11 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         moved(block: BlockId) -> Option<Vec<ServerId>> = |_| READ;
         server(server: ServerId) -> Option<DataServer> = |_| READ;
         servers() -> Vec<DataServer> = |found| READ + of_each(found, |_| 0);
-        runs_from(from: BlockId, limit: usize) -> Vec<UsedRun> = |found| READ + of_each(found, |_| 0);
+        runs_within(firsts: Range<u64>, limit: usize) -> Vec<UsedRun> = |found| READ + of_each(found, |_| 0);
         moved_in(first: BlockId, count: u64) -> Vec<(BlockId, Vec<ServerId>)> = |found| READ + of_each(found, |_| 0);
         garbage(first: BlockId) -> Option<Garbage> = |_| READ;
         garbage_of(block: BlockId) -> Option<Garbage> = |_| READ;
-        garbage_from(from: BlockId, limit: usize) -> Vec<Garbage> = |found| READ + of_each(found, |_| 0);
+        garbage_within(firsts: Range<u64>, limit: usize) -> Vec<Garbage> = |found| READ + of_each(found, |_| 0);
         first_expired_directory() -> Option<(InodeId, Stamp)> = |_| READ;
         last_unreleased() -> Option<Vec<Piece>> = |found| READ + found.as_ref().map_or(0, |pieces| pieces.len() as u64);
         next_rewrite(after: &(InodeId, String)) -> Option<(InodeId, String)> = |_| READ;

@@ -57,6 +57,7 @@ pub(crate) fn register<T: Tables>(
                 zone: String::new(),
                 mode: ServerMode::Normal,
                 assembles: false,
+                assembles_wide: false,
             }
         }
     };
@@ -90,10 +91,10 @@ pub(crate) fn set_zone<T: Tables>(tables: &mut T, server: ServerId, zone: &str) 
 pub(crate) fn set_assembles<T: Tables>(
     tables: &mut T,
     server: ServerId,
-    assembles: bool,
+    (assembles, wide): (bool, bool),
 ) -> Result<Applied, T::Error> {
     change(tables, server, |record| {
-        record.assembles = assembles;
+        (record.assembles, record.assembles_wide) = (assembles, wide);
         Ok(())
     })
 }

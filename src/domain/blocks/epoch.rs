@@ -46,15 +46,11 @@ pub fn own_numbers_end(counters: &Counters) -> u64 {
     }
 }
 
-/// Like [`skip`], but beyond the blocks of lost epochs in the sorted `reports`. `None`: they have none above the next block.
-pub fn skip_past<'r>(
-    counters: &Counters,
-    reports: impl Iterator<Item = &'r [u64]>,
-    random: u64,
-) -> Option<u64> {
-    let end = own_numbers_end(counters);
-    let highest = reports.filter_map(|report| report[..report.partition_point(|&block| block < end)].last());
-    Some(highest.max()?.checked_sub(counters.next_block)? + skip(counters, random)?)
+/// Like [`skip`], but beyond the blocks of lost epochs. `last_below` gives the highest reported block below a number. `None`: there
+/// is none above the next block.
+pub fn skip_past(counters: &Counters, last_below: impl Fn(u64) -> Option<u64>, random: u64) -> Option<u64> {
+    let highest = last_below(own_numbers_end(counters))?;
+    Some(highest.checked_sub(counters.next_block)? + skip(counters, random)?)
 }
 
 /// Whether `block` was allocated before the present epoch.
@@ -120,7 +116,10 @@ mod tests {
     #[test]
     fn only_blocks_that_a_lost_epoch_can_have_are_skipped() {
         let (next, foreign) = (1 << 45, 1 << 60);
-        let past = |counters, reports: &[&[u64]]| skip_past(&counters, reports.iter().copied(), 0);
+        let past = |counters, reports: &[&[u64]]| {
+            let last_below = |end| reports.concat().into_iter().filter(|block| *block < end).max();
+            skip_past(&counters, last_below, 0)
+        };
         assert_eq!(past(at(next), &[&[1, next - 1], &[foreign], &[]]), None);
         assert_eq!(past(at(next), &[&[next]]), Some(SKIPPED));
         let reports: [&[u64]; 2] = [&[1, next + 5], &[next + 9, foreign]];

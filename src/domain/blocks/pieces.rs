@@ -12,7 +12,7 @@ use minfs_proto::ids::BlockId;
 
 use super::extents::{self, References};
 use super::replicas::discard_run;
-use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WriteState};
+use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WITH_STEADY_WRITES, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The runs with an entry's content, in order. They are read one at a time: a file can name the same runs again and again.
@@ -96,6 +96,26 @@ pub(crate) fn add_references_in<T: Tables>(
 /// Records that one entry less has the content of `entry`. Blocks that no entry has any more become garbage.
 pub(crate) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
     release_pieces(tables, now, entry.pieces())
+}
+
+/// Two versions of a file without the pieces that both have at the same place. Older formats keep those.
+pub(crate) fn differing(old: &[Piece], new: &[Piece], format: u32) -> [Vec<Piece>; 2] {
+    if format < WITH_STEADY_WRITES {
+        return [old.to_vec(), new.to_vec()];
+    }
+    // The rest of each version, and how many blocks are before it.
+    let (mut rests, mut passed, mut differing) = ([old, new], [0_u64; 2], [Vec::new(), Vec::new()]);
+    while let [[one, ..], [other, ..]] = rests {
+        let is_same = one == other && passed[0] == passed[1];
+        let behind = usize::from(passed[1] < passed[0]);
+        for side in (0..2).filter(|side| is_same || *side == behind) {
+            differing[side].extend((!is_same).then_some(rests[side][0]));
+            passed[side] = passed[side].saturating_add(rests[side][0].count);
+            rests[side] = &rests[side][1..];
+        }
+    }
+    (0..2).for_each(|side| differing[side].extend(rests[side]));
+    differing
 }
 
 /// Records that an entry has the pieces `new` in place of `old`. Only the runs that differ are touched.

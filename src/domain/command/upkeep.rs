@@ -109,6 +109,8 @@ pub enum UpkeepOp {
         server: ServerId,
         /// What it says.
         assembles: bool,
+        /// See [`DataServer::assembles_wide`](crate::domain::state::DataServer::assembles_wide).
+        wide: bool,
     },
     /// Records what an operator has decided about a DataServer.
     SetDataServerMode {

@@ -105,25 +105,39 @@ impl Layout {
     /// That of a file. `block_size` counts if it has no blocks. For an even file only one run is read.
     pub(crate) fn of<T: ReadTables>(tables: &T, file: &Entry, block_size: u64) -> Result<Layout, T::Error> {
         let block_size = block_size_of(tables, file)?.unwrap_or(block_size);
-        let mut layout = Layout {
-            spans: BTreeMap::new(),
-            size: 0,
-            block_size,
-            inherited: BTreeSet::new(),
+        let (mut spans, mut size) = (Vec::with_capacity(file.pieces().len()), 0);
+        let mut push = |bytes, block_size, first| {
+            let span = Span {
+                bytes,
+                block_size,
+                content: Content::Blocks(first),
+            };
+            spans.extend((bytes > 0).then_some((size, span)));
+            size += bytes;
+            size
         };
         if is_uneven(file) {
             for used in runs_of_file(tables, file)? {
                 let first = used.run.first;
-                let bytes = used.bytes_in(first.0..first.0 + used.run.count);
-                layout.push(bytes, used.run.block_size, Content::Blocks(first));
+                push(
+                    used.bytes_in(first.0..first.0 + used.run.count),
+                    used.run.block_size,
+                    first,
+                );
             }
         } else {
+            let mut end = 0;
             for piece in file.pieces() {
-                let bytes = (file.size - layout.size).min(piece.count.saturating_mul(block_size));
-                layout.push(bytes, block_size, Content::Blocks(piece.first));
+                let bytes = (file.size - end).min(piece.count.saturating_mul(block_size));
+                end = push(bytes, block_size, piece.first);
             }
         }
-        Ok(layout)
+        Ok(Layout {
+            spans: BTreeMap::from_iter(spans),
+            size,
+            block_size,
+            inherited: BTreeSet::new(),
+        })
     }
 
     fn push(&mut self, bytes: u64, block_size: u64, content: Content) {

@@ -1,33 +1,27 @@
 //! Makes records of a [`Layout`]: the pieces of the file, and the runs and extents of its new patched blocks.
 //!
-//! Invariants: a file has at most [`MAX_PIECES`] runs, and a patched block at most [`MAX_EXTENTS`] extents. The stored blocks that
+//! Invariants: a patched block has at most [`MAX_WIDE_EXTENTS`] extents. The stored blocks that
 //! they name have a bounded size together: else one byte of a quota could hold many blocks.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::ops::Range;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::BlockId;
-use minfs_proto::limits::{MAX_EXTENTS, MAX_PIECES};
+use minfs_proto::limits::{MAX_EXTENTS, MAX_LAYERS, MAX_PIECES, MAX_WIDE_EXTENTS};
 use minfs_proto::refusals;
 
+use super::fold::{Folding, is_one_new_run};
 use super::layout::{Content, Layout, Span};
-use crate::domain::blocks::extents::{self, References, discarded, extents_of, release_next};
-use crate::domain::blocks::pieces::{release_pieces, runs_in, split_before};
+use crate::domain::blocks::extents::{self, References, discarded, release_next};
+use crate::domain::blocks::pieces::{differing, release_pieces, split_before};
 use crate::domain::command::Refusal;
-use crate::domain::state::{Extent, Piece, UsedRun};
+use crate::domain::state::{Extent, Piece, ServerStatus, UsedRun};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
 
 /// The stored blocks of a patched block may have so many times its bytes, and one inline content more.
 const KEPT_FACTOR: u64 = 3;
-
-/// A file with too many runs loses so many more than it must, so that the next Write need not fold again.
-const FOLDED_AHEAD: usize = 16;
-
-/// The most blocks, not counting holes, that one Write folds.
-const MAX_FOLDED: u64 = 2048;
 
 /// The new content of a file, whose records exist.
 pub(crate) struct Patched {
@@ -46,19 +40,23 @@ pub(crate) fn record<T: Tables>(
     tables: &mut T,
     now: i64,
     mut layout: Layout,
-    replication: u32,
+    (replication, mut folding): (u32, Folding),
     file: &impl Display,
 ) -> Result<Result<Patched, Refusal>, T::Error> {
     let (size, inherited) = (layout.size(), std::mem::take(&mut layout.inherited));
     let mut spans = Vec::new();
+    let mut bounds = Bounds {
+        size,
+        inherited: folding.is_steady.then_some(&inherited),
+        is_wide: None,
+    };
     for (start, mut span) in layout.into_spans() {
-        if !simplify(tables, &mut span, size)? {
+        if !simplify(tables, &mut span, &mut bounds)? {
             return Ok(Err(refusals::fragmented(start, file).into()));
         }
-        join(&mut spans, span);
+        folding.hides_runs |= join(&mut spans, span);
     }
-    // A file has no more runs than blocks.
-    if spans.iter().map(Span::count).sum::<u64>() > MAX_PIECES as u64 && !fold(tables, &mut spans)? {
+    if !folding.fold(tables, &mut spans)? {
         return Ok(Err(refusals::too_many_pieces(MAX_PIECES, file).into()));
     }
     let mut patched = Patched {
@@ -90,13 +88,19 @@ pub(crate) fn record<T: Tables>(
 }
 
 impl Patched {
-    /// Lets runs begin and end where the new pieces do. `old` are the pieces that the file had.
-    pub(crate) fn split_runs<T: Tables>(&self, tables: &mut T, old: &[Piece]) -> Result<(), T::Error> {
+    /// Lets runs begin and end where the new pieces do. `old` are the pieces that the file had, in a state of this `format`.
+    pub(crate) fn split_runs<T: Tables>(
+        &self,
+        tables: &mut T,
+        old: &[Piece],
+        format: u32,
+    ) -> Result<(), T::Error> {
+        let [old, new] = differing(old, &self.pieces, format);
         let borders = |pieces: &[Piece]| -> BTreeSet<u64> {
             let ends = pieces.iter().map(|piece| piece.blocks().end);
             ends.chain(pieces.iter().map(|piece| piece.first.0)).collect()
         };
-        let new = &borders(&self.pieces) - &borders(old);
+        let new = &borders(&new) - &borders(&old);
         new.into_iter()
             .try_for_each(|border| split_before(tables, border))
     }
@@ -156,17 +160,42 @@ impl Patched {
     }
 }
 
-/// Turns a patch into a hole or a stored block, if it is no more than that. Returns whether it is within the bounds, in a file of
-/// `size` bytes.
-fn simplify<T: ReadTables>(tables: &T, span: &mut Span, size: u64) -> Result<bool, T::Error> {
+/// What decides whether a patch is too large.
+struct Bounds<'b> {
+    /// Of the file, in bytes.
+    size: u64,
+    /// The stored blocks of the replaced extents. `None`: the format has no limit for them, and no wide blocks.
+    inherited: Option<&'b BTreeSet<BlockId>>,
+    /// Whether a DataServer assembles wide blocks for old clients, once that is read.
+    is_wide: Option<bool>,
+}
+
+impl Bounds<'_> {
+    fn allow_extents<T: ReadTables>(&mut self, tables: &T, count: usize) -> Result<bool, T::Error> {
+        if count <= MAX_EXTENTS || count > MAX_WIDE_EXTENTS || self.inherited.is_none() {
+            return Ok(count <= MAX_EXTENTS);
+        }
+        if self.is_wide.is_none() {
+            let mut servers = tables.servers()?.into_iter();
+            self.is_wide = Some(servers.any(|it| it.assembles_wide && it.status != ServerStatus::Down));
+        }
+        Ok(self.is_wide == Some(true))
+    }
+}
+
+/// Turns a patch into a hole or a stored block, if it is no more than that. Returns whether it is within the bounds.
+fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>) -> Result<bool, T::Error> {
     let Content::Patch(extents) = &span.content else {
         return Ok(true);
     };
-    if extents.len() > MAX_EXTENTS {
+    let stored = BTreeSet::from_iter(extents.iter().map(|extent| extent.stored));
+    // Each costs a reader a request. The blocks of this Write do not count: no compaction could make room for them.
+    let layers = bounds.inherited.map_or(0, |old| stored.intersection(old).count());
+    if layers > MAX_LAYERS || !bounds.allow_extents(tables, extents.len())? {
         return Ok(false);
     }
     let mut kept = 0;
-    for block in BTreeSet::from_iter(extents.iter().map(|extent| extent.stored)) {
+    for block in stored {
         let Some(used) = tables.run_of(block)? else {
             continue;
         };
@@ -185,12 +214,12 @@ fn simplify<T: ReadTables>(tables: &T, span: &mut Span, size: u64) -> Result<boo
     // Not the block's own length: where a long range ends, a short last block may have to name a full one.
     Ok(kept
         <= KEPT_FACTOR
-            .saturating_mul(span.block_size.min(size))
+            .saturating_mul(span.block_size.min(bounds.size))
             .saturating_add(MAX_INLINE_BYTES as u64))
 }
 
-/// Adds a span behind the others. It becomes a part of the last one if it can.
-fn join(spans: &mut Vec<Span>, span: Span) {
+/// Adds a span behind the others. It becomes a part of the last one if it can. Returns whether existing blocks were joined.
+fn join(spans: &mut Vec<Span>, span: Span) -> bool {
     if let Some(last) = spans.last_mut()
         && last.is_full()
         && last.block_size == span.block_size
@@ -201,15 +230,11 @@ fn join(spans: &mut Vec<Span>, span: Span) {
         }
     {
         last.bytes += span.bytes;
+        matches!(span.content, Content::Blocks(_))
     } else {
         spans.push(span);
+        false
     }
-}
-
-/// Whether both neighbours get new blocks, which can be in one run.
-fn is_one_new_run(before: &Span, span: &Span) -> bool {
-    let is_new = |span: &Span| !matches!(span.content, Content::Blocks(_));
-    is_new(before) && is_new(span) && before.is_full() && before.block_size == span.block_size
 }
 
 /// Whether a block before the last one is short, or the blocks have different sizes.
@@ -239,92 +264,4 @@ fn new_run<T: Tables>(
         now,
     ))?;
     Ok(Ok(first))
-}
-
-/// Brings a file below the limit of runs without moving data: neighbouring runs with few blocks become one patched run, whose
-/// extents name these blocks. Returns whether the file is within the limit.
-fn fold<T: ReadTables>(tables: &T, spans: &mut Vec<Span>) -> Result<bool, T::Error> {
-    let mut runs = Vec::new();
-    for span in spans.iter() {
-        split_into_runs(tables, span, &mut runs)?;
-    }
-    let count = |spans: &[Span]| spans.chunk_by(is_one_new_run).count();
-    let excess = count(&runs).saturating_sub(MAX_PIECES);
-    if excess == 0 {
-        return Ok(true);
-    }
-    let Some(window) = cheapest(tables, &runs, excess + FOLDED_AHEAD)? else {
-        return Ok(false);
-    };
-    let mut folded = Vec::new();
-    for span in &runs[window.clone()] {
-        as_new_blocks(tables, span, &mut folded)?;
-    }
-    runs.splice(window, folded);
-    *spans = runs;
-    Ok(count(spans) <= MAX_PIECES)
-}
-
-/// Adds one span to `runs` for each run that `span` has blocks of.
-fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>) -> Result<(), T::Error> {
-    let mut rest = span.clone();
-    if let Content::Blocks(first) = span.content
-        && span.count() > 1
-        && let Some(head) = tables.run_of(first)?
-    {
-        let others = head.run.first.0 + head.run.count..first.0 + span.count();
-        let mut next = first.0;
-        for border in runs_in(tables, others)?.iter().map(|used| used.run.first.0) {
-            let behind = rest.split_off(border - std::mem::replace(&mut next, border));
-            runs.push(std::mem::replace(&mut rest, behind));
-        }
-    }
-    runs.push(rest);
-    Ok(())
-}
-
-/// The `len` neighbours among `runs` with the fewest blocks to fold. `None`: all have too many.
-fn cheapest<T: ReadTables>(tables: &T, runs: &[Span], len: usize) -> Result<Option<Range<usize>>, T::Error> {
-    let mut sums = vec![0];
-    for span in runs {
-        let cost = match (&span.content, span.count()) {
-            (Content::Blocks(first), count @ 2..) if first.is_patched() => {
-                count * u64::from(tables.next_extents(first.0..first.0 + count)?.is_some())
-            }
-            (Content::Blocks(_), count) => count,
-            // New blocks may be in one run already. Then they gain nothing.
-            (Content::Hole | Content::Patch(_), _) => 2,
-        };
-        sums.push(sums[sums.len() - 1] + cost);
-    }
-    let costs = sums.windows(len + 1).map(|sums| sums[len] - sums[0]);
-    let best = costs.zip(0..).min().filter(|(cost, _)| *cost <= MAX_FOLDED);
-    Ok(best.map(|(_, start)| start..start + len))
-}
-
-/// Adds spans of new blocks with the bytes of `span` to `spans`.
-fn as_new_blocks<T: ReadTables>(tables: &T, span: &Span, spans: &mut Vec<Span>) -> Result<(), T::Error> {
-    let Content::Blocks(first) = span.content else {
-        spans.push(span.clone());
-        return Ok(());
-    };
-    let blocks = first.0..first.0 + span.count();
-    if first.is_patched() && tables.next_extents(blocks.clone())?.is_none() {
-        let content = Content::Hole;
-        spans.push(Span { content, ..*span });
-        return Ok(());
-    }
-    for block in blocks.map(BlockId) {
-        let bytes = (span.bytes - (block.0 - first.0) * span.block_size).min(span.block_size);
-        let content = Content::Patch(match block.is_patched() {
-            true => extents_of(tables, block)?,
-            false => vec![Extent::whole(block, bytes)],
-        });
-        spans.push(Span {
-            bytes,
-            content,
-            ..*span
-        });
-    }
-    Ok(())
 }

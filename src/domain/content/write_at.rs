@@ -15,6 +15,7 @@ use minfs_proto::refusals;
 
 use super::allocations::{next_run, requested_size, take_numbers};
 use super::finalize::close_run;
+use super::fold::Folding;
 use super::layout::{Layout, Stored, block_size_of};
 use super::{inline, store_layout};
 use crate::domain::access::rights::Demand;
@@ -24,7 +25,7 @@ use crate::domain::history::past::Cause;
 use crate::domain::names::carry::{Operation, carry, remove};
 use crate::domain::names::inodes::{Found, Revision, resolve, revise};
 use crate::domain::state::{
-    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
+    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WITH_STEADY_WRITES, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -165,14 +166,20 @@ fn write_or_refuse<T: Tables>(
         let why = format!("a write that compacts cannot change the size: {target}");
         return Ok(Err(Refusal::invalid_argument(why)));
     }
+    let folding = Folding {
+        is_steady: cause.format >= WITH_STEADY_WRITES,
+        pieces: old.pieces().len(),
+        hides_runs: (write.ranges.iter()).any(|range| matches!(range.source, Source::Shared { .. })),
+        is_asked: write.compacts && write.ranges.is_empty(),
+    };
     let mut patched = allowed!(store_layout::record(
         tables,
         now,
         layout,
-        plan.replication,
+        (plan.replication, folding),
         target
     )?);
-    patched.split_runs(tables, old.pieces())?;
+    patched.split_runs(tables, old.pieces(), cause.format)?;
     let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
     if revision != Revision::Rewrite && patched.pieces != old.pieces() {
         if let EntryKind::File { checksums, .. } = &mut entry.kind {

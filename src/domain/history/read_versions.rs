@@ -12,10 +12,15 @@ use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, 
 use super::past::check_readable;
 use crate::domain::access::rights::Demand;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_SAFE_UNDO, WITH_VERSIONS};
+use crate::domain::state::{
+    Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_SAFE_UNDO, WITH_STEADY_WRITES, WITH_VERSIONS,
+};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
+
+/// A search by the stamp reads at most so many records at the place that it expects, before it reads all.
+const NEAR: usize = 64;
 
 /// Which records of a bucket are versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,16 +55,19 @@ impl View {
             .is_some_and(|record| record.deleted == Some(past.until) && (record.retained || !self.only_kept)))
     }
 
-    /// What leads to versions at a name: each directory in which some may be, and one of the files.
+    /// What leads to versions at a name: each directory in which some may be, and one of the files. Unless it `needs_all`, it
+    /// ends at that file.
     pub(crate) fn leads<T: ReadTables>(
         self,
         tables: &T,
-        directory: InodeId,
-        name: &str,
+        (directory, name): (InodeId, &str),
+        needs_all: bool,
     ) -> Result<Vec<Entry>, T::Error> {
         let mut leads = Vec::from_iter(tables.entry(directory, name)?);
         let (mut has_file, mut until) = (leads.iter().any(Entry::is_file), Stamp::PRESENT);
-        while let Some(past) = tables.past_before(directory, name, until)? {
+        while (needs_all || !has_file)
+            && let Some(past) = tables.past_before(directory, name, until)?
+        {
             until = past.until.before();
             let is_lead = match past.entry.is_directory() {
                 true => self.enters(tables, &past)?,
@@ -117,6 +125,7 @@ impl Record {
 }
 
 /// A name on the way, whose entries are being read.
+#[derive(Clone)]
 struct Step {
     directory: InodeId,
     /// The index of the name. One behind the last name is [`ITSELF`].
@@ -129,6 +138,7 @@ struct Step {
 }
 
 /// Reads the records of a key, the newest first.
+#[derive(Clone)]
 pub(crate) struct Records {
     names: Vec<String>,
     view: View,
@@ -136,6 +146,8 @@ pub(crate) struct Records {
     way: Vec<Step>,
     /// How many entries were read.
     read: usize,
+    /// It ends at the first past entry that it would read. The present object comes before that.
+    only_present: bool,
 }
 
 impl Records {
@@ -152,6 +164,7 @@ impl Records {
             view,
             way: vec![first],
             read: 0,
+            only_present: false,
         }
     }
 
@@ -168,6 +181,7 @@ impl Records {
                     Some(entry) if entry.is_directory() => (None, Some((entry, deleted))),
                     Some(_) | None => (folder.take().map(RecordKind::Folder), None),
                 },
+                Some(_) if self.only_present => break,
                 Some(until) => {
                     let Some(past) = tables.past_before(directory, name, until)? else {
                         self.way.pop();
@@ -233,6 +247,7 @@ impl Version {
 }
 
 /// Reads the versions and delete markers of a key, the newest first.
+#[derive(Clone)]
 pub struct Versions {
     records: Records,
     /// The record whose delete marker came last. Its version is next.
@@ -290,6 +305,51 @@ impl Versions {
         Ok(None)
     }
 
+    /// The record of the present object.
+    pub(crate) fn present<T: ReadTables>(mut self, tables: &T) -> Result<Option<Record>, T::Error> {
+        self.records.only_present = tables.counters()?.format >= WITH_STEADY_WRITES;
+        let newest = self.next(tables)?.map(|newest| newest.record);
+        Ok(newest.filter(Record::is_present))
+    }
+
+    /// The one that was stored at a stamp, and those behind it, if it is where the stamp says: at the name of the newest one.
+    /// Versions that a directory has brought along are not.
+    fn seek<T: ReadTables>(
+        &self,
+        tables: &T,
+        stored: Stamp,
+    ) -> Result<Option<(Version, Versions)>, T::Error> {
+        let mut rest = self.clone();
+        let Some(Version { record, .. }) = rest.next(tables)?.filter(|newest| newest.stored > stored) else {
+            return Ok(None);
+        };
+        let is_there = |step: &&mut Step| step.directory == record.directory;
+        let Some(step) = rest.records.way.last_mut().filter(is_there) else {
+            return Ok(None);
+        };
+        // A change of attributes makes another past entry of the same version.
+        let mut until = stored.before();
+        for _ in 0..NEAR {
+            match tables.next_past(record.directory, &record.name, until)? {
+                Some((name, past)) if name == record.name && past.entry.stored() <= stored => {
+                    until = past.until
+                }
+                Some(_) | None => break,
+            }
+        }
+        if step.until.is_none_or(|next| next < until) {
+            return Ok(None);
+        }
+        (step.until, rest.waiting) = (Some(until), None);
+        // A delete marker comes before its version.
+        for _ in 0..2 {
+            if let Some(version) = rest.next(tables)?.filter(|version| version.stored == stored) {
+                return Ok(Some((version, rest)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Up to `most` of them, behind the one that was stored at `seen`. If that was deleted meanwhile, those before its time.
     pub(crate) fn page<T: ReadTables>(
         mut self,
@@ -297,6 +357,15 @@ impl Versions {
         mut seen: Option<Stamp>,
         most: usize,
     ) -> Result<Vec<Version>, T::Error> {
+        if let Some(stored) = seen
+            && let Some((_, rest)) = self.seek(tables, stored)?
+        {
+            let page = rest.page(tables, None, most)?;
+            // Only those that were skipped know whether there is a newer `null`.
+            if page.iter().all(|version| version.id != NULL) {
+                return Ok(page);
+            }
+        }
         let mut page = Vec::new();
         while (page.len() < most || seen.is_some())
             && let Some(version) = self.next(tables)?
@@ -311,12 +380,20 @@ impl Versions {
         Ok(page)
     }
 
-    /// The one with this id, among those that are left.
+    /// The one with this id. It must be the first call.
     ///
     /// # Errors
     /// Those of the tables.
     pub fn find<T: ReadTables>(&mut self, tables: &T, id: &str) -> Result<Option<Version>, T::Error> {
         let stamp = stamp_of(id).map(Stamp);
+        if let Some(stored) = stamp
+            && tables.counters()?.format >= WITH_STEADY_WRITES
+            && let Some((version, rest)) = self.seek(tables, stored)?
+            && version.id != NULL
+        {
+            *self = rest;
+            return Ok(Some(version));
+        }
         while let Some(version) = self.next(tables)? {
             // A writer can store any id as that of the release 0.3.0. It must not hide another version.
             if stamp.map_or(version.id == id, |stamp| version.stored == stamp) {

@@ -9,7 +9,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use crate::domain::access::rights::Demand;
-use crate::domain::blocks::pieces::{add_references, move_references};
+use crate::domain::blocks::pieces::{add_references, differing, move_references};
 use crate::domain::command::{AttributeChange, Handle, Refusal, Target};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::{
@@ -366,7 +366,8 @@ fn revise_name<T: Tables>(
     if is_amendment {
         entry.origin.stands_in_from = Some(old.first());
         entry.origin.writer = old.origin.writer;
-        move_references(tables, cause.now_ms, old.pieces(), entry.pieces())?;
+        let [lost, gained] = differing(old.pieces(), entry.pieces(), cause.format);
+        move_references(tables, cause.now_ms, &lost, &gained)?;
     } else {
         let (ended_by, role) = match revision {
             // A file that is still being written is no version of an object.

@@ -257,10 +257,7 @@ pub(crate) fn delete_object<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let key = allowed!(Key::find(tables, cause.to_write(), bucket, key)?);
     let way = allowed!(Way::to(tables, cause, &key)?);
-    let newest = key.versions().next(tables)?;
-    let present = newest
-        .map(|newest| newest.record)
-        .filter(|record| record.is_present());
+    let present = key.versions().present(tables)?;
     let found = Dentry {
         directory: way.directory,
         name: String::new(),

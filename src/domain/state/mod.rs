@@ -21,7 +21,7 @@ pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, W
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_CREATION_TIMES, WITH_LEASES,
-    WITH_MOUNTS, Writer,
+    WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
 };
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
@@ -490,6 +490,8 @@ pub struct DataServer {
     pub mode: ServerMode,
     /// It gives patched blocks to clients that do not read extents.
     pub assembles: bool,
+    /// Also those with more extents than the release 0.4.0 takes.
+    pub assembles_wide: bool,
 }
 
 /// [`DataServer::own_from`] of a DataServer that registered without blocks of another cluster.

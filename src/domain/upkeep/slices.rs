@@ -22,6 +22,12 @@ pub struct SliceBounds {
     pub blocks: u64,
 }
 
+/// The size of a slice of the upkeep: some milliseconds of work.
+pub const SLICE: SliceBounds = SliceBounds {
+    records: 2_000,
+    blocks: 200_000,
+};
+
 /// Blocks with moved replicas, in order, and the DataServers that have them.
 type Moved = Vec<(BlockId, Vec<ServerId>)>;
 
@@ -82,25 +88,25 @@ pub struct NamedSlice {
     pub next: Option<BlockId>,
 }
 
-/// Reads a slice of the files' runs, from block `from` on.
+/// Reads a slice of the files' runs, from the beginning of `within` on.
 ///
 /// # Errors
 /// Those of the tables.
 pub fn read_runs<T: ReadTables>(
     tables: &T,
-    from: BlockId,
+    within: Range<u64>,
     bounds: SliceBounds,
 ) -> Result<RunSlice, T::Error> {
-    let mut runs = Vec::new();
+    let (from, mut runs) = (BlockId(within.start), Vec::new());
     runs.extend(tables.run_of(from)?.filter(|used| used.run.first < from));
-    let found = tables.runs_from(from, bounds.records)?;
+    let found = tables.runs_within(within.clone(), bounds.records)?;
     let mut more = found.len() >= bounds.records;
     runs.extend(found);
 
     let mut slice = RunSlice::default();
     let mut room = bounds.blocks;
     for used in runs {
-        let Some((blocks, whole)) = take(&used.run, from, &mut room) else {
+        let Some((blocks, whole)) = take(&used.run, &within, &mut room) else {
             more = true;
             break;
         };
@@ -112,7 +118,7 @@ pub fn read_runs<T: ReadTables>(
     }
     let covered = |part: &RunPart| part.blocks.clone();
     if let (Some(first), Some(last)) = (slice.parts.first().map(covered), slice.parts.last().map(covered)) {
-        slice.next = more.then_some(BlockId(last.end));
+        slice.next = (more && last.end < within.end).then_some(BlockId(last.end));
         let span = last.end - first.start;
         if span <= bounds.blocks.saturating_mul(4) {
             slice.moved = tables.moved_in(BlockId(first.start), span)?;
@@ -129,18 +135,18 @@ pub fn read_runs<T: ReadTables>(
     Ok(slice)
 }
 
-/// Reads a slice of all records that name blocks, from block `from` on.
+/// Reads a slice of all records that name blocks, from the beginning of `within` on. Without `has_runs`, only garbage.
 ///
 /// # Errors
 /// Those of the tables.
 pub fn read_named<T: ReadTables>(
     tables: &T,
-    from: BlockId,
+    (within, has_runs): (Range<u64>, bool),
     bounds: SliceBounds,
 ) -> Result<NamedSlice, T::Error> {
-    let next_block = tables.counters()?.next_block;
-    let runs = tables.runs_from(from, bounds.records)?;
-    let garbage = tables.garbage_from(from, bounds.records)?;
+    let (from, next_block) = (BlockId(within.start), tables.counters()?.next_block);
+    let runs = tables.runs_within(within.clone(), if has_runs { bounds.records } else { 0 })?;
+    let garbage = tables.garbage_within(within.clone(), bounds.records)?;
     // If a list is full, there may be more records after its end.
     let full = |len| len >= bounds.records;
     let known_to = [
@@ -156,7 +162,9 @@ pub fn read_named<T: ReadTables>(
     let mut more = known_to.is_some();
 
     let mut all: Vec<(BlockRun, Option<Garbage>)> = Vec::new();
-    let begun = tables.run_of(from)?.filter(|used| used.run.first < from);
+    let begun = tables
+        .run_of(from)?
+        .filter(|used| has_runs && used.run.first < from);
     all.extend(begun.into_iter().chain(runs).map(|used| (used.run, None)));
     let begun = tables.garbage_of(from)?.filter(|entry| entry.run.first < from);
     let entries = begun.into_iter().chain(garbage);
@@ -167,7 +175,7 @@ pub fn read_named<T: ReadTables>(
     let mut named = Vec::with_capacity(all.len());
     let mut room = bounds.blocks;
     for (run, entry) in all {
-        let Some((blocks, whole)) = take(&run, from, &mut room) else {
+        let Some((blocks, whole)) = take(&run, &within, &mut room) else {
             more = true;
             break;
         };
@@ -188,17 +196,17 @@ pub fn read_named<T: ReadTables>(
     Ok(NamedSlice {
         named,
         next_block,
-        next: end.filter(|_| more),
+        next: end.filter(|end| more && end.0 < within.end),
     })
 }
 
-/// The blocks of `run` from `from` on, up to `room` of them, and whether they reach the end of the run.
-fn take(run: &BlockRun, from: BlockId, room: &mut u64) -> Option<(Range<u64>, bool)> {
+/// The blocks of `run` that are `within` a range, up to `room` of them, and whether these are all.
+fn take(run: &BlockRun, within: &Range<u64>, room: &mut u64) -> Option<(Range<u64>, bool)> {
     if *room == 0 {
         return None;
     }
-    let start = run.first.0.max(from.0);
-    let rest = run.first.0 + run.count - start;
+    let start = run.first.0.max(within.start);
+    let rest = (run.first.0 + run.count).min(within.end) - start;
     let taken = rest.min(*room);
     *room -= taken;
     Some((start..start + taken, taken == rest))

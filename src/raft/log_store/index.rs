@@ -133,6 +133,14 @@ impl Index {
         end - self.places.len() as u64..end
     }
 
+    /// The bytes of all records behind the entry with this index.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let next = self
+            .places
+            .get((index + 1).saturating_sub(self.entries().start) as usize);
+        next.map_or(0, |place| self.end - place.start)
+    }
+
     /// Where the entries with these indexes are, and the bytes of each record. Leaves out those that the log does not have.
     pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (Place<'_>, usize)> {
         let all = self.entries();

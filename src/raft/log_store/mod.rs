@@ -247,6 +247,12 @@ impl LogStore {
         self.inner.flushes.clone()
     }
 
+    /// The bytes of the log behind the entry with this index.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let log = self.inner.log.lock();
+        log.map_or(u64::MAX, |log| log.index.bytes_after(index))
+    }
+
     /// Follows the flushes of votes.
     pub fn patience(&self) -> Patience {
         self.inner.patience.clone()

@@ -242,8 +242,8 @@ macro_rules! read_tables {
                 $counters
             }
 
-            fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
-                let (start, end) = (from.0.to_be_bytes(), PATCHED_FROM.to_be_bytes());
+            fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
+                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.min(PATCHED_FROM).to_be_bytes());
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut found = Vec::new();
                 for table in [self.layout.runs, self.layout.writes] {
@@ -285,9 +285,9 @@ macro_rules! read_tables {
                 Ok(garbage.filter(|garbage| garbage.run.contains(block)))
             }
 
-            fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, StorageError> {
-                let start = from.0.to_be_bytes();
-                let range = (Bound::Included(&start[..]), Bound::Unbounded);
+            fn garbage_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<Garbage>, StorageError> {
+                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.to_be_bytes());
+                let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let found = self.layout.garbage.range(self.txn(), &range)?.take(limit);
                 found.map(|item| codec::decode_garbage(item?.1)).collect()
             }

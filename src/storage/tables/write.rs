@@ -1,6 +1,7 @@
 //! The write transaction, as the domain uses it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
@@ -48,6 +49,8 @@ pub struct StateTxn<'e> {
     changes: Vec<ChangedNames>,
     /// The sessions that have got a recall.
     pub(in crate::storage) recalled: Vec<SessionId>,
+    /// The stored blocks whose records have changed, or had before a roll back.
+    pub(in crate::storage) changed_blocks: Vec<Range<u64>>,
 }
 
 /// How things were when a part began.
@@ -80,6 +83,7 @@ impl<'e> StateTxn<'e> {
             changed: Vec::new(),
             changes: Vec::new(),
             recalled: Vec::new(),
+            changed_blocks: Vec::new(),
         })
     }
 
@@ -167,6 +171,14 @@ impl<'e> StateTxn<'e> {
             true => self.txn.put(table, key, &[]),
             false if table.is_empty(self.txn())? => Ok(()),
             false => self.txn.delete(table, key),
+        }
+    }
+
+    /// Notes a change for the upkeep. A record that is removed names only its first block: another record has the others by then,
+    /// or no DataServer does.
+    fn note_blocks(&mut self, first: BlockId, count: u64) {
+        if !first.is_patched() {
+            self.changed_blocks.push(first.0..first.0.saturating_add(count));
         }
     }
 
@@ -316,11 +328,13 @@ impl Tables for StateTxn<'_> {
             WriteState::Written { .. } => self.layout.runs,
         };
         let key = used.run.first.0.to_be_bytes();
+        self.note_blocks(used.run.first, used.run.count);
         self.txn.put(table, &key, &codec::encode_run(used))
     }
 
     fn remove_run(&mut self, first: BlockId) -> Result<(), StorageError> {
         let key = first.0.to_be_bytes();
+        self.note_blocks(first, 1);
         self.txn.delete(self.layout.runs, &key)?;
         self.txn.delete(self.layout.writes, &key)
     }
@@ -345,11 +359,13 @@ impl Tables for StateTxn<'_> {
 
     fn put_moved(&mut self, block: BlockId, servers: &[ServerId]) -> Result<(), StorageError> {
         let value = codec::encode_servers(servers);
+        self.note_blocks(block, 1);
         self.txn.put(self.layout.moved, &block.0.to_be_bytes(), &value)
     }
 
     fn remove_moved(&mut self, first: BlockId, count: u64) -> Result<(), StorageError> {
         let (start, end) = (first.0.to_be_bytes(), first.0.saturating_add(count).to_be_bytes());
+        self.note_blocks(first, count);
         self.txn.delete_range(self.layout.moved, &start, &end)
     }
 
@@ -367,10 +383,12 @@ impl Tables for StateTxn<'_> {
     fn put_garbage(&mut self, garbage: &Garbage) -> Result<(), StorageError> {
         let key = garbage.run.first.0.to_be_bytes();
         let value = codec::encode_garbage(garbage);
+        self.note_blocks(garbage.run.first, garbage.run.count);
         self.txn.put(self.layout.garbage, &key, &value)
     }
 
     fn remove_garbage(&mut self, first: BlockId) -> Result<(), StorageError> {
+        self.note_blocks(first, 1);
         self.txn.delete(self.layout.garbage, &first.0.to_be_bytes())
     }
 

@@ -407,6 +407,7 @@ fn the_encoding_of_other_records_does_not_change() {
         own_from: ALL_OWN,
         zone: String::new(),
         assembles: false,
+        assembles_wide: false,
         mode: ServerMode::Normal,
     };
     // 1 id, 2 addr, 3 status

@@ -11,6 +11,7 @@ use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{Handle, MountOp, Refusal, SessionGroup, Source, Write, WriteRange};
 use crate::domain::state::{SessionId, Time, WITH_MOUNTS, WriteState};
 
+mod aging;
 mod examples;
 mod golden;
 mod random;

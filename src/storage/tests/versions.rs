@@ -13,6 +13,7 @@ use crate::domain::history::read_versions::{View, place_at};
 use crate::domain::objects::listing::{Position, Question, What, list};
 use crate::domain::state::{Quota, WITH_VERSIONS};
 
+mod aging;
 mod locks;
 mod random;
 

@@ -103,6 +103,7 @@ async fn every_reader_gets_what_a_mount_wrote() {
     the_writer_changes_a_copy(&client, &file).await;
     each_data_server_assembles(&cluster, &data, &file).await;
     a_handle_follows_its_file(&client).await;
+    small_writes_are_merged_and_their_block_stays(&cluster, &client).await;
     a_reader_notices_an_amendment(&client, &data).await;
     data.healthy(&client, EVENTUALLY).await;
     doors::the_command_reads_and_shows_it(&cluster, &file).await;
@@ -114,6 +115,25 @@ async fn every_reader_gets_what_a_mount_wrote() {
     let blocks = old_locations(cluster.channel(0), "/f").await;
     let first = read_block(testing::peer(&data.addr(1)), request_for(&blocks[0])).await;
     assert!(first.unwrap() == file.bytes[..BLOCK]);
+}
+
+async fn small_writes_are_merged_and_their_block_stays(cluster: &Cluster, client: &Client) {
+    use minfs_proto::limits::{MAX_EXTENTS, MAX_LAYERS};
+    let mut file = PatchedFile::put(client, "/table", BLOCK).await;
+    let base = client.locate("/table").await.unwrap().blocks[0].id;
+    for row in 0..150 {
+        file.write(&[(row * 7919 % 150 * 9000, 100)]).await;
+    }
+    let opened = files_of(client, 1).open("/table").await.unwrap();
+    let extents = &opened.blocks()[0].extents;
+    let stored = extents.iter().map(|extent| extent.stored.as_ref().unwrap().id);
+    let layers = std::collections::BTreeSet::from_iter(stored);
+    assert!(
+        extents.len() > MAX_EXTENTS && layers.len() <= MAX_LAYERS + 1 && layers.contains(&base),
+        "{layers:?}"
+    );
+    assert!(whole(client, "/table").await == file.bytes);
+    assert!(read_as_old_client(cluster.channel(0), testing::peer, "/table").await == file.bytes);
 }
 
 async fn the_reader_gets_any_range(client: &Client, file: &PatchedFile) {

@@ -10,7 +10,7 @@
 //!
 //! Invariant: a failed disk takes no block and deletes none. It works again when a probe succeeds some time after the last error.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use minfs_client::hangs::{INTERVAL, SILENCE};
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
+use minfs_proto::reports::BlockChanges;
 use rustix::io::Errno;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
@@ -67,7 +68,7 @@ struct State {
     last_error: Instant,
     probation: Duration,
     /// Blocks that could not be deleted. They are not reported, so that the leader can finish its repair.
-    given_up: HashSet<u64>,
+    given_up: BTreeSet<u64>,
     /// The writes under way and their beginnings, the oldest first.
     running: BTreeMap<u64, Instant>,
     next_write: u64,
@@ -95,7 +96,7 @@ impl Disk {
                 failure: None,
                 last_error: now,
                 probation: MIN_PROBATION / 2,
-                given_up: HashSet::new(),
+                given_up: BTreeSet::new(),
                 running: BTreeMap::new(),
                 next_write: 0,
                 last_flush: now,
@@ -264,6 +265,35 @@ impl Disk {
         (inventory, state.failure.clone())
     }
 
+    /// The same as changes since the last call, with a page from `list_from` on.
+    pub fn take_changes(&self, list_from: Option<u64>) -> (BlockChanges, Option<DiskFailure>) {
+        let (failure, hidden) = {
+            let state = self.state();
+            let hidden = state.failure.as_ref().map(|_| state.given_up.clone());
+            (state.failure.clone(), hidden.unwrap_or_default())
+        };
+        let changes = match &failure {
+            Some(failure) if !failure.readable => BlockChanges {
+                page: Some(0..=u64::MAX),
+                ..BlockChanges::default()
+            },
+            Some(_) | None => self.blocks.index().take_changes(list_from, &hidden),
+        };
+        (changes, failure)
+    }
+
+    /// The leader may not have got these changes.
+    pub fn report_again(&self, changes: &BlockChanges) {
+        let named = [&changes.good, &changes.corrupt, &changes.gone]
+            .into_iter()
+            .flatten();
+        // It asks for the page again.
+        let is_changed = |block: &u64| changes.page.as_ref().is_none_or(|page| !page.contains(block));
+        self.blocks
+            .index()
+            .report_again(named.copied().filter(is_changed));
+    }
+
     /// Probes the disk every `interval`. Runs until it is dropped.
     pub async fn watch(self: Arc<Self>, interval: Duration) {
         loop {
@@ -313,7 +343,7 @@ impl Disk {
         if !works {
             state.probation = MIN_PROBATION;
         } else if state.last_error.elapsed() >= state.probation && state.failure.take().is_some() {
-            state.given_up = HashSet::new();
+            state.given_up = BTreeSet::new();
             drop(state);
             self.blocks.changed();
             log::warn!("the disk works again: this DataServer takes blocks");

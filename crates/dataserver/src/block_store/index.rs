@@ -3,7 +3,7 @@
 //! Invariant: only the committer of the packs changes the entry of a packed block. Everybody else calls
 //! [`Index::set_file`], which refuses that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroU64;
@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use minfs_proto::ids::BlockId;
+use minfs_proto::reports::{BlockChanges, MAX_BLOCKS, digest_of};
 use tokio::sync::watch;
 
 use super::packs::{PackFile, Place};
@@ -76,6 +77,10 @@ impl Pack {
 pub(super) struct Index {
     blocks: SortedMap<State>,
     corrupt: usize,
+    /// Of all blocks, see [`digest_of`].
+    digest: u64,
+    /// The blocks that have changed since the last report. Some may be missing: then the digest shows that to the leader.
+    unreported: BTreeSet<u64>,
     /// The packs by their number. Every packed block is in one of them.
     pub packs: BTreeMap<u32, Pack>,
     /// Blocks whose files must be removed: they are in a pack now, or their flush has failed.
@@ -109,8 +114,57 @@ impl Index {
         if let Some(State::Packed(place)) = before {
             self.live(place, |live| live - place.size());
         }
-        let good = |state| matches!(state, Some(State::File(_) | State::Packed(_)));
-        before.is_some() != state.is_some() || good(before) != good(state)
+        let [old, new] = [before, state].map(|state| state.map(|state| state == State::Corrupt));
+        let digest = |is_corrupt: Option<bool>| is_corrupt.map_or(0, |it| digest_of(block.0, it));
+        self.digest = self.digest.wrapping_sub(digest(old)).wrapping_add(digest(new));
+        if old != new {
+            self.report_again([block.0]);
+        }
+        old != new
+    }
+
+    /// The next report names these blocks.
+    pub fn report_again(&mut self, blocks: impl IntoIterator<Item = u64>) {
+        let room = MAX_BLOCKS.saturating_sub(self.unreported.len());
+        self.unreported.extend(blocks.into_iter().take(room));
+    }
+
+    /// The changes since the last call, and a page from `list_from` on. The `hidden` blocks count as gone.
+    pub fn take_changes(&mut self, list_from: Option<u64>, hidden: &BTreeSet<u64>) -> BlockChanges {
+        let mut changes = BlockChanges {
+            digest: self.digest,
+            held: self.blocks.span(),
+            ..BlockChanges::default()
+        };
+        let unreported = std::mem::take(&mut self.unreported).into_iter();
+        let mut named = BTreeMap::from_iter(unreported.map(|block| (block, self.blocks.get(block))));
+        if let Some(from) = list_from {
+            let first = self.blocks.get(from).map(|state| (from, state));
+            let mut listed = first.into_iter().chain(self.blocks.after(from));
+            named.extend(
+                listed
+                    .by_ref()
+                    .take(MAX_BLOCKS)
+                    .map(|(block, state)| (block, Some(state))),
+            );
+            changes.page = Some(from..=listed.next().map_or(u64::MAX, |(next, _)| next - 1));
+        }
+        for &block in hidden {
+            let digest = self
+                .blocks
+                .get(block)
+                .map(|state| digest_of(block, state == State::Corrupt));
+            changes.digest = changes.digest.wrapping_sub(digest.unwrap_or(0));
+            named.insert(block, None);
+        }
+        for (block, state) in named {
+            match state {
+                Some(State::File(_) | State::Packed(_)) => changes.good.push(block),
+                Some(State::Corrupt) => changes.corrupt.push(block),
+                None => changes.gone.push(block),
+            }
+        }
+        changes
     }
 
     /// Sets the state of a block that is no packed one. Returns whether the inventory changed; `None`: the block is in a
@@ -183,5 +237,37 @@ impl Blocks {
 
     pub fn changed(&self) {
         self.changes.send_modify(|count| *count += 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_names_what_has_changed_and_pages_name_the_rest() {
+        let (mut index, none, all) = (Index::default(), BTreeSet::new(), MAX_BLOCKS as u64 + 10);
+        for block in 1..=all {
+            index.set(BlockId(block), Some(State::File(None)));
+        }
+        let first = index.take_changes(Some(0), &none);
+        assert_eq!((first.page, first.held), (Some(0..=all - 10), Some(1..=all)));
+        let rest = index.take_changes(Some(all - 9), &none);
+        assert_eq!(rest.page, Some(all - 9..=u64::MAX));
+        assert!(first.good.into_iter().chain(rest.good).eq(1..=all));
+
+        index.set(BlockId(3), None);
+        index.set(BlockId(4), Some(State::Corrupt));
+        index.set(BlockId(5), Some(State::File(None)));
+        let changes = index.take_changes(None, &[6].into());
+        assert_eq!(
+            (changes.good, changes.corrupt, changes.gone),
+            (vec![], vec![4], vec![3, 6])
+        );
+        let digests = (1..=all)
+            .filter(|block| ![3, 6].contains(block))
+            .map(|block| digest_of(block, block == 4));
+        assert_eq!(changes.digest, digests.fold(0, u64::wrapping_add));
+        assert_eq!(index.take_changes(None, &none).gone, [0; 0]);
     }
 }

@@ -4,6 +4,7 @@
 //! arrays, which are full then.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// The maximum number of entries in an array.
 const MOST: usize = 256;
@@ -78,6 +79,12 @@ impl<V: Copy> SortedMap<V> {
     /// All entries in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, V)> {
         self.arrays.values().flatten().copied()
+    }
+
+    /// From the lowest key to the highest.
+    pub fn span(&self) -> Option<RangeInclusive<u64>> {
+        let entries = || self.arrays.values().flatten();
+        Some(entries().next()?.0..=entries().next_back()?.0)
     }
 
     /// The entries after `key`, in ascending order.

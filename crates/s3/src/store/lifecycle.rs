@@ -36,6 +36,9 @@ const MAX_EXPIRED_UPLOADS: usize = 10_000;
 /// Expired objects that are deleted at the same time.
 const DELETED_AT_ONCE: usize = 16;
 
+/// A bucket with up to so many objects and versions is listed in each pass.
+const SMALL_BUCKET: u64 = 10_000;
+
 /// What decides which objects and versions of a bucket have expired. They expire at midnight, so the day is enough.
 #[derive(Debug, PartialEq)]
 struct Pass {
@@ -142,7 +145,7 @@ async fn apply_rules_of(
     let is_unsettled = last != Some(&pass) && expire_listed(session, node, &pass, now).await?;
     // Uploads expire at any time of the day.
     expire_uploads(session, &node.name, &pass.rules, now).await?;
-    Ok((!is_unsettled).then_some(pass))
+    Ok((!is_unsettled && node.files + node.version_files > SMALL_BUCKET).then_some(pass))
 }
 
 /// Deletes the objects and versions that have expired. Returns whether it deleted any, or failed to.

@@ -18,12 +18,12 @@ impl DataServersActor {
     fn live_servers(&self, view: &LeaderView, now: Instant) -> Result<LiveServers, StorageError> {
         let timeouts = self.settings.timeouts();
         let live = |known: DataServer| {
-            let reported = view.reported(known.server)?;
+            let ([blocks, corrupt], _) = view.reported(known.server)?;
             let alive = timeouts.alive(known.status, view.last_heartbeat(known.server), now);
             let live = || LiveServer {
                 addr: known.addr,
-                blocks: own_part(reported.blocks(), known.own_from),
-                corrupt: own_part(reported.corrupt(), known.own_from),
+                blocks: own_part(blocks, known.own_from),
+                corrupt: own_part(corrupt, known.own_from),
             };
             alive.then(|| (known.server, live()))
         };

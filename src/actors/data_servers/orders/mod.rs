@@ -25,7 +25,6 @@ mod rewrites;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::{BlockId, ServerId};
@@ -34,6 +33,7 @@ use self::pace::Pace;
 use self::removals::Removals;
 pub use self::rewrites::Rewrites;
 use super::messages::{DataServerCommand, OrderCounts, Removal, Repair};
+use crate::domain::upkeep::block_set::BlockSet;
 
 /// The most bytes of copies under way to one DataServer, and from one. New copies go out only with heartbeats, every 5
 /// to 10 s, so one answer has the work for all that time.
@@ -55,19 +55,19 @@ pub const MAX_WAITING: usize = 10_000;
 pub struct LiveServer {
     /// `host:port`.
     pub addr: String,
-    /// The blocks that it reported, sorted.
-    pub blocks: Arc<[u64]>,
-    /// The damaged blocks that it reported, sorted.
-    pub corrupt: Arc<[u64]>,
+    /// The blocks that it reported.
+    pub blocks: BlockSet,
+    /// The damaged blocks that it reported.
+    pub corrupt: BlockSet,
 }
 
 impl LiveServer {
     fn has(&self, block: BlockId) -> bool {
-        self.blocks.binary_search(&block.0).is_ok()
+        self.blocks.contains(block.0)
     }
 
     fn has_even_damaged(&self, block: BlockId) -> bool {
-        self.has(block) || self.corrupt.binary_search(&block.0).is_ok()
+        self.has(block) || self.corrupt.contains(block.0)
     }
 }
 
@@ -203,12 +203,12 @@ impl Orders {
         self.copying.retain(|key, _| !removed.contains(key));
     }
 
-    /// A DataServer reported `blocks`, which are sorted. Returns how many copies under way have arrived, without relocations:
+    /// A DataServer reported `blocks`. Returns how many copies under way have arrived, without relocations:
     /// these have time. A copy ends if its source does not have the block.
-    pub fn reported(&mut self, server: ServerId, blocks: &[u64]) -> usize {
+    pub fn reported(&mut self, server: ServerId, blocks: &BlockSet) -> usize {
         let mut arrived = 0;
         self.copying.retain(|(to, block), copying| {
-            let is_there = || blocks.binary_search(&block.0).is_ok();
+            let is_there = || blocks.contains(block.0);
             let has_arrived = *to == server && is_there();
             arrived += usize::from(has_arrived && !copying.is_relocation);
             !has_arrived && (copying.from != server || is_there())
@@ -245,6 +245,12 @@ impl Orders {
         self.waiting.iter().any(|repair| repair.to == server)
             || self.surplus.any_for(server)
             || self.garbage.any_for(server)
+    }
+
+    /// Whether copies that are no relocations wait for a DataServer.
+    pub fn repairs_wait_for(&self, server: ServerId) -> bool {
+        let mut waiting = self.waiting.iter();
+        waiting.any(|repair| repair.to == server && !repair.is_relocation)
     }
 
     /// The orders for the answer to a heartbeat of `server`.
@@ -293,7 +299,8 @@ impl Orders {
                 ..
             } = *repair;
             let in_pace = |server| !is_relocation || relocations.has_room(server, now);
-            let Some(receiver) = live.get(&target) else {
+            // The rest of a long queue costs nothing.
+            let Some(receiver) = live.get(&target).filter(|_| room > 0) else {
                 return true;
             };
             if receiver.has(block) {

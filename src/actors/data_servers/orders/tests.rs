@@ -78,7 +78,7 @@ impl Harness {
     /// A heartbeat with another report. Also returns how many copies have arrived.
     fn report(&mut self, number: u32, blocks: &[u64]) -> (usize, Vec<DataServerCommand>) {
         self.live_servers.extend([live(number, blocks, &[])]);
-        let arrived = self.orders.reported(server(number), blocks);
+        let arrived = self.orders.reported(server(number), &blocks.into());
         (arrived, self.heartbeat(number))
     }
 
@@ -460,7 +460,7 @@ proptest! {
                                 let mut holders = harness.live_servers.values();
                                 prop_assert!(holders.any(|holder| holder.addr == from && holder.has(block)));
                             }
-                            DataServerCommand::Rewrite { path } => panic!("{path} is not planned here"),
+                            other => panic!("{other:?} is not planned here"),
                         }
                     }
                 }

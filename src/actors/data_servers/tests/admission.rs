@@ -139,7 +139,11 @@ async fn a_server_with_blocks_of_another_cluster_gets_none_until_it_is_admitted(
     harness.receive(foreign_heartbeat(6, vec![])).await.unwrap();
     let seen = async |n: usize| {
         let report = harness.reports().await.remove(n - 1);
-        (report.takes_blocks, report.blocks.to_vec(), report.foreign_blocks)
+        (
+            report.takes_blocks,
+            Vec::from_iter(report.blocks.iter()),
+            report.foreign_blocks,
+        )
     };
     assert_eq!(seen(4).await, (false, vec![], 3));
     assert_eq!(seen(5).await, (false, vec![], 1));

@@ -46,6 +46,7 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
         status: ServerStatus::Healthy,
         reported_ms: Some(reported_ms),
         corrupt: [].into(),
+        is_listing: false,
         takes_blocks: true,
         blocks: [7, 8, 9].into(),
         free_space: 1 << 40,
@@ -112,8 +113,8 @@ async fn two_heartbeats_share_one_registration_and_others_do_not_wait() {
     }
     assert_eq!(harness.proposed().await, [], "one registration each");
     assert_eq!(
-        *harness.reports().await[0].blocks,
-        [1, 2],
+        harness.reports().await[0].blocks,
+        [1, 2].into(),
         "the report of the later heartbeat"
     );
 }
@@ -198,18 +199,15 @@ async fn a_heartbeat_is_refused_if_the_leadership_ends_during_the_registration()
 }
 
 #[actix::test]
-async fn an_unchanged_report_of_100_000_blocks_is_neither_proposed_nor_copied() {
+async fn an_unchanged_report_of_100_000_blocks_is_not_proposed() {
     let mut harness = Harness::new().with_three();
     harness.becomes(1, Role::Leader).await;
     let sent: Vec<u64> = (1..=100_000).rev().collect();
     harness.receive(heartbeat(1, sent.clone())).await.unwrap();
     let before = harness.reports().await[0].blocks.clone();
-    assert!(before.iter().copied().eq(1..=100_000));
+    assert!(before.iter().eq(1..=100_000));
     harness.receive(heartbeat(1, sent)).await.unwrap();
-    assert!(std::sync::Arc::ptr_eq(
-        &before,
-        &harness.reports().await[0].blocks
-    ));
+    assert_eq!(harness.reports().await[0].blocks, before);
     assert_eq!(harness.proposed().await, []);
 }
 
@@ -233,7 +231,11 @@ async fn reports_are_dropped_when_the_leadership_ends() {
     harness.becomes(1, Role::Leader).await;
     harness.receive(heartbeat(1, vec![1])).await.unwrap();
     harness.becomes(1, Role::Leader).await;
-    assert_eq!(*harness.reports().await[0].blocks, [1], "the same leadership");
+    assert_eq!(
+        harness.reports().await[0].blocks,
+        [1].into(),
+        "the same leadership"
+    );
     harness.becomes(2, Role::Follower).await;
     assert_eq!(harness.reports().await, []);
     harness.becomes(3, Role::Leader).await;

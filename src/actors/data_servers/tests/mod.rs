@@ -25,6 +25,7 @@ mod heartbeats;
 mod leaving;
 mod orders;
 mod rewrites;
+mod simulation;
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -156,7 +157,7 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         id: format!("ds-{n}"),
         addr: format!("host-{n}:800{n}"),
         corrupt: vec![],
-        block_count: blocks.len() as u64,
+        changes: None,
         blocks: blocks.into(),
         free_space: 1 << 40,
         total_capacity: 1 << 41,

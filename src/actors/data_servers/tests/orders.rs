@@ -102,7 +102,7 @@ async fn a_damaged_replica_is_no_source_and_can_be_removed() {
     // Replicas were damaged after the plan: the surplus one may be needed.
     assert_eq!(harness.receive(damaged.clone()).await, Ok(vec![]));
     let report = harness.reports().await.remove(0);
-    assert_eq!((&*report.blocks, &*report.corrupt), (&[][..], &[7, 8][..]));
+    assert_eq!((report.blocks, report.corrupt), ([].into(), [7, 8].into()));
     assert_eq!(harness.orders_for(2, &[]).await, []);
     harness.gc(1, vec![removal(1, 8)]).await;
     assert_eq!(harness.receive(damaged).await, Ok(vec![delete(8)]));

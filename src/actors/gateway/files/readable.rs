@@ -28,7 +28,10 @@ use crate::storage::tables::StateView;
 /// The most bytes of contents for one file, beside those of extents that no DataServer has yet.
 const MAX_CONTENTS: usize = 1 << 20;
 
-/// A page ends when its blocks with extents have so many bytes. The last of them may add 128 contents, which is 2 MiB.
+/// The same for extents. Each takes a part of its content, so for more of them a DataServer is cheaper.
+const MAX_CONTENTS_OF_EXTENTS: usize = 128 << 10;
+
+/// A page ends when its blocks with extents have so many bytes. The last of them may add a content for each extent, up to 8 MiB.
 const PAGE_BYTES: usize = 512 << 10;
 
 /// What a reader can do.
@@ -127,7 +130,13 @@ impl<'v, 'e> Readable<'v, 'e> {
         let size = used.bytes_of(id);
         let mut block = block(self.locator.block(used, id)?, size);
         let is_needed = is_of_extent && self.reader.contents && used.storage() == Storage::Inline;
-        let fits = used.run.count == 1 && size <= MAX_INLINE_BYTES.min(self.room) as u64;
+        let reserved = if is_of_extent {
+            MAX_CONTENTS - MAX_CONTENTS_OF_EXTENTS
+        } else {
+            0
+        };
+        let fits =
+            used.run.count == 1 && size <= MAX_INLINE_BYTES.min(self.room.saturating_sub(reserved)) as u64;
         let content = (fits || is_needed).then(|| self.view.content(id));
         match content.transpose()?.flatten() {
             Some(content) => {

@@ -119,7 +119,7 @@ async fn check_data_servers(
     let scan = move |view: &StateView<'_>| {
         let (mut next, mut open) = (Some(BlockId(from.max(1))), 0);
         while let Some(from) = next {
-            let slice = read_runs(view, from, SLICE)?;
+            let slice = read_runs(view, from.0..u64::MAX, SLICE)?;
             open += count(&mut answer, &replica_map, &slice, &stopped);
             next = slice.next;
             if Instant::now() >= until {

@@ -155,7 +155,7 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         addr: "127.0.0.1:8001".into(),
         blocks: vec![1, 5].into(),
         corrupt: vec![],
-        block_count: 2,
+        changes: None,
         free_space: 3,
         total_capacity: 4,
         deadline: beats[0].deadline,

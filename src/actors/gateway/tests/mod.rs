@@ -746,6 +746,7 @@ fn report(server: u32, blocks: &[u64]) -> DataServerReport {
         reported_ms: Some(i64::MAX),
         blocks: blocks.into(),
         corrupt: [].into(),
+        is_listing: false,
         takes_blocks: true,
         free_space: 1 << 20,
         total_capacity: 3 << 20,

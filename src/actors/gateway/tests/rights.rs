@@ -149,6 +149,17 @@ impl Secured {
                 data_server_addr: "ds-1:8000".into(),
                 ..Default::default()
             })),
+            Rpc::ReportBlocks => {
+                let heartbeat = HeartbeatRequest {
+                    data_server_id: "ds-1".into(),
+                    data_server_addr: "ds-1:8000".into(),
+                    ..Default::default()
+                };
+                let report = minfs_proto::admin::ReportBlocksRequest::new(&heartbeat, &Default::default());
+                let mut reports =
+                    minfs_proto::admin::reports_client::ReportsClient::new(self.rig.channel.clone());
+                ask!(reports.report_blocks(report))
+            }
             Rpc::SyncWAL => {
                 let entries = futures::stream::iter([LogEntry::default()]);
                 meta.sync_wal(self.request(shown, entries)).await.map(drop)
@@ -497,6 +508,19 @@ async fn users_see_and_change_what_they_may() {
         (&admin, Rpc::GetUpkeep, "", Code::Ok),
         (&admin, Rpc::GetKey, "", Code::PermissionDenied),
         (&admin, Rpc::Heartbeat, "", Code::PermissionDenied),
+        (&admin, Rpc::ReportBlocks, "", Code::PermissionDenied),
+        (
+            &Shown::Identity("dataserver ds-1"),
+            Rpc::ReportBlocks,
+            "",
+            Code::Ok,
+        ),
+        (
+            &Shown::Identity("dataserver ds-2"),
+            Rpc::ReportBlocks,
+            "",
+            Code::PermissionDenied,
+        ),
         (&Shown::Identity("dataserver ds-1"), Rpc::Heartbeat, "", Code::Ok),
     ] {
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Passes of FSCK: when they begin, and what they order and propose.
 
 use super::super::messages::FsckSummary;
-use super::super::passes::{Cancel, PassError, RunningPass, for_each_slice};
+use super::super::passes::{PassError, RunningPass, SliceReader};
 use super::*;
 use crate::actors::data_servers::messages::{Removal, Repair};
 
@@ -303,23 +303,14 @@ async fn fsck_begins_early_when_the_reports_change() {
 
 #[test]
 fn a_cancelled_pass_ends_after_the_present_slice() {
-    let mut seen = Vec::new();
-    for_each_slice(&Cancel::default(), |from| {
-        seen.push(from.0);
-        Ok((from.0 < 4).then_some(BlockId(from.0 + 1)))
-    })
-    .unwrap();
-    assert_eq!(seen, [1, 2, 3, 4]);
-
-    let (running, cancel) = RunningPass::new(1);
-    let mut running = Some(running);
-    let mut slices = 0;
-    let end = for_each_slice(&cancel, |from| {
-        slices += 1;
-        // This happens when the actor is dropped during a pass.
-        drop(running.take());
-        Ok(Some(from))
-    });
-    assert!(matches!(end, Err(PassError::Cancelled)));
-    assert_eq!(slices, 1);
+    let (state, (running, cancel)) = (TestState::empty(), RunningPass::new(1));
+    let state_reader = state.reader();
+    let mut reader = SliceReader::new(&state_reader, &cancel);
+    assert!(reader.read(|view| view.counters()).is_ok());
+    // This happens when the actor is dropped during a pass.
+    drop(running);
+    assert!(matches!(
+        reader.read(|view| view.counters()),
+        Err(PassError::Cancelled)
+    ));
 }

@@ -106,7 +106,7 @@ proptest! {
         let mut seen = BTreeSet::new();
         let mut next = Some(from);
         while let Some(from) = next {
-            let slice = reader.read(|view| read_runs(view, from, bounds)).unwrap();
+            let slice = reader.read(|view| read_runs(view, from.0..u64::MAX, bounds)).unwrap();
             let mut size = 0;
             prop_assert!(slice.parts.len() <= records + 1);
             for part in &slice.parts {
@@ -129,7 +129,7 @@ proptest! {
         let (mut owned, mut unowned) = (BTreeSet::new(), BTreeSet::new());
         let mut next = Some(from);
         while let Some(from) = next {
-            let slice = reader.read(|view| read_named(view, from, bounds)).unwrap();
+            let slice = reader.read(|view| read_named(view, (from.0..u64::MAX, true), bounds)).unwrap();
             prop_assert_eq!(slice.next_block, counters.next_block);
             prop_assert!(slice.named.is_sorted_by_key(|named| named.blocks.start));
             let mut size = 0;
@@ -156,35 +156,5 @@ proptest! {
         prop_assert_eq!(owned, all);
         let all = garbage.iter().flat_map(|entry| entry.run.blocks()).map(|block| block.0);
         prop_assert_eq!(unowned, all.collect::<BTreeSet<u64>>());
-    }
-}
-
-/// Measures how long it takes to read the records of 200,000 files.
-/// Run with `cargo test --release --lib records_are_read -- --ignored --nocapture`.
-#[test]
-#[ignore = "a measurement"]
-fn records_are_read_fast() {
-    let state = TestState::empty();
-    for n in 0..200_000 {
-        let plan = AllocationPlan {
-            block_size: 4,
-            replication: 3,
-            servers: ids(&[n % 7 + 1, n % 7 + 2, n % 7 + 3]),
-        };
-        state.apply(allocate(&format!("/{n}"), 4, Some(plan))).unwrap();
-    }
-    let reader = state.reader();
-    for what in ["runs", "named"] {
-        let (begun, mut read, mut next) = (Instant::now(), 0, Some(BlockId(1)));
-        while let Some(from) = next {
-            let slice = reader.read(|view| match what {
-                "runs" => read_runs(view, from, passes::SLICE).map(|slice| (slice.parts.len(), slice.next)),
-                _ => read_named(view, from, passes::SLICE).map(|slice| (slice.named.len(), slice.next)),
-            });
-            let (parts, then) = slice.unwrap();
-            (read, next) = (read + parts, then);
-        }
-        println!("{what}: {read} records in {:?}", begun.elapsed());
-        assert_eq!(read, 200_000);
     }
 }

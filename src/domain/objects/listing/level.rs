@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ITSELF, Meaning, is_reserved};
+use minfs_proto::object_keys::{ITSELF, Meaning, UPLOADS, is_reserved};
 use minfs_proto::path::MAX_NAME_BYTES;
 
 use super::{Question, Version};
@@ -44,6 +44,8 @@ pub(super) enum Next {
 pub(super) enum Waiting {
     Object(Vec<Version>),
     Directory(Vec<Version>),
+    /// Directories may have had the name of a file. Only all its versions can tell, so they are read when this is reached.
+    Unread,
     Unsorted,
 }
 
@@ -163,7 +165,7 @@ impl Level {
         question: &Question,
         records: &mut usize,
     ) -> Result<(), T::Error> {
-        let (first, _) = names_from(tables, question, &self.places, "%", 1)?;
+        let (first, _) = names_from(tables, question, &self.places, ("%", "%", 1), false)?;
         if first.first().is_none_or(|(name, _)| !name.starts_with('%')) {
             return Ok(());
         }
@@ -180,7 +182,7 @@ impl Level {
         while let Some((places, begin, beginning)) = all.pop() {
             let mut from = Some(begin.to_owned());
             while let Some(name) = from.take() {
-                let (names, next) = names_from(tables, question, &places, &name, NAMES.1)?;
+                let (names, next) = names_from(tables, question, &places, (begin, &name, NAMES.1), true)?;
                 *records += names.len();
                 from = next.filter(|next| next.starts_with(begin));
                 for (name, versions) in names.into_iter().filter(|(name, _)| name.starts_with(begin)) {
@@ -249,7 +251,8 @@ impl Level {
             if self.names.is_empty()
                 && let Some(from) = self.from.take()
             {
-                let (names, next) = names_from(tables, question, &self.places, &from, self.step)?;
+                let wanted = (behind(&question.prefix, &self.key), from.as_str(), self.step);
+                let (names, next) = names_from(tables, question, &self.places, wanted, false)?;
                 *records += names.len();
                 self.step = (self.step * 4).min(NAMES.1);
                 self.names.extend(names);
@@ -266,6 +269,13 @@ impl Level {
                 return Ok(match waiting {
                     Waiting::Object(versions) => Next::Object(key, versions),
                     Waiting::Directory(versions) => Next::Directory(key, versions),
+                    Waiting::Unread => {
+                        let name = part.trim_end_matches('/');
+                        match directories_of(versions_of(tables, question, &self.places, name)?) {
+                            none if none.is_empty() => continue,
+                            versions => Next::Directory(key, versions),
+                        }
+                    }
                     Waiting::Unsorted => Next::Unsorted,
                 });
             }
@@ -285,8 +295,12 @@ impl Level {
             if is_reserved(&name) {
                 continue;
             }
+            let is_unread = question.view.is_some() && versions.iter().any(|it| it.entry.is_file());
             let (objects, directories) = split(tables, question, versions)?;
-            self.put_aside(&name, directories);
+            match is_unread {
+                true => drop(self.waiting.insert(format!("{name}/"), Waiting::Unread)),
+                false => self.put_aside(&name, directories),
+            }
             if !objects.is_empty() {
                 return Ok(Next::Object(format!("{}{name}", self.key), objects));
             }
@@ -343,13 +357,14 @@ fn split<T: ReadTables>(
 /// Names with their versions, and the first name that was not read.
 type Names = (Vec<(String, Vec<Version>)>, Option<String>);
 
-/// The next names in these directories, from `from` on.
+/// The next names in these directories, from `from` on, perhaps beyond those with `prefix`. See [`View::leads`](crate::domain::history::read_versions::View::leads) for
+/// `needs_all`.
 fn names_from<T: ReadTables>(
     tables: &T,
     question: &Question,
     places: &[DirectorySpan],
-    from: &str,
-    most: usize,
+    (prefix, from, most): (&str, &str, usize),
+    needs_all: bool,
 ) -> Result<Names, T::Error> {
     if let (Some(at), [place]) = (question.at, places) {
         let page = children_at(tables, place.directory, from, at, most)?;
@@ -365,8 +380,8 @@ fn names_from<T: ReadTables>(
         return Ok((page.children.into_iter().map(version).collect(), page.next));
     }
     let mut names = Vec::new();
-    let mut from = from.to_owned();
-    while names.len() < most {
+    let (mut from, mut read) = (from.to_owned(), 0);
+    while names.len() < most && read < MAX_VERSIONS {
         let mut next: Option<String> = None;
         for place in places {
             let present = tables
@@ -378,11 +393,16 @@ fn names_from<T: ReadTables>(
                 .map(|(name, _)| name);
             next = [next, present, past].into_iter().flatten().min();
         }
-        let Some(name) = next else {
+        let Some(name) = next.filter(|name| name.starts_with(prefix) || name.as_str() < prefix) else {
             return Ok((names, None));
         };
         from = format!("{name}\u{1}");
-        let versions = versions_of(tables, question, places, &name)?;
+        // It is no key, and has a past entry for each upload.
+        if name == UPLOADS {
+            continue;
+        }
+        let versions = some_versions_of(tables, question, (places, &name), needs_all)?;
+        read += versions.len();
         if !versions.is_empty() {
             names.push((name, versions));
         }
@@ -396,6 +416,15 @@ pub(super) fn versions_of<T: ReadTables>(
     question: &Question,
     places: &[DirectorySpan],
     name: &str,
+) -> Result<Vec<Version>, T::Error> {
+    some_versions_of(tables, question, (places, name), true)
+}
+
+fn some_versions_of<T: ReadTables>(
+    tables: &T,
+    question: &Question,
+    (places, name): (&[DirectorySpan], &str),
+    needs_all: bool,
 ) -> Result<Vec<Version>, T::Error> {
     let mut versions = Vec::new();
     for place in places {
@@ -411,7 +440,7 @@ pub(super) fn versions_of<T: ReadTables>(
             continue;
         }
         if let Some(view) = question.view {
-            let entries = view.leads(tables, place.directory, name)?.into_iter();
+            let entries = view.leads(tables, (directory, name), needs_all)?.into_iter();
             let (since, until) = (Stamp::default(), Stamp::PRESENT);
             versions.extend(entries.map(|entry| Version {
                 entry,

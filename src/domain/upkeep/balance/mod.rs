@@ -154,7 +154,12 @@ impl<'c> Balance<'c> {
         self.planned.len() < self.limit && (uneven || self.has_domains)
     }
 
-    /// Checks the next slice.
+    /// How many relocations the plan has.
+    pub fn planned(&self) -> usize {
+        self.planned.len()
+    }
+
+    /// Checks the next slice. Slices come in the order of their blocks.
     pub fn check(&mut self, slice: &RunSlice) {
         for part in &slice.parts {
             if !part.used.storage().is_stored() {

@@ -1,7 +1,7 @@
 //! FSCK: compares the records with what DataServers report, and plans repairs.
 //!
-//! For each pass the scheduler creates an [`Fsck`], gives it all runs, slice by slice, and carries out the
-//! [`FsckPlan`]. Each block is [judged](super::judge) separately:
+//! For each pass the [`Ledger`] creates an [`Fsck`] and gives it the runs that need a check, slice by slice. The scheduler carries
+//! out the [`FsckPlan`]. Each block is [judged](super::judge) separately:
 //!
 //! | an expected DataServer | counts as | the plan |
 //! |---|---|---|
@@ -32,13 +32,15 @@ use super::judge::{Health, Judgement, ReplicaState, judge};
 use super::open_writes::OpenWrites;
 use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views};
 use super::slices::RunSlice;
-use crate::domain::state::{BlockRun, ServerStatus, UsedRun, WriteState};
+use crate::domain::state::{BlockRun, ServerStatus, Storage, UsedRun, WriteState};
 
 mod copies;
+mod ledger;
 #[cfg(test)]
 mod tests;
 
 use self::copies::Copies;
+pub use self::ledger::{Checked, Ledger};
 
 /// The limits of a plan.
 #[derive(Clone, Copy, Debug)]
@@ -124,13 +126,34 @@ pub struct FsckPlan {
     pub counts: FsckCounts,
 }
 
+/// The most urgent repair comes first: the number of good replicas, then the block. Blocks with enough good replicas come last.
+type Urgency = (usize, BlockId);
+
+/// Why checked blocks need another look although nothing changes. It includes what has no room in the plan.
+#[derive(Clone, Copy, Debug, Default)]
+struct Unfinished {
+    /// The most urgent copy.
+    copy: Option<Urgency>,
+    has_moves: bool,
+    has_surplus: bool,
+    /// Their result depends on the time: a write is open, or a report is awaited.
+    is_timed: bool,
+    /// The fewest good replicas of a block that has too few, also if it is too early for a copy.
+    fewest: Option<usize>,
+}
+
+/// The smaller one.
+fn lowest<T: Ord + std::marker::Copy>(known: Option<T>, new: T) -> Option<T> {
+    Some(known.map_or(new, |known| known.min(new)))
+}
+
 /// One pass.
 pub struct Fsck<'c> {
     replica_map: &'c ReplicaMap,
     settings: FsckSettings,
     sweep: Sweep<'c>,
-    /// The key is the urgency: the number of good replicas, then the block. Blocks with enough good replicas come last.
-    repairs: BTreeMap<(usize, BlockId), Repair>,
+    repairs: BTreeMap<Urgency, Repair>,
+    unfinished: Unfinished,
     /// What [`crate::domain::upkeep::balance`] planned after the last pass.
     relocations: &'c Relocations,
     plan: FsckPlan,
@@ -168,6 +191,7 @@ impl<'c> Fsck<'c> {
             settings,
             sweep: replica_map.sweep(0..u64::MAX),
             repairs: BTreeMap::new(),
+            unfinished: Unfinished::default(),
             relocations,
             plan: FsckPlan {
                 servers: replica_map.servers().iter().map(ServerUse::new).collect(),
@@ -183,6 +207,7 @@ impl<'c> Fsck<'c> {
             let (run, blocks) = (&part.used.run, part.blocks.clone());
             match part.used.write {
                 WriteState::Open(_) => {
+                    self.unfinished.is_timed = true;
                     if blocks.start == run.first.0 {
                         self.plan.counts.open_writes += 1;
                     }
@@ -202,6 +227,7 @@ impl<'c> Fsck<'c> {
                         replica_map,
                         settings: self.settings,
                         repairs: &mut self.repairs,
+                        unfinished: &mut self.unfinished,
                         plan: &mut self.plan,
                         relocations: self.relocations,
                         candidates: &self.candidates,
@@ -281,7 +307,8 @@ impl<'c> Fsck<'c> {
 struct RunCheck<'j> {
     replica_map: &'j ReplicaMap,
     settings: FsckSettings,
-    repairs: &'j mut BTreeMap<(usize, BlockId), Repair>,
+    repairs: &'j mut BTreeMap<Urgency, Repair>,
+    unfinished: &'j mut Unfinished,
     plan: &'j mut FsckPlan,
     relocations: &'j Relocations,
     candidates: &'j [usize],
@@ -308,6 +335,9 @@ impl RunCheck<'_> {
             }
             Health::UnderReplicated => counts.under_replicated += 1,
         }
+        if block.health != Health::Healthy {
+            self.note_unfinished(block);
+        }
         if view.good.is_empty() || self.follow_replicas(block) {
             return;
         }
@@ -315,12 +345,27 @@ impl RunCheck<'_> {
         if !gaps.is_empty() {
             self.fill_gaps(block, gaps);
         } else if block.is_settled() && !self.relocate(&view) {
+            self.unfinished.has_surplus |= block.removable().next().is_some();
             let room = self.settings.max_surplus - self.plan.surplus.len();
             for server in block.removable().take(room) {
                 let block = view.block;
                 self.plan.surplus.push(Replica { server, block });
                 self.plan.keepers.insert(block, view.expected.to_vec());
             }
+        }
+    }
+
+    fn note_unfinished(&mut self, judged: Judgement<'_>) {
+        // The first report of a DataServer is a change, and so is the delivery of inline content.
+        let awaits = |server| {
+            self.replica_map
+                .server(server)
+                .is_none_or(|it| it.reported_ms.is_some())
+        };
+        let is_stored = matches!(self.used.storage(), Storage::Replicated { .. });
+        self.unfinished.is_timed |= is_stored && judged.with(ReplicaState::Unreported).any(awaits);
+        if judged.health >= Health::UnderReplicated && !judged.view.good.is_empty() {
+            self.unfinished.fewest = lowest(self.unfinished.fewest, judged.view.good.len());
         }
     }
 
@@ -333,17 +378,22 @@ impl RunCheck<'_> {
         let unheard = judged
             .with(ReplicaState::Silent)
             .chain(judged.with(ReplicaState::Unreported));
-        let pairs = unheard.zip(judged.spares());
-        let moves = pairs.map(|(from, to)| Move {
-            block,
-            from: Some(from),
-            to,
-        });
-        let planned = self.plan.moves.len();
+        let mut moves = false;
+        for (from, to) in unheard.zip(judged.spares()) {
+            moves = true;
+            self.add_move(block, Some(from), to);
+        }
+        moves
+    }
+
+    /// Returns whether the plan has room for it.
+    fn add_move(&mut self, block: BlockId, from: Option<ServerId>, to: ServerId) -> bool {
+        self.unfinished.has_moves = true;
+        let has_room = self.plan.moves.len() < self.settings.max_moves;
         self.plan
             .moves
-            .extend(moves.take(self.settings.max_moves - planned));
-        self.plan.moves.len() > planned
+            .extend(has_room.then_some(Move { block, from, to }));
+        has_room
     }
 
     /// Counts what the replicas of a block use.
@@ -378,12 +428,7 @@ impl RunCheck<'_> {
             return false;
         }
         let arrived = view.good.contains(&to);
-        if arrived && self.plan.moves.len() < self.settings.max_moves {
-            self.plan.moves.push(Move {
-                block: view.block,
-                from: Some(from),
-                to,
-            });
+        if arrived && self.add_move(view.block, Some(from), to) {
             self.count(&[to], |server| server.placed_bytes += bytes);
             self.count(&[from], |server| server.placed_bytes -= bytes);
         } else {
@@ -413,9 +458,7 @@ impl RunCheck<'_> {
         };
         for from in gaps {
             if let Some(to) = spare.next() {
-                if self.plan.moves.len() < self.settings.max_moves {
-                    self.plan.moves.push(Move { block, from, to });
-                }
+                self.add_move(block, from, to);
                 continue;
             }
             match from.and_then(|server| self.replica_map.server(server)) {
@@ -451,6 +494,7 @@ impl RunCheck<'_> {
         }
         let good = if has_enough { usize::MAX } else { repair.good.len() };
         let urgency = (good, repair.block);
+        self.unfinished.copy = lowest(self.unfinished.copy, urgency);
         if self.repairs.len() >= self.settings.max_copies {
             match self.repairs.last_entry() {
                 Some(last) if *last.key() > urgency => drop(last.remove()),

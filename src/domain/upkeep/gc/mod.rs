@@ -1,6 +1,6 @@
 //! Garbage collection: finds the replicas to delete, the garbage records to remove, and the orphans.
 //!
-//! For each pass the scheduler creates a [`Gc`], gives it all records that name blocks, slice by slice, and carries out
+//! For each pass the [`Collector`] creates a [`Gc`] and gives it records that name blocks, slice by slice. The scheduler carries out
 //! the [`GcPlan`]. `docs/decisions/0005-deleting-blocks.md` has the reasons for these rules:
 //!
 //! - Garbage that a DataServer reports is deleted there. A garbage record is released when no DataServer reports any of
@@ -23,13 +23,17 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::fsck::Replica;
 use super::judge::judge;
+use super::regions::Region;
 use super::replica_map::{BlockView, Held, ReplicaMap, Sweep};
 use super::slices::{GarbagePart, Named, NamedSlice};
 use crate::domain::command::Orphan;
 use crate::domain::state::{Garbage, GarbageReason, Storage};
 
+mod collector;
 #[cfg(test)]
 mod tests;
+
+pub use self::collector::Collector;
 
 /// Up to this number, the orphans of a DataServer are never held back.
 pub const MASS_DELETE_MIN: u64 = 64;
@@ -140,6 +144,8 @@ pub struct GcPlan {
 #[derive(Debug, Default)]
 pub struct KnownOrphans {
     found: BTreeMap<BlockId, Found>,
+    /// The regions in which the last pass found any.
+    regions: BTreeSet<Region>,
     /// The number of the present pass.
     pass: u64,
 }
@@ -196,6 +202,8 @@ pub struct Gc<'c> {
     /// All blocks below this one are checked. The sweep may stand further back: to skip many consecutive runs at once
     /// costs much less than to skip each.
     checked: BlockId,
+    /// Where the present stretch of slices ends, and whether these have the runs of files. Otherwise no orphan is looked for.
+    stretch: (u64, bool),
     plan: GcPlan,
     /// The garbage record whose last part has not come yet.
     record: Option<PartialRecord>,
@@ -229,6 +237,7 @@ impl<'c> Gc<'c> {
         allowed: &'c BTreeSet<BlockId>,
     ) -> Self {
         orphans.pass += 1;
+        orphans.regions.clear();
         Gc {
             replica_map,
             settings,
@@ -238,6 +247,7 @@ impl<'c> Gc<'c> {
             // Number 0 is never allocated: such a block is foreign.
             sweep: replica_map.sweep(1..u64::MAX),
             checked: BlockId(1),
+            stretch: (u64::MAX, true),
             plan: GcPlan::default(),
             record: None,
             expired: Vec::new(),
@@ -257,15 +267,19 @@ impl<'c> Gc<'c> {
             self.checked = BlockId(blocks.end);
         }
         if slice.next.is_none() {
-            self.find_orphans(BlockId(slice.next_block));
-            self.count_foreign(slice.next_block);
+            self.find_orphans(BlockId(slice.next_block.min(self.stretch.0)));
+            if self.stretch.0 == u64::MAX {
+                self.count_foreign(slice.next_block);
+            }
         }
     }
 
     /// Finds the orphans between the last checked block and `end`: no record names a block in this range.
     fn find_orphans(&mut self, end: BlockId) {
-        self.sweep.pass_over(self.checked);
+        self.sweep
+            .pass_over(if self.stretch.1 { self.checked } else { end });
         while let Some(Held { block, good, corrupt }) = self.sweep.next_below(end) {
+            self.orphans.regions.insert(Region::of(block.0));
             let allowed = self.allowed.contains(&block);
             let expired = self
                 .orphans
@@ -352,8 +366,9 @@ impl<'c> Gc<'c> {
             }
             let lists = [&reported.blocks, &reported.corrupt];
             let foreign = lists.map(|list| {
-                let allocated = list.partition_point(|&block| block < next_block);
-                list.len() - allocated + usize::from(allocated > 0 && list[0] == 0)
+                list.count_in(next_block..u64::MAX)
+                    + usize::from(list.contains(0))
+                    + usize::from(list.contains(u64::MAX))
             });
             counts.unrecorded.foreign = (foreign[0] + foreign[1]) as u64;
         }

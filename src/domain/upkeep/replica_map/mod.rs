@@ -5,11 +5,12 @@
 //!
 //! Invariant: a report counts only while its DataServer is alive.
 
-use std::ops::Range;
-use std::sync::Arc;
+use std::ops::{Range, RangeBounds};
 
 use minfs_proto::ids::{BlockId, ServerId};
 
+use super::block_set::BlockSet;
+use super::regions::Region;
 use crate::domain::blocks::failure_domains::FailureDomains;
 use crate::domain::state::{BlockRun, ServerStatus};
 
@@ -32,7 +33,8 @@ pub struct ReportedServer {
     pub alive: bool,
     /// Whether it has stopped, although its last heartbeat is not overdue yet.
     pub has_left: bool,
-    /// When its last block report came, Unix milliseconds by this leader's clock; `None`: none has come yet.
+    /// When its last block report came, Unix milliseconds by this leader's clock; `None`: the leader does not have
+    /// its whole list yet, and `blocks` is empty.
     pub reported_ms: Option<i64>,
     /// Whether it may get new replicas.
     pub takes_blocks: bool,
@@ -42,10 +44,10 @@ pub struct ReportedServer {
     pub place: FailureDomains,
     /// Whether its replicas move to other DataServers.
     pub draining: bool,
-    /// The good blocks that it has, sorted, without duplicates.
-    pub blocks: Arc<[u64]>,
-    /// The damaged blocks that it has, sorted, without duplicates. None of them is in `blocks`.
-    pub corrupt: Arc<[u64]>,
+    /// The good blocks that it has.
+    pub blocks: BlockSet,
+    /// The damaged blocks that it has. None of them is in `blocks`.
+    pub corrupt: BlockSet,
     /// See [`DataServer::own_from`](crate::domain::state::DataServer::own_from).
     pub own_from: Option<BlockId>,
 }
@@ -59,6 +61,19 @@ impl ReportedServer {
     /// Whether it may have a replica of `block`. `takes_blocks` must hold, too, before it gets one.
     pub fn may_hold(&self, block: BlockId) -> bool {
         self.own_from.is_some_and(|from| from <= block)
+    }
+
+    /// The regions in which it reports blocks, among these.
+    pub fn regions(&self, within: impl RangeBounds<Region> + Clone) -> impl Iterator<Item = Region> {
+        self.blocks
+            .regions(within.clone())
+            .chain(self.corrupt.regions(within))
+    }
+
+    /// The regions in which an `earlier` report of it differs.
+    pub fn differing<'s>(&'s self, earlier: &'s ReportedServer) -> impl Iterator<Item = Region> {
+        let good = self.blocks.differing(&earlier.blocks);
+        good.chain(self.corrupt.differing(&earlier.corrupt))
     }
 
     /// Whether its last block report came after `ms`, Unix milliseconds.

@@ -15,10 +15,11 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::{BlockView, ReplicaMap};
 use crate::domain::state::BlockRun;
+use crate::domain::upkeep::block_set::Blocks;
 
 /// The rest of one DataServer's report.
 struct Cursor<'c> {
-    rest: std::slice::Iter<'c, u64>,
+    rest: Blocks<'c>,
     server: ServerId,
     corrupt: bool,
 }
@@ -47,22 +48,12 @@ pub struct Sweep<'c> {
 
 impl<'c> Sweep<'c> {
     pub(super) fn new(replica_map: &'c ReplicaMap, blocks: Range<u64>) -> Self {
-        let part = |reported: &'c [u64]| {
-            let rest = &reported[position(reported, blocks.start)..];
-            // A run is short compared with a report, so most reports have no block of it.
-            match rest.first() {
-                Some(&first) if first < blocks.end => {
-                    rest[..rest.partition_point(|&block| block < blocks.end)].iter()
-                }
-                Some(_) | None => [].iter(),
-            }
-        };
         let mut cursors = Vec::new();
         let mut next = Vec::new();
         for reported in replica_map.servers.iter().filter(|reported| reported.alive) {
             for (list, corrupt) in [(&reported.blocks, false), (&reported.corrupt, true)] {
-                let mut rest = part(list);
-                if let Some(&block) = rest.next() {
+                let mut rest = list.range(blocks.clone());
+                if let Some(block) = rest.next() {
                     next.push(Reverse((block, cursors.len() as u32)));
                     cursors.push(Cursor {
                         rest,
@@ -100,8 +91,7 @@ impl<'c> Sweep<'c> {
     pub fn pass_over(&mut self, end: BlockId) {
         while let Some(top) = self.next.peek_mut().filter(|top| top.0.0 < end.0) {
             let cursor = &mut self.cursors[top.0.1 as usize];
-            let rest = cursor.rest.as_slice();
-            cursor.rest = rest[position(rest, end.0)..].iter();
+            cursor.rest.skip_to(end.0);
             advance(cursor, top);
         }
     }
@@ -141,49 +131,9 @@ impl<'c> Sweep<'c> {
 fn advance(cursor: &mut Cursor<'_>, mut top: PeekMut<'_, Reverse<(u64, u32)>>) {
     match cursor.rest.next() {
         // A change in place restores the order of the heap once instead of twice.
-        Some(&block) => top.0.0 = block,
+        Some(block) => top.0.0 = block,
         None => drop(PeekMut::pop(top)),
     }
-}
-
-/// The position of the first block in a sorted report that is not below `block`.
-///
-/// A view of one file searches every report, and each step of a search waits for memory. The numbers in a report are
-/// spread quite evenly, so the search begins where `block` should be and doubles its steps from there (Bentley and
-/// Yao, "An almost optimal algorithm for unbounded searching"). That takes a few steps, and in the worst case twice
-/// as many as a binary search.
-pub(super) fn position(reported: &[u64], block: u64) -> usize {
-    let (Some(&first), Some(&last)) = (reported.first(), reported.last()) else {
-        return 0;
-    };
-    if block <= first {
-        return 0;
-    }
-    if block > last {
-        return reported.len();
-    }
-    // 128 bits cannot overflow. `last` is above `first`, because `block` is above `first` and not above `last`.
-    let share = u128::from(block - first) * (reported.len() as u128 - 1);
-    let guess = (share / u128::from(last - first)) as usize;
-    let below = |at: usize| reported[at] < block;
-    let mut step = 1;
-    // The result is in `low..=high`: all blocks before `low` are below `block`, the one at `high` is not.
-    let (low, high) = if below(guess) {
-        let (mut low, end) = (guess + 1, reported.len() - 1);
-        while low + step < end && below(low + step) {
-            low += step + 1;
-            step *= 2;
-        }
-        (low, end.min(low + step))
-    } else {
-        let mut high = guess;
-        while high > step && !below(high - step) {
-            high -= step;
-            step *= 2;
-        }
-        (high.saturating_sub(step), high)
-    };
-    low + reported[low..high].partition_point(|&other| other < block)
 }
 
 /// Blocks that stand for a long range without reports.

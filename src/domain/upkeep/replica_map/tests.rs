@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::sweep::position;
 use super::testing::{down, holds, ids, run, silent};
 use super::*;
 use crate::domain::state::Storage;
@@ -136,28 +135,6 @@ fn only_live_data_servers_count() {
     assert_eq!(replica_map.server(ServerId(0)), None);
 }
 
-#[test]
-fn a_position_is_found_from_every_first_guess() {
-    let squares: Vec<u64> = (0..64).map(|n| n * n * n * n).collect();
-    let late: Vec<u64> = (u64::MAX - 40..=u64::MAX).collect();
-    let lists: [&[u64]; 7] = [
-        &[],
-        &[0],
-        &[u64::MAX],
-        &[0, u64::MAX],
-        &[0, 1, 2, 3, u64::MAX - 1, u64::MAX],
-        &squares,
-        &late,
-    ];
-    for list in lists {
-        let near = |block: u64| [block.saturating_sub(1), block, block.saturating_add(1)];
-        for block in list.iter().copied().flat_map(near).chain([0, 7, u64::MAX]) {
-            let expected = list.partition_point(|&other| other < block);
-            assert_eq!(position(list, block), expected, "{block} in {list:?}");
-        }
-    }
-}
-
 /// Random reports. No block is both good and damaged.
 fn reports() -> impl Strategy<Value = Vec<ReportedServer>> {
     let blocks = prop::collection::btree_map(0..60u64, prop::bool::weighted(0.8), 0..30);
@@ -179,23 +156,14 @@ fn reports() -> impl Strategy<Value = Vec<ReportedServer>> {
 
 proptest! {
     #[test]
-    fn a_position_equals_that_of_a_binary_search(
-        blocks in prop::collection::btree_set(prop_oneof![0..200u64, any::<u64>()], 0..80),
-        sought in prop_oneof![0..200u64, any::<u64>()],
-    ) {
-        let list: Vec<u64> = blocks.into_iter().collect();
-        prop_assert_eq!(position(&list, sought), list.partition_point(|&other| other < sought));
-    }
-
-    #[test]
     fn a_sweep_finds_the_same_as_a_search_of_every_report(servers in reports(), from in 0..30u64, len in 0..40u64) {
         let mut found: BTreeMap<u64, (Vec<ServerId>, Vec<ServerId>)> = BTreeMap::new();
         for reported in servers.iter().filter(|reported| reported.alive) {
             for block in reported.blocks.iter().filter(|block| (from..from + len).contains(block)) {
-                found.entry(*block).or_default().0.push(reported.server);
+                found.entry(block).or_default().0.push(reported.server);
             }
             for block in reported.corrupt.iter().filter(|block| (from..from + len).contains(block)) {
-                found.entry(*block).or_default().1.push(reported.server);
+                found.entry(block).or_default().1.push(reported.server);
             }
         }
         let replica_map = ReplicaMap::new(servers);

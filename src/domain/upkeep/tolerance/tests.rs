@@ -44,7 +44,7 @@ impl World {
             .servers
             .iter()
             .map(|server| &self.servers[server.0 as usize - 1]);
-        asked.any(|it| it.alive && !it.has_left && !is_lost(it) && it.blocks.contains(&file.run.first.0))
+        asked.any(|it| it.alive && !it.has_left && !is_lost(it) && it.blocks.contains(file.run.first.0))
     }
 
     fn judged<T>(&self, file: &UsedRun, ask: impl FnOnce(&ReplicaMap, Judgement<'_>) -> T) -> T {
@@ -113,7 +113,7 @@ impl World {
         let removed = plan.surplus.iter().map(|it| (it.server, it.block, false));
         for (server, block, has) in removed.chain(plan.copies.iter().map(|it| (it.to, it.block, true))) {
             let blocks = &mut self.servers[server.0 as usize - 1].blocks;
-            let others = blocks.iter().copied().filter(|other| *other != block.0);
+            let others = blocks.iter().filter(|other| *other != block.0);
             *blocks = BTreeSet::from_iter(others.chain(has.then_some(block.0)))
                 .into_iter()
                 .collect();

@@ -14,7 +14,11 @@ fn the_records_of_patched_blocks_do_not_change() {
         .unwrap();
     mount.reserve("/f", 5).unwrap();
     let (server, assembles) = (ServerId(1), true);
-    let op = Op::from(UpkeepOp::SetDataServerAssembles { server, assembles });
+    let op = Op::from(UpkeepOp::SetDataServerAssembles {
+        server,
+        assembles,
+        wide: false,
+    });
     mount.apply(op.clone()).unwrap();
     let (tables, key) = (dump(&mount.storage), PATCHED_FROM.to_be_bytes().to_vec());
     // 1 gaps, 2 lengths, 3 stored, 4 stored_offsets

@@ -124,7 +124,7 @@ impl PatchedRead {
         let (fetches, connections) = (fetches(&slices), Semaphore::new(CONNECTIONS));
         let mut reads = Vec::with_capacity(fetches.len());
         for Slice { stored, bytes, .. } in &fetches {
-            let (mut read, connections) = (self.read(stored, bytes.clone()).within_memory(), &connections);
+            let (mut read, connections) = (self.read(stored, bytes.clone()).of_layer(), &connections);
             let is_small = stored.size <= CHUNK as u64;
             reads.push(async move {
                 let _connection = match is_small {
@@ -201,11 +201,15 @@ fn slices<'b>(block: &'b Block, range: &Range<u64>) -> impl Iterator<Item = Slic
 fn fetches<'b>(slices: &[Slice<'b>]) -> Vec<Slice<'b>> {
     let mut fetches = slices.to_vec();
     fetches.sort_by_key(Slice::place);
+    // By how many bytes those that are wanted exceed those between them, so far.
+    let mut spare = fetches.first().map_or(0, |first| length(&first.bytes));
     fetches.dedup_by(|next, last| {
         let gap = next.bytes.start.saturating_sub(last.bytes.end);
-        let is_near = gap <= length(&next.bytes).min(CHUNK as u64) || next.stored.size <= CHUNK as u64;
+        spare += length(&next.bytes);
+        let is_near = gap <= spare.min(CHUNK as u64) || next.stored.size <= CHUNK as u64;
         let joins = next.stored.id == last.stored.id && is_near;
         if joins {
+            spare = spare.saturating_sub(gap);
             last.bytes.end = last.bytes.end.max(next.bytes.end);
         }
         joins

@@ -49,6 +49,8 @@ pub(in crate::files) struct StoredRead {
     permit: Option<Permit>,
     /// The caller accounts for the memory, so no permit is needed.
     is_within_memory: bool,
+    /// Up to this size, a block that is read whole shares its call with others.
+    most_shared: usize,
     /// What the first of `replicas` is sending.
     direct: Option<DirectRead>,
     /// Those that have not failed in this round, and what the others said.
@@ -69,6 +71,7 @@ impl StoredRead {
             wanted,
             permit: None,
             is_within_memory: false,
+            most_shared: MAX_BLOCK_BYTES,
             direct: None,
             failures: Vec::new(),
             round: 0,
@@ -80,6 +83,12 @@ impl StoredRead {
     pub(super) fn within_memory(mut self) -> Self {
         self.is_within_memory = true;
         self
+    }
+
+    /// The same for a layer of a patched block. Its connection is open already, and a direct read saves the DataServer copies.
+    pub(super) fn of_layer(mut self) -> Self {
+        self.most_shared = CHUNK;
+        self.within_memory()
     }
 
     /// The number of bytes that were not delivered yet.
@@ -282,7 +291,7 @@ impl StoredRead {
     /// Whether the whole block is read, in a call that it shares with others.
     fn is_small(&self) -> bool {
         let size = self.block.size;
-        size <= CHUNK as u64 || size <= MAX_BLOCK_BYTES as u64 && self.left() == size
+        size <= CHUNK as u64 || size <= self.most_shared as u64 && self.left() == size
     }
 
     /// The next piece of a direct read. `None`: gRPC must be asked.

@@ -10,11 +10,12 @@
 //! - `draft`: a version of a file that is being written. `extents`: where its bytes are
 //! - `upload`: cuts bytes into blocks, and sends several at once
 //! - `commit`, `destination`: the file gets the new version in one step
-//! - `patch`, `spans`: changes in place, in a session. They take only the block layer of this way
+//! - `patch`, `spans`, `compact`: changes in place, in a session. They take only the block layer of this way
 //!
 //! Invariant: nobody sees a byte before the commit. What is dropped before it is given up.
 
 mod commit;
+mod compact;
 mod copy;
 mod destination;
 mod draft;

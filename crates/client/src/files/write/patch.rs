@@ -12,17 +12,16 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::refusals;
 use minfs_proto::v1::write_range::Source;
-use minfs_proto::v1::{
-    self, Allocated, Block, ExpectedBlock, Handle, Stage, StagedBytes, Time, Write, WriteRange,
-};
+use minfs_proto::v1::{self, Allocated, Block, Stage, StagedBytes, Time, Write, WriteRange};
 use tokio::time::sleep;
 
+use super::compact::Tried;
 use super::spans::{Span, allocations, bytes_of};
 use super::{Result, Work};
 use crate::changes::allocated;
 use crate::client::missing_content;
 use crate::files::open_writes::OpenWrite;
-use crate::files::{Files, Opened, TransferError};
+use crate::files::{Files, TransferError};
 use crate::{Error, Operation, Outcome, Reason, Session};
 
 /// The most bytes that travel in the log.
@@ -36,9 +35,6 @@ const TRIES_WHEN_FULL: u32 = 2;
 
 /// How often a patch may compact blocks. Each time removes one piece of the file at least, or the extents of one block.
 const MAX_COMPACTIONS: u32 = 2048;
-
-/// A file with too many pieces is compacted in stretches of up to so many blocks.
-const STRETCH: usize = 64;
 
 /// A change of a file's content that happens in one step.
 #[derive(Debug, Default)]
@@ -60,7 +56,7 @@ pub struct Patch {
 /// The content of a [`Patch`] as ranges of a `Write`. Its allocations are given up when it is dropped.
 #[derive(Debug, Default)]
 pub struct Staged {
-    ranges: Vec<WriteRange>,
+    pub(super) ranges: Vec<WriteRange>,
     open: Vec<OpenWrite>,
 }
 
@@ -112,7 +108,7 @@ impl Files {
         mut staged: Staged,
     ) -> Work<'a, v1::Written> {
         Box::pin(async move {
-            let mut compactions = 0;
+            let (mut compactions, mut tried) = (0, Tried::default());
             loop {
                 let refusal = match send(session, patch.write.clone(), &staged, patch.time).await {
                     Err(TransferError::Meta(refusal)) => refusal,
@@ -124,7 +120,7 @@ impl Files {
                         continue;
                     }
                     Some(Reason::Fragmented | Reason::TooManyPieces) if compactions < MAX_COMPACTIONS => {
-                        self.compact(session, patch, &refusal).await
+                        self.compact(session, patch, &refusal, &mut tried).await
                     }
                     _ => return Err(refusal.into()),
                 };
@@ -194,7 +190,7 @@ impl Files {
     }
 
     /// One allocation for each of `sizes`. `staged` owns them.
-    async fn allocate_for(
+    pub(super) async fn allocate_for(
         &self,
         patch: &Patch,
         sizes: Vec<u64>,
@@ -225,66 +221,14 @@ impl Files {
             .extend(open.map(|it| OpenWrite::new(&self.client, it)));
         Ok(results.into_iter().collect::<crate::Result<_>>()?)
     }
-
-    /// Writes the blocks again that have caused `refusal`. Returns the outcome of `patch` if that has happened with it.
-    async fn compact(
-        &self,
-        session: &Session,
-        patch: &Patch,
-        refusal: &Error,
-    ) -> Result<Option<v1::Written>> {
-        let file: Handle = patch.write.file.clone().unwrap_or_default();
-        let opened = self.open_handle(file).await?;
-        let offset = refusal.to_string().split(' ').find_map(|word| word.parse().ok());
-        let range = match (refusal.reason(), offset) {
-            (Some(Reason::Fragmented), Some(offset)) => {
-                let block = opened.block_at(offset).await?;
-                block.map(|block| block.offset..block.offset + block.size)
-            }
-            _ => most_broken(&opened).await?,
-        };
-        let mut range = range.ok_or_else(|| refusal.clone())?;
-        // A block that is cut keeps all its stored bytes, so its rest is written in the same step.
-        let cut = patch
-            .write
-            .truncate
-            .filter(|size| range.start < *size && *size < range.end);
-        let cut = cut.filter(|_| patch.content.is_empty() && patch.write.ranges.is_empty());
-        range.end = cut.unwrap_or(range.end);
-        let mut write = match cut {
-            Some(_) => patch.write.clone(),
-            None => Write {
-                file: patch.write.file.clone(),
-                amends: patch.write.amends,
-                is_same_save: patch.write.is_same_save,
-                compacts: true,
-                ..Write::default()
-            },
-        };
-        let mut at = range.start;
-        while let Some(block) = opened.block_at(at).await?.filter(|_| at < range.end) {
-            write.expected.push(ExpectedBlock {
-                offset: at,
-                id: block.id,
-            });
-            at = block.offset + block.size;
-        }
-        let (mut staged, size) = (Staged::default(), range.end - range.start);
-        for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
-            for (block, within) in placed(&allocated) {
-                let data = opened.read_at(range.start + within.start, block.size as usize);
-                self.store(block, allocated.replication, data.await?).await?;
-            }
-            staged
-                .ranges
-                .push(range_of(&allocated, Some(range.start), 0..size));
-        }
-        let written = send(session, write, &staged, patch.time).await?;
-        Ok(cut.map(|_| written))
-    }
 }
 
-async fn send(session: &Session, mut write: Write, staged: &Staged, time: Time) -> Result<v1::Written> {
+pub(super) async fn send(
+    session: &Session,
+    mut write: Write,
+    staged: &Staged,
+    time: Time,
+) -> Result<v1::Written> {
     staged.add_to(&mut write);
     match session.change(Operation::Write(write), time).await? {
         Outcome::Written(written) => {
@@ -295,7 +239,7 @@ async fn send(session: &Session, mut write: Write, staged: &Staged, time: Time) 
     }
 }
 
-fn range_of(allocated: &Allocated, offset: Option<u64>, within: Range<u64>) -> WriteRange {
+pub(super) fn range_of(allocated: &Allocated, offset: Option<u64>, within: Range<u64>) -> WriteRange {
     let source = Some(Source::Staged(StagedBytes {
         first_block: allocated.blocks.first().map_or(0, |block| block.id),
         offset: within.start,
@@ -305,34 +249,11 @@ fn range_of(allocated: &Allocated, offset: Option<u64>, within: Range<u64>) -> W
 }
 
 /// The blocks of an allocation, each with its bytes in it.
-fn placed(allocated: &Allocated) -> impl Iterator<Item = (&Block, Range<u64>)> {
+pub(super) fn placed(allocated: &Allocated) -> impl Iterator<Item = (&Block, Range<u64>)> {
     allocated.blocks.iter().scan(0, |end, block| {
         *end += block.size;
         Some((block, *end - block.size..*end))
     })
-}
-
-/// The bytes of the stretch with the most pieces. `None`: none would have fewer if it were written again.
-async fn most_broken(opened: &Opened) -> Result<Option<Range<u64>>> {
-    let (mut best, mut most) = (None, 1);
-    let (mut at, mut last_id) = (0, 0);
-    while at < opened.node().size && most < STRETCH / 2 {
-        let mut starts = Vec::new();
-        for _ in 0..STRETCH {
-            let Some(block) = opened.block_at(at).await? else {
-                at = u64::MAX;
-                break;
-            };
-            starts.extend((block.id != last_id + 1).then_some(block.offset));
-            (at, last_id) = (block.offset + block.size, block.id);
-        }
-        if let [first, .., last] = starts[..]
-            && starts.len() - 1 > most
-        {
-            (best, most) = (Some(first..last), starts.len() - 1);
-        }
-    }
-    Ok(best)
 }
 
 fn is_full(error: &TransferError) -> bool {

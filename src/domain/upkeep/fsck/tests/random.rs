@@ -174,8 +174,8 @@ impl Cluster {
     fn holders(&self, block: BlockId, good: bool) -> BTreeSet<ServerId> {
         let alive = self.servers.iter().filter(|reported| reported.alive);
         let list = |reported: &&ReportedServer| match good {
-            true => reported.blocks.contains(&block.0),
-            false => reported.corrupt.contains(&block.0),
+            true => reported.blocks.contains(block.0),
+            false => reported.corrupt.contains(block.0),
         };
         alive.filter(list).map(|reported| reported.server).collect()
     }

@@ -31,8 +31,8 @@ proptest! {
         }).collect();
         let holders = |block: u64| -> Vec<ServerId> {
             let alive = servers.iter().filter(|reported| reported.alive);
-            let mut holders: Vec<_> = alive.clone().filter(|r| r.blocks.contains(&block)).map(|r| r.server).collect();
-            holders.extend(alive.filter(|r| r.corrupt.contains(&block)).map(|r| r.server));
+            let mut holders: Vec<_> = alive.clone().filter(|r| r.blocks.contains(block)).map(|r| r.server).collect();
+            holders.extend(alive.filter(|r| r.corrupt.contains(block)).map(|r| r.server));
             holders
         };
 
@@ -73,7 +73,7 @@ proptest! {
             for block in part.blocks.clone() {
                 expected.counts.garbage_blocks += 1;
                 let mut damaged_first = holders(block);
-                damaged_first.sort_by_key(|server| !servers[server.0 as usize - 1].corrupt.contains(&block));
+                damaged_first.sort_by_key(|server| !servers[server.0 as usize - 1].corrupt.contains(block));
                 for server in damaged_first {
                     reported = true;
                     expected.counts.garbage_replicas += 1;
@@ -98,7 +98,7 @@ proptest! {
         }
         for reported in servers.iter().filter(|reported| reported.alive) {
             let lists = reported.blocks.iter().chain(reported.corrupt.iter());
-            let foreign = lists.filter(|block| **block == 0 || **block >= next_block).count() as u64;
+            let foreign = lists.filter(|block| *block == 0 || *block >= next_block).count() as u64;
             if foreign > 0 {
                 expected.unrecorded.entry(reported.server).or_default().foreign = foreign;
             }

@@ -1,0 +1,227 @@
+//! Keeps the pieces and runs of a file few without moving data: neighbours become one patched run, whose extents name their blocks.
+//!
+//! Each Write stores all pieces of its file, so a file is folded from [`FEW_PIECES`] on if that is cheap. Its runs are counted only
+//! when they may have become many more.
+//!
+//! Invariant: a file has at most [`MAX_PIECES`] runs when they are counted, and gets fewer than [`STEP`] more until the next time.
+
+use std::ops::Range;
+
+use minfs_proto::ids::BlockId;
+use minfs_proto::limits::MAX_PIECES;
+
+use super::layout::{Content, Span};
+use crate::domain::blocks::extents::draw;
+use crate::domain::blocks::pieces::runs_in;
+use crate::domain::state::Extent;
+use crate::domain::tables::ReadTables;
+
+/// A file with more pieces is folded if that is cheap.
+const FEW_PIECES: usize = 2048;
+
+/// A file is looked at whenever its pieces pass a multiple of this.
+const STEP: usize = 256;
+
+/// A fold is cheap with at most so many blocks for each piece that it saves.
+const CHEAP: u64 = 16;
+
+/// A file with too many runs loses so many more than it must, so that the next Write need not fold again.
+const FOLDED_AHEAD: usize = 16;
+
+/// The most blocks, not counting holes, that one Write folds.
+const MAX_FOLDED: u64 = 2048;
+
+/// What is known of a Write before its file is folded.
+pub(crate) struct Folding {
+    /// The format is [`WITH_STEADY_WRITES`](crate::domain::state::WITH_STEADY_WRITES). Before it, each Write counts the runs.
+    pub(crate) is_steady: bool,
+    /// How many pieces the file had.
+    pub(crate) pieces: usize,
+    /// It may have made one piece of several runs.
+    pub(crate) hides_runs: bool,
+    /// It compacts nothing else, so it folds whatever that costs.
+    pub(crate) is_asked: bool,
+}
+
+/// Whether both neighbours get new blocks, which can be in one run.
+pub(super) fn is_one_new_run(before: &Span, span: &Span) -> bool {
+    let is_new = |span: &Span| !matches!(span.content, Content::Blocks(_));
+    is_new(before) && is_new(span) && before.is_full() && before.block_size == span.block_size
+}
+
+fn count(spans: &[Span]) -> usize {
+    spans.chunk_by(is_one_new_run).count()
+}
+
+impl Folding {
+    /// Folds the `spans` of a file if it should. Returns whether the file is within the limit.
+    pub(super) fn fold<T: ReadTables>(&self, tables: &T, spans: &mut Vec<Span>) -> Result<bool, T::Error> {
+        let (mut room, pieces) = (MAX_FOLDED, count(spans));
+        if self.is_steady {
+            let is_due = self.is_asked || pieces / STEP > self.pieces / STEP;
+            if is_due && pieces >= FEW_PIECES {
+                // It ends just above a multiple, so that a whole step of Writes follows without a fold.
+                let most = (pieces - FEW_PIECES + STEP - 2).min(MAX_FOLDED as usize);
+                if let Some(window) = cheapest(tables, spans, most, u64::MAX)? {
+                    self.fold_window(tables, spans, window, &mut room, !self.is_asked)?;
+                }
+            }
+            if !is_due && !self.hides_runs && !continues_last_run(tables, spans)? {
+                return Ok(true);
+            }
+        }
+        // A file has no more runs than blocks.
+        if spans.iter().map(Span::count).sum::<u64>() <= MAX_PIECES as u64 {
+            return Ok(true);
+        }
+        let mut runs = Vec::new();
+        for span in spans.iter() {
+            split_into_runs(tables, span, &mut runs)?;
+        }
+        let excess = count(&runs).saturating_sub(MAX_PIECES);
+        if excess == 0 {
+            return Ok(true);
+        }
+        let most_blocks = if self.is_steady { u64::MAX } else { MAX_FOLDED };
+        let Some(window) = cheapest(tables, &runs, excess + FOLDED_AHEAD, most_blocks)? else {
+            return Ok(false);
+        };
+        room = if self.is_steady { room } else { u64::MAX };
+        self.fold_window(tables, &mut runs, window, &mut room, false)?;
+        *spans = runs;
+        Ok(count(spans) <= MAX_PIECES)
+    }
+
+    /// Makes one run of the spans in `window`, from its beginning on, as far as `room` has blocks for them.
+    fn fold_window<T: ReadTables>(
+        &self,
+        tables: &T,
+        spans: &mut Vec<Span>,
+        mut window: Range<usize>,
+        room: &mut u64,
+        only_if_cheap: bool,
+    ) -> Result<(), T::Error> {
+        let (mut folded, mut left) = (Vec::new(), *room);
+        for at in window.clone() {
+            let Some((new, cost)) = self.as_new_blocks(tables, &spans[at], left)? else {
+                window.end = at;
+                break;
+            };
+            folded.extend(new);
+            left -= cost;
+        }
+        let saved = count(&spans[window.clone()]).saturating_sub(count(&folded)) as u64;
+        if !self.is_steady || saved > 0 && (!only_if_cheap || *room - left <= saved * CHEAP) {
+            spans.splice(window, folded);
+            *room = left;
+        }
+        Ok(())
+    }
+
+    /// Spans of new blocks with the bytes of `span`, and how many of them are no holes. `None`: more than `most`.
+    fn as_new_blocks<T: ReadTables>(
+        &self,
+        tables: &T,
+        span: &Span,
+        most: u64,
+    ) -> Result<Option<(Vec<Span>, u64)>, T::Error> {
+        let Content::Blocks(first) = span.content else {
+            return Ok(Some((vec![span.clone()], 0)));
+        };
+        let part = |blocks: Range<u64>, content| {
+            let [start, end] =
+                [blocks.start, blocks.end].map(|it| (it - first.0).saturating_mul(span.block_size));
+            Span {
+                bytes: end.min(span.bytes) - start,
+                content,
+                ..*span
+            }
+        };
+        let (mut blocks, mut spans, mut cost) = (first.0..first.0 + span.count(), Vec::new(), 0);
+        if first.is_patched() && tables.next_extents(blocks.clone())?.is_none() {
+            return Ok(Some((vec![part(blocks, Content::Hole)], 0)));
+        }
+        while !blocks.is_empty() {
+            let (next, one) = (BlockId(blocks.start), blocks.start..blocks.start + 1);
+            // Older formats read each block of a hole, and the reads have a price.
+            let sought = if self.is_steady {
+                blocks.clone()
+            } else {
+                one.clone()
+            };
+            let found = match first.is_patched() {
+                true => tables.next_extents(sought.clone())?,
+                false => Some((next, vec![Extent::whole(next, part(one, Content::Hole).bytes)])),
+            };
+            let hole = blocks.start..found.as_ref().map_or(sought.end, |(block, _)| block.0);
+            blocks.start = hole.end;
+            match self.is_steady {
+                _ if hole.is_empty() => (),
+                true => spans.push(part(hole, Content::Hole)),
+                false => spans.push(part(hole, Content::Patch(Vec::new()))),
+            }
+            if let Some((block, extents)) = found {
+                if cost == most {
+                    return Ok(None);
+                }
+                spans.push(part(block.0..block.0 + 1, Content::Patch(extents)));
+                (cost, blocks.start) = (cost + 1, block.0 + 1);
+            }
+        }
+        Ok(Some((spans, cost)))
+    }
+}
+
+/// Whether the first new run will have the numbers behind the span before it. Then both are one piece.
+fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool, T::Error> {
+    let next = draw(&mut tables.counters()?, 1);
+    let ends = spans.iter().map_while(|span| match span.content {
+        Content::Blocks(first) => Some((first, span)),
+        Content::Hole | Content::Patch(_) => None,
+    });
+    Ok(ends
+        .last()
+        .is_some_and(|(first, span)| Some(BlockId(first.0 + span.count())) == next))
+}
+
+/// Adds one span to `runs` for each run that `span` has blocks of.
+fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>) -> Result<(), T::Error> {
+    let mut rest = span.clone();
+    if let Content::Blocks(first) = span.content
+        && span.count() > 1
+        && let Some(head) = tables.run_of(first)?
+    {
+        let others = head.run.first.0 + head.run.count..first.0 + span.count();
+        let mut next = first.0;
+        for border in runs_in(tables, others)?.iter().map(|used| used.run.first.0) {
+            let behind = rest.split_off(border - std::mem::replace(&mut next, border));
+            runs.push(std::mem::replace(&mut rest, behind));
+        }
+    }
+    runs.push(rest);
+    Ok(())
+}
+
+/// The `len` neighbours among `runs` with the fewest blocks to fold. `None`: all have more than `most`.
+fn cheapest<T: ReadTables>(
+    tables: &T,
+    runs: &[Span],
+    len: usize,
+    most: u64,
+) -> Result<Option<Range<usize>>, T::Error> {
+    let mut sums = vec![0];
+    for span in runs {
+        let cost = match (&span.content, span.count()) {
+            (Content::Blocks(first), count @ 2..) if first.is_patched() => {
+                count * u64::from(tables.next_extents(first.0..first.0 + count)?.is_some())
+            }
+            (Content::Blocks(_), count) => count,
+            // New blocks may be in one run already. Then they gain nothing.
+            (Content::Hole | Content::Patch(_), _) => 2,
+        };
+        sums.push(sums[sums.len() - 1] + cost);
+    }
+    let costs = sums.windows(len + 1).map(|sums| sums[len] - sums[0]);
+    let best = costs.zip(0..).min().filter(|(cost, _)| *cost <= most);
+    Ok(best.map(|(_, start)| start..start + len))
+}

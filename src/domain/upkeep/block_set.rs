@@ -1,0 +1,302 @@
+//! A set of block numbers that is small, and cheap to clone and to compare with an earlier self.
+//!
+//! It has a shared array of 16-bit offsets for each [`Region`]. A change copies the arrays of its regions, and no others.
+//!
+//! Invariant: each array is ascending, and none is empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
+use std::sync::Arc;
+
+use super::regions::{REGION_BLOCKS, Region};
+
+type Regions = BTreeMap<Region, Arc<[u16]>>;
+
+/// See the module.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct BlockSet {
+    regions: Arc<Regions>,
+    len: usize,
+}
+
+fn offset(block: u64) -> u16 {
+    (block % REGION_BLOCKS) as u16
+}
+
+fn numbers(region: Region, offsets: &[u16]) -> impl DoubleEndedIterator<Item = u64> {
+    let first = region.blocks().start;
+    offsets.iter().map(move |offset| first + u64::from(*offset))
+}
+
+/// The part of an ascending list that is in a region.
+fn part(list: &[u64], region: Region) -> &[u64] {
+    let rest = &list[list.partition_point(|block| Region::of(*block) < region)..];
+    &rest[..rest.partition_point(|block| Region::of(*block) == region)]
+}
+
+impl BlockSet {
+    /// The number of blocks.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether it has no block.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Whether it has this block.
+    pub fn contains(&self, block: u64) -> bool {
+        let offsets = self.regions.get(&Region::of(block));
+        offsets.is_some_and(|offsets| offsets.binary_search(&offset(block)).is_ok())
+    }
+
+    /// All blocks, ascending.
+    pub fn iter(&self) -> impl Iterator<Item = u64> {
+        let regions = self.regions.iter();
+        regions.flat_map(|(region, offsets)| numbers(*region, offsets))
+    }
+
+    /// The blocks in a range, ascending.
+    pub fn range(&self, blocks: Range<u64>) -> Blocks<'_> {
+        let mut range = Blocks {
+            regions: &self.regions,
+            region: Region::of(blocks.start),
+            offsets: &[],
+            end: blocks.end,
+        };
+        range.enter(blocks.start);
+        range
+    }
+
+    /// How many blocks are in a range.
+    pub fn count_in(&self, blocks: Range<u64>) -> usize {
+        let end = blocks.end.max(blocks.start);
+        let regions = self.regions.range(Region::of(blocks.start)..=Region::of(end));
+        let count = |(region, offsets): (&Region, &Arc<[u16]>)| {
+            let first = region.blocks().start;
+            let below = |end: u64| offsets.partition_point(|offset| first + u64::from(*offset) < end);
+            below(end) - below(blocks.start)
+        };
+        regions.map(count).sum()
+    }
+
+    /// The highest block below `end`.
+    pub fn last_below(&self, end: u64) -> Option<u64> {
+        let regions = self.regions.range(..=Region::of(end));
+        let mut blocks = regions.flat_map(|(region, offsets)| numbers(*region, offsets));
+        blocks.rfind(|block| *block < end)
+    }
+
+    /// From the lowest block to the highest.
+    pub fn span(&self) -> Option<RangeInclusive<u64>> {
+        let (last, offsets) = self.regions.last_key_value()?;
+        Some(self.iter().next()?..=numbers(*last, offsets).next_back()?)
+    }
+
+    /// The regions that have blocks, among these.
+    pub fn regions(&self, within: impl RangeBounds<Region>) -> impl Iterator<Item = Region> {
+        self.regions.range(within).map(|(region, _)| *region)
+    }
+
+    /// The blocks from `first` on.
+    pub fn starting_at(&self, first: u64) -> BlockSet {
+        let mut rest = self.clone();
+        if self.iter().next().is_some_and(|lowest| lowest < first) {
+            let region = Region::of(first);
+            rest.regions = Arc::new(Regions::clone(&self.regions).split_off(&region));
+            rest.len = rest.regions.values().map(|offsets| offsets.len()).sum();
+            let start = region.blocks().start;
+            rest.edit((start < first).then(|| start..=first - 1), &[], &[], |_, _| ());
+        }
+        rest
+    }
+
+    /// The regions in which two sets differ. It is cheap if one was made from the other.
+    pub fn differing<'s>(&'s self, other: &'s BlockSet) -> impl Iterator<Item = Region> {
+        let is_same = Arc::ptr_eq(&self.regions, &other.regions);
+        let (mut own, mut others) = (self.regions.iter().peekable(), other.regions.iter().peekable());
+        let next = move || {
+            loop {
+                let heads = [own.peek(), others.peek()].into_iter().flatten();
+                let region = heads.map(|(region, _)| **region).min()?;
+                let pair = [&mut own, &mut others].map(|set| set.next_if(|(next, _)| **next == region));
+                if !matches!(pair, [Some((_, one)), Some((_, other))] if Arc::ptr_eq(one, other) || one == other)
+                {
+                    return Some(region);
+                }
+            }
+        };
+        std::iter::from_fn(next).take(if is_same { 0 } else { usize::MAX })
+    }
+
+    /// Removes the blocks in `cleared` and in `removed`, and then adds `added`. Both lists are ascending. `changed` gets each block
+    /// that has come (`true`) or gone, in order.
+    pub fn edit(
+        &mut self,
+        cleared: Option<RangeInclusive<u64>>,
+        removed: &[u64],
+        added: &[u64],
+        mut changed: impl FnMut(u64, bool),
+    ) {
+        let regions_of = |list: &[u64]| {
+            let chunks = list.chunk_by(|one, other| Region::of(*one) == Region::of(*other));
+            Vec::from_iter(chunks.map(|chunk| Region::of(chunk[0])))
+        };
+        let mut touched = BTreeSet::from_iter([regions_of(removed), regions_of(added)].concat());
+        if let Some(cleared) = &cleared {
+            touched.extend(self.regions(Region::of(*cleared.start())..=Region::of(*cleared.end())));
+        }
+        for region in touched {
+            let (old, removed) = (self.regions.get(&region).cloned(), part(removed, region));
+            let old = old.as_deref().unwrap_or_default();
+            let stays = |block: &u64| {
+                cleared.as_ref().is_none_or(|cleared| !cleared.contains(block))
+                    && removed.binary_search(block).is_err()
+            };
+            let blocks = numbers(region, old).filter(stays);
+            let mut new = Vec::from_iter(blocks.chain(part(added, region).iter().copied()).map(offset));
+            // This sort merges the two ascending parts in one pass.
+            new.sort();
+            new.dedup();
+            if new == old {
+                continue;
+            }
+            let (mut before, mut after) = (numbers(region, old).peekable(), numbers(region, &new).peekable());
+            while let Some(&block) = [before.peek(), after.peek()].into_iter().flatten().min() {
+                let (was, is) = (
+                    before.next_if_eq(&block).is_some(),
+                    after.next_if_eq(&block).is_some(),
+                );
+                if was != is {
+                    changed(block, is);
+                }
+            }
+            self.len = self.len - old.len() + new.len();
+            let regions = Arc::make_mut(&mut self.regions);
+            match new.is_empty() {
+                true => regions.remove(&region),
+                false => regions.insert(region, new.as_slice().into()),
+            };
+        }
+    }
+}
+
+impl std::fmt::Debug for BlockSet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
+impl FromIterator<u64> for BlockSet {
+    fn from_iter<I: IntoIterator<Item = u64>>(blocks: I) -> Self {
+        let (mut set, mut blocks) = (BlockSet::default(), Vec::from_iter(blocks));
+        blocks.sort_unstable();
+        set.edit(None, &[], &blocks, |_, _| ());
+        set
+    }
+}
+
+impl From<&[u64]> for BlockSet {
+    fn from(blocks: &[u64]) -> Self {
+        blocks.iter().copied().collect()
+    }
+}
+
+impl<const N: usize> From<[u64; N]> for BlockSet {
+    fn from(blocks: [u64; N]) -> Self {
+        blocks.into_iter().collect()
+    }
+}
+
+/// The rest of a [`BlockSet::range`].
+pub struct Blocks<'s> {
+    regions: &'s Regions,
+    region: Region,
+    /// What is left of `region`.
+    offsets: &'s [u16],
+    end: u64,
+}
+
+impl Blocks<'_> {
+    /// Skips the blocks below `block`.
+    pub fn skip_to(&mut self, block: u64) {
+        match Region::of(block).cmp(&self.region) {
+            std::cmp::Ordering::Less => (),
+            std::cmp::Ordering::Equal => {
+                self.offsets = &self.offsets[self.offsets.partition_point(|it| *it < offset(block))..];
+            }
+            std::cmp::Ordering::Greater => self.enter(block),
+        }
+    }
+
+    fn enter(&mut self, block: u64) {
+        self.region = Region::of(block);
+        self.offsets = self.regions.get(&self.region).map_or(&[][..], |offsets| offsets);
+        self.skip_to(block);
+    }
+}
+
+impl Iterator for Blocks<'_> {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        if self.offsets.is_empty() && self.region.blocks().end < self.end {
+            let later = (Bound::Excluded(self.region), Bound::Unbounded);
+            let (region, offsets) = self.regions.range(later).next()?;
+            (self.region, self.offsets) = (*region, &offsets[..]);
+        }
+        let block = self.region.blocks().start + u64::from(*self.offsets.split_off_first()?);
+        (block < self.end).then_some(block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Numbers at the borders of a few regions.
+    fn block() -> impl Strategy<Value = u64> {
+        let near =
+            (0..4_u64, 0..8_u64).prop_map(|(region, at)| (region * REGION_BLOCKS + at).saturating_sub(4));
+        prop_oneof![9 => near, 1 => u64::MAX - 2..=u64::MAX]
+    }
+
+    fn blocks() -> impl Strategy<Value = BTreeSet<u64>> {
+        prop::collection::btree_set(block(), 0..12)
+    }
+
+    proptest! {
+        #[test]
+        fn it_is_like_a_btree_set(
+            edits in prop::collection::vec((prop::option::of((block(), block())), blocks(), blocks()), 1..6),
+            (from, to, skip) in (block(), block(), block()),
+        ) {
+            let (mut set, mut model) = (BlockSet::default(), BTreeSet::new());
+            for (cleared, removed, added) in edits {
+                let cleared = cleared.map(|(one, other)| one.min(other)..=one.max(other));
+                let (earlier, before, mut changes) = (set.clone(), model.clone(), Vec::new());
+                let lists = [&removed, &added].map(|list| Vec::from_iter(list.iter().copied()));
+                set.edit(cleared.clone(), &lists[0], &lists[1], |block, is| changes.push((block, is)));
+                model.retain(|block| !removed.contains(block) && cleared.as_ref().is_none_or(|it| !it.contains(block)));
+                model.extend(added);
+                let differences = Vec::from_iter(before.symmetric_difference(&model).map(|it| (*it, model.contains(it))));
+                let regions = BTreeSet::from_iter(differences.iter().map(|(block, _)| Region::of(*block)));
+                prop_assert_eq!(changes, differences);
+                prop_assert!(set.differing(&earlier).eq(regions) && earlier.iter().eq(before));
+            }
+            let within = || model.iter().copied().filter(|block| (from..to).contains(block));
+            prop_assert!(set.iter().eq(model.iter().copied()) && set.range(from..to).eq(within()));
+            prop_assert_eq!((set.len(), set.count_in(from..to)), (model.len(), within().count()));
+            prop_assert_eq!(set.contains(from), model.contains(&from));
+            prop_assert_eq!(set.last_below(to), model.range(..to).next_back().copied());
+            prop_assert_eq!(set.span(), model.first().zip(model.last()).map(|(first, last)| *first..=*last));
+            prop_assert_eq!(set.starting_at(from), model.range(from..).copied().collect::<BlockSet>());
+            let mut skipping = set.range(from..to);
+            skipping.skip_to(skip);
+            prop_assert!(skipping.eq(within().filter(|block| *block >= skip)));
+        }
+    }
+}

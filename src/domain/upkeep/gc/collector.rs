@@ -1,0 +1,118 @@
+//! Chooses what a pass of garbage collection reads: all garbage records, and the runs only where orphans may be.
+//!
+//! That is where records or reports have changed, where the last pass found some, and in [`SWEPT`] further regions.
+//!
+//! Invariant: orphans become garbage only in a pass that has looked at every reported block. So the rule against mass deletes
+//! does not rest on notices of changes.
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, Range};
+
+use minfs_proto::ids::BlockId;
+
+use super::{Gc, GcPlan, GcSettings, KnownOrphans, Now};
+use crate::domain::upkeep::regions::{ChangedRecords, Region, SWEPT};
+use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::slices::NamedSlice;
+
+/// Reads a slice of the records in a range of blocks: with the runs of files, or only garbage.
+pub type Read<'r, E> = &'r mut dyn FnMut((Range<u64>, bool)) -> Result<NamedSlice, E>;
+
+/// See the module. It belongs to one leadership. After an error it must be dropped.
+#[derive(Default)]
+pub struct Collector {
+    /// The orphans so far.
+    pub orphans: KnownOrphans,
+    /// The reports, the next block, and the number of the record changes that the last pass had. `None`: the next one reads all.
+    seen: Option<(ReplicaMap, u64, u64)>,
+    /// The last region that had its turn.
+    swept: Region,
+}
+
+impl Collector {
+    /// The number for [`RecordChanges::since`](crate::domain::upkeep::regions::RecordChanges::since).
+    pub fn seen_records(&self) -> Option<u64> {
+        self.seen.as_ref().map(|(.., number)| *number)
+    }
+
+    /// Whether the next pass reads everything, and should begin early.
+    pub fn wants_all(&self) -> bool {
+        self.seen.is_none()
+    }
+
+    /// Runs a pass. `next_block` is the next number to allocate; an operator has `allowed` some deletes.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub fn check<E>(
+        &mut self,
+        (replica_map, records, next_block): (&ReplicaMap, ChangedRecords, u64),
+        (settings, allowed): (GcSettings, &BTreeSet<BlockId>),
+        now: Now,
+        read: Read<'_, E>,
+    ) -> Result<GcPlan, E> {
+        let last = self
+            .seen
+            .replace((replica_map.clone(), next_block, records.number));
+        let due = last.zip(records.regions).map(|((last, last_next, _), changed)| {
+            self.due(replica_map, &last, last_next..next_block, changed)
+        });
+        let reported = || replica_map.servers().iter().flat_map(|server| server.regions(..));
+        let due = due.filter(|due| !reported().all(|region| due.contains(&region)));
+        let mut gc = Gc::new(replica_map, settings, now, &mut self.orphans, allowed);
+        let mut stretch = |mut blocks: Range<u64>, has_runs: bool| {
+            (gc.checked, gc.stretch) = (BlockId(blocks.start), (blocks.end, has_runs));
+            while !blocks.is_empty() {
+                let slice = read((blocks.clone(), has_runs))?;
+                gc.check(&slice);
+                blocks.start = slice.next.map_or(blocks.end, |next| next.0);
+            }
+            Ok(())
+        };
+        let mut from = 1;
+        // The blocks above the next one are foreign, and only counted.
+        let regions = due.iter().flat_map(|due| due.range(..=Region::of(next_block)));
+        for blocks in regions.map(|region| region.blocks()) {
+            stretch(from..blocks.start, false)?;
+            stretch(from.max(blocks.start)..blocks.end, true)?;
+            from = blocks.end;
+        }
+        stretch(from..u64::MAX, due.is_none())?;
+        let mut plan = gc.finish();
+        if due.is_some() && !plan.orphans.is_empty() {
+            (plan.orphans, self.seen) = (Vec::new(), None);
+        }
+        Ok(plan)
+    }
+
+    /// The regions in which orphans may be. `allocated`: the numbers that were taken since the `last` reports.
+    fn due(
+        &mut self,
+        replica_map: &ReplicaMap,
+        last: &ReplicaMap,
+        allocated: Range<u64>,
+        changed: Vec<Region>,
+    ) -> BTreeSet<Region> {
+        let mut due = self.orphans.regions.clone();
+        due.extend(changed);
+        let alive = || replica_map.servers().iter().filter(|server| server.alive);
+        let allocated = Region::of(allocated.start.min(allocated.end))..=Region::of(allocated.end);
+        for server in alive() {
+            match last.server(server.server).filter(|last| last.alive) {
+                Some(last) => due.extend(server.differing(last).chain(server.regions(allocated.clone()))),
+                None => due.extend(server.regions(..)),
+            }
+        }
+        for _ in 0..SWEPT {
+            let first = |from| {
+                alive()
+                    .filter_map(|server| server.blocks.regions((from, Bound::Unbounded)).next())
+                    .min()
+            };
+            let next = first(Bound::Excluded(self.swept)).or_else(|| first(Bound::Unbounded));
+            self.swept = next.unwrap_or_default();
+            due.extend(next);
+        }
+        due
+    }
+}
