@@ -199,8 +199,4 @@ impl Beats {
         self.latencies.record(due.elapsed().as_nanos() as u64).unwrap();
         self.commands += commands;
     }
-
-    pub fn count(&self) -> u64 {
-        self.latencies.len()
-    }
 }

@@ -38,6 +38,9 @@ const MAX_ABANDONED: usize = 4_096;
 const REST: u32 = 20;
 const REST_IN_REPAIR: u32 = 3;
 
+/// No pass counts as longer. One that follows a burst of changes says nothing about the next.
+const LONGEST_PASS: Duration = Duration::from_secs(3);
+
 /// What the actor keeps between passes of FSCK.
 #[derive(Default)]
 pub(super) struct FsckState {
@@ -79,7 +82,8 @@ impl FsckState {
     /// Whether the last pass is long enough ago for one that is not due.
     fn has_rested(&self, pause: Duration) -> bool {
         let rest = if self.is_repairing { REST_IN_REPAIR } else { REST };
-        has_rested(self.ended, pause, rest)
+        let ended = self.ended.map(|(at, took)| (at, took.min(LONGEST_PASS)));
+        has_rested(ended, pause, rest)
     }
 
     /// Whether these reports call for an early pass. The loss of a DataServer does not wait for the rest after a long one.
@@ -426,5 +430,9 @@ mod tests {
         assert!(!fsck.is_due_for(&reports, Duration::ZERO));
         reports.servers[0].alive = false;
         assert!(fsck.is_due_for(&reports, Duration::ZERO));
+        // Nothing else waits for more than a minute, either.
+        let minute = Duration::from_secs(60);
+        fsck.ended = Instant::now().checked_sub(minute).map(|at| (at, minute));
+        assert!(fsck.has_rested(Duration::ZERO));
     }
 }
