@@ -88,7 +88,7 @@ struct Reporting {
     list_from: Option<u64>,
     /// The leader has asked for the first page, or for the one behind the last.
     is_listing: bool,
-    /// Copies wait for this DataServer.
+    /// Copies wait for this DataServer, or its turn to send its list.
     has_more: bool,
     /// Whether the leader takes only full reports.
     old: OldServers,

@@ -71,11 +71,13 @@ impl DataServersActor {
             self.keep(server, heartbeat);
         }
         let mut orders = self.orders_for(server);
-        let view = self.view.as_ref().ok_or(HeartbeatError::NotLeader)?;
+        let view = self.view.as_mut().ok_or(HeartbeatError::NotLeader)?;
         if sends_changes {
             let list_from = view.report(server).and_then(BlockReport::list_from);
-            orders.extend(list_from.map(DataServerCommand::List));
-            orders.extend((view.orders.repairs_wait_for(server)).then_some(DataServerCommand::ComeBack));
+            let page = view.list_turns.ask(server, list_from, Instant::now());
+            orders.extend(page.map(DataServerCommand::List));
+            let is_wanted = page != list_from || view.orders.repairs_wait_for(server);
+            orders.extend(is_wanted.then_some(DataServerCommand::ComeBack));
         }
         Ok(orders)
     }

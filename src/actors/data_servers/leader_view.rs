@@ -29,6 +29,8 @@ pub struct LeaderView {
     reports: BTreeMap<ServerId, LastReport>,
     /// What the DataServers must do.
     pub orders: Orders,
+    /// Who may send its list of blocks.
+    pub list_turns: super::list_turns::ListTurns,
     /// Files that DataServers write anew.
     pub rewrites: Rewrites,
     /// DataServers that are refused because another one has the same id or address.
@@ -152,6 +154,7 @@ impl LeaderView {
             contacts,
             reports: BTreeMap::new(),
             orders,
+            list_turns: Default::default(),
             rewrites: Rewrites::default(),
             conflicts: Conflicts::default(),
             blank: BTreeMap::new(),

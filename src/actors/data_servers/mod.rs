@@ -33,6 +33,7 @@ mod health_check;
 mod heartbeats;
 mod leader_view;
 mod leaving;
+mod list_turns;
 pub mod messages;
 mod numbers;
 pub mod orders;
