@@ -299,7 +299,9 @@ impl OpenFile {
                 .is_some_and(|session| session.id() == conflict.session);
             // The kernel reports the last `close` of a file only after it has returned, so that unlock may be on its way.
             // That is so for `flock` and for `F_OFD_SETLK`, which looks like any lock of `fcntl` here.
-            let may_end_soon = !is_here && pause < POLL;
+            // Who has a lock of the file does not wait for that: the other one may wait for it, as SQLite does in each commit.
+            let has_lock = locked(&file.locks.holders).contains_key(&(lock.owner, lock.flock));
+            let may_end_soon = !is_here && pause < POLL && !has_lock;
             if !waits && !may_end_soon {
                 return Err(Errno::EAGAIN);
             }
