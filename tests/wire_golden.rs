@@ -881,7 +881,8 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         ("MetaServerMsg", "1: string host, 2: int32 port"),
         (
             "DataServerMsg",
-            "1: string host, 2: int32 port, 3: int32 fileTotal, 4: int32 capacity, 5: int32 useCapacity",
+            "1: string host, 2: int32 port, 3: int32 fileTotal, 4: int32 capacity, 5: int32 useCapacity, \
+             6: string zone",
         ),
         (
             "ClusterInfo",
