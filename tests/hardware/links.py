@@ -56,14 +56,15 @@ def transfers(mbit):
     keys = "AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={}".format(*KEYS.values())
     measure("backup", command(f"env {keys} AWS_ENDPOINT_URL=http://{FAR}:9000 minfs backup create --with-content s3://backups/a"))
 
-    # Small files travel in calls that they share, and the smallest through the MetaServer.
+    # Small files travel in calls that they share, and the smallest through the MetaServer. On a fast link, round trips limit them.
+    least = 0.5 if mbit < 100 else 0.2
     for name, length in [("16k", 16_000), ("100k", 100_000)]:
         os.mkdir(name)
         count = min(size // 3 // length, 1000)
         for number in range(count):
             random_file(f"{name}/{number}", length)
-        measure(f"cp -r in: {name}", command(f"{there} minfs cp -r {name} minfs:/{name}"), count * length, least=0.5)
-        measure(f"cp -r out: {name}", command(f"{there} minfs cp -r minfs:/{name} got{name}"), count * length, least=0.5)
+        measure(f"cp -r in: {name}", command(f"{there} minfs cp -r {name} minfs:/{name}"), count * length, least)
+        measure(f"cp -r out: {name}", command(f"{there} minfs cp -r minfs:/{name} got{name}"), count * length, least)
         run(f"diff -r {name} got{name}")
 
     data_server(2, FAR, before=there)
