@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - The bytes of the copies under way are bounded: in all, to one DataServer, and from one. The most urgent copies go
-//!   first. A copy that can go out with the next heartbeat of its target keeps its place in front of the later ones.
+//!   first. A copy that can go out with the next heartbeat of its target keeps its place in front of the later ones,
+//!   if it is among the first `KEPT_PLACES`.
 //! - A copy is under way until its target reports the block, until it expires, or until it cannot arrive: its source or its
 //!   target has stopped or lost its disk, or its source has lost the block. It is not ordered again meanwhile.
 //!   If a new plan names another target, it waits for the copy under way.
@@ -49,6 +50,9 @@ pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The most copies that wait. The next plan finds the others again.
 pub const MAX_WAITING: usize = 10_000;
+
+/// A heartbeat looks at so many copies for other DataServers. With all, hundreds of heartbeats would hold up Raft's thread.
+const KEPT_PLACES: usize = 256;
 
 /// A DataServer that is alive and has reported.
 #[derive(Clone, Debug)]
@@ -289,7 +293,7 @@ impl Orders {
         }
         // A block that is larger than the bounds counts for as much as they allow, or it would never be copied.
         let most = MAX_BYTES_PER_SERVER.min(self.max_copying);
-        let mut copies = Vec::new();
+        let (mut copies, mut of_others) = (Vec::new(), 0);
         let (copying, relocations) = (&mut self.copying, &mut self.relocations);
         self.waiting.retain(|repair| {
             let Repair {
@@ -300,7 +304,11 @@ impl Orders {
             } = *repair;
             let in_pace = |server| !is_relocation || relocations.has_room(server, now);
             // The rest of a long queue costs nothing.
-            let Some(receiver) = live.get(&target).filter(|_| room > 0) else {
+            of_others += usize::from(target != server);
+            if room == 0 || target != server && of_others > KEPT_PLACES {
+                return true;
+            }
+            let Some(receiver) = live.get(&target) else {
                 return true;
             };
             if receiver.has(block) {
@@ -374,16 +382,20 @@ impl Orders {
     }
 }
 
-/// The bytes of copies to each DataServer, or from each.
+/// The bytes of copies to each DataServer, or from each, by its number. Those count up from 1.
 #[derive(Default)]
-struct Load(BTreeMap<ServerId, u64>);
+struct Load(Vec<u64>);
 
 impl Load {
     fn add(&mut self, server: ServerId, bytes: u64) {
-        *self.0.entry(server).or_default() += bytes;
+        let at = server.0 as usize;
+        if self.0.len() <= at {
+            self.0.resize(at + 1, 0);
+        }
+        self.0[at] += bytes;
     }
 
     fn has_room(&self, server: ServerId, bytes: u64) -> bool {
-        self.0.get(&server).copied().unwrap_or(0) + bytes <= MAX_BYTES_PER_SERVER
+        self.0.get(server.0 as usize).copied().unwrap_or(0) + bytes <= MAX_BYTES_PER_SERVER
     }
 }

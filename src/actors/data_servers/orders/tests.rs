@@ -165,6 +165,19 @@ fn the_total_of_copies_is_bounded_and_urgent_ones_keep_their_places() {
 }
 
 #[test]
+fn a_heartbeat_looks_only_at_the_first_copies_for_others() {
+    let blocks: Vec<u64> = (1..=1000).collect();
+    let mut harness = Harness::new(20, [live(1, &blocks, &[]), live(2, &[], &[]), live(3, &[], &[])]);
+    // The copies for the second one would take all the room.
+    let small = |block: &u64| Repair {
+        bytes: 1,
+        ..repair(*block, if *block == 1000 { 3 } else { 2 }, &[1])
+    };
+    harness.repair(blocks.iter().map(small).collect(), vec![]);
+    assert_eq!(harness.heartbeat(3), [copy(1000, 1)]);
+}
+
+#[test]
 fn copies_to_each_server_and_from_each_are_bounded() {
     let most = (MAX_BYTES_PER_SERVER / BLOCK) as usize;
     let many = most as u64 + 1;
