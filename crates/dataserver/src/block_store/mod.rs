@@ -24,6 +24,7 @@
 //!   another program changed the directory.
 
 mod batch;
+mod direct;
 mod disk;
 mod files;
 mod footer;

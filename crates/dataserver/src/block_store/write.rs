@@ -15,6 +15,7 @@ use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
+use super::direct::Direct;
 use super::disk::drop_cache;
 use super::footer::{Checksums, Footer, MAX_BLOCK};
 use super::packs::Content;
@@ -47,6 +48,19 @@ pub struct BlockWriter {
 struct TemporaryFile {
     path: PathBuf,
     file: File,
+    direct: Option<Direct>,
+}
+
+impl TemporaryFile {
+    fn append(&mut self, pieces: &[Bytes]) -> io::Result<()> {
+        let written = match &mut self.direct {
+            Some(direct) => pieces
+                .iter()
+                .try_for_each(|piece| direct.append(&self.file, piece)),
+            None => write_all(&self.file, pieces),
+        };
+        written.map_err(|e| durable::with_path(&self.path, &e))
+    }
 }
 
 impl Drop for TemporaryFile {
@@ -86,8 +100,7 @@ impl BlockWriter {
         })
     }
 
-    /// The block leaves the page cache when it is durable: for a replica that is read only if another one fails. The next blocks
-    /// then reuse its pages, which is much faster than new ones, and the cache keeps what is read.
+    /// The block passes the page cache by: for a replica that is read only if another one fails. So the cache keeps what is read.
     pub fn uncached(mut self) -> BlockWriter {
         self.stays_cached = false;
         self
@@ -132,16 +145,18 @@ impl BlockWriter {
             self.next_space_check = length + SPACE_CHECK_INTERVAL;
         }
         pieces.iter().for_each(|piece| self.checksums.add(piece));
-        let temporary = match self.file.take() {
+        let mut temporary = match self.file.take() {
             Some(temporary) => temporary,
             None => {
-                let temporary = self.store.temporary_file(self.block)?;
-                write_all(&temporary.file, &std::mem::take(&mut self.small))
-                    .map_err(|e| durable::with_path(&temporary.path, &e))?;
+                let mut temporary = self.store.temporary_file(self.block)?;
+                if !self.stays_cached {
+                    temporary.direct = Direct::begin(&temporary.file);
+                }
+                temporary.append(&std::mem::take(&mut self.small))?;
                 temporary
             }
         };
-        write_all(&temporary.file, pieces).map_err(|e| durable::with_path(&temporary.path, &e))?;
+        temporary.append(pieces)?;
         self.file = Some(temporary);
         Ok(())
     }
@@ -180,7 +195,7 @@ impl BlockWriter {
 
     /// Flushes the file to the disk and moves it to its final path.
     fn publish(mut self) -> io::Result<()> {
-        let Some(TemporaryFile { path, file }) = &self.file.take() else {
+        let Some(TemporaryFile { path, file, direct }) = &mut self.file.take() else {
             return Ok(());
         };
         let footer = Footer {
@@ -188,7 +203,9 @@ impl BlockWriter {
             length: self.checksums.length(),
             checksums: std::mem::take(&mut self.checksums).finish(),
         };
-        let written = write_all(file, &[footer.encode().into()]).and_then(|()| file.sync_data());
+        let written = (direct.take().map_or(Ok(()), |direct| direct.end(file)))
+            .and_then(|()| write_all(file, &[footer.encode().into()]))
+            .and_then(|()| file.sync_data());
         written.map_err(|e| durable::with_path(path, &e))?;
         if !self.stays_cached {
             drop_cache(file);
@@ -202,7 +219,11 @@ impl Inner {
         let number = self.next_temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.layout.temporary.join(format!("{block}-{number}"));
         let file = File::create_new(&path).map_err(|e| durable::with_path(&path, &e))?;
-        Ok(TemporaryFile { path, file })
+        Ok(TemporaryFile {
+            path,
+            file,
+            direct: None,
+        })
     }
 }
 
