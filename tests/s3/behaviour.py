@@ -156,6 +156,13 @@ def test_content_that_was_not_sent_is_not_taken_from_the_next_request(bucket):
     assert answer["ResponseMetadata"]["HTTPHeaders"].get("connection") == "close"
 
 
+def test_a_put_after_an_empty_one_is_answered(bucket):
+    once = client(retries={"max_attempts": 0}, read_timeout=20)
+    for body in (b"", b"x" * 100):
+        once.put_object(Bucket=bucket, Key="k", Body=body)
+    assert once.head_object(Bucket=bucket, Key="k")["ContentLength"] == 100
+
+
 def test_checksums_are_verified_and_returned(bucket):
     body = b"some content"
     sums = {

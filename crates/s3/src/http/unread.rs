@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::header::CONNECTION;
+use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use s3s::HttpResponse;
@@ -20,6 +20,8 @@ pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     answer: impl FnOnce(Request<s3s::Body>) -> F,
 ) -> HttpResponse {
     let (has_content, is_begun) = (!request.body().is_end_stream(), Arc::new(AtomicBool::new(false)));
+    // Empty content gets no `100 Continue`. boto3 would then wait for the second answer to its next request.
+    let waits_in_vain = !has_content && request.headers().contains_key(EXPECT);
     let watched = |content| {
         s3s::Body::http_body(Watched {
             content,
@@ -28,7 +30,7 @@ pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     };
     let mut answer = answer(request.map(watched)).await;
     let is_read = is_begun.load(Ordering::Relaxed) && answer.status().is_success();
-    if has_content && !is_read {
+    if has_content && !is_read || waits_in_vain {
         answer
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
