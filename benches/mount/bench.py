@@ -68,7 +68,7 @@ def ratio(other: float | None, ours: float | None) -> str:
 
 def report(results: dict[str, Times], transfers: Times) -> None:
     ours = results.get("minfs", {})
-    peers = [name for name in results if name != "minfs" and ours]
+    peers = [name for name in results if not name.startswith("minfs") and ours]
     heads = [f"{SYSTEMS[name].title}, s" for name in results] + [f"rate against {SYSTEMS[name].title}" for name in peers]
     rows = [["workload", *heads], ["---"] + ["---:"] * len(heads)]
     for workload in dict.fromkeys(workload for times in results.values() for workload in times):

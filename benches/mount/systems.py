@@ -2,10 +2,12 @@
 
 import os
 import random
+import shutil
 import signal
 import socket
 import subprocess
 import time
+import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -76,6 +78,9 @@ class Site:
                 raise RuntimeError(f"{words} does not start:\n{(self.dir / 'log').read_text(errors='replace')[-3000:]}")
             time.sleep(0.05)
 
+    def until(self, command: str) -> None:
+        self.run("timeout", PATIENCE, "sh", "-c", f"until {command}; do sleep 0.3; done")
+
     def serve(self, port: int, *command: object) -> None:
         def answers() -> bool:
             with socket.socket() as probe:
@@ -92,7 +97,7 @@ class Site:
         return [Path(os.environ["MINFS_BIN_DIR"]) / "minfs", "--server", f"localhost:{self.port}", *arguments]
 
 
-def minfs(site: Site) -> None:
+def minfs(site: Site, quota: str | None = None) -> None:
     environment = {
         "MINFS_CLUSTER_DIR": str(site.dir / "cluster"),
         "MINFS_BASE_PORT": str(site.port),
@@ -101,8 +106,73 @@ def minfs(site: Site) -> None:
     }
     site.running.callback(site.run, SCRIPTS / "stop-cluster.sh", environment=environment)
     site.run(SCRIPTS / "start-cluster.sh", environment=environment)
+    site.run(*site.minfs("mkdir", "/volume"))
+    if quota:
+        site.run(*site.minfs("quota", "/volume", "--bytes", quota))
     for at in site.mount_points():
-        site.mount(at, *site.minfs("mount", at))
+        site.mount(at, *site.minfs("mount", "/volume", at))
+
+
+def moosefs(site: Site) -> None:
+    # MooseFS refuses a master in 127.0.0.0/8. The benchmark has a network namespace of its own.
+    host, programs = "192.0.2.1", TOOLS / "moosefs/usr"
+    site.run("ip", "address", "replace", f"{host}/32", "dev", "lo")
+
+    def serve(program: str, name: str, ready: int, **settings: object) -> None:
+        common = {"WORKING_USER": "root", "WORKING_GROUP": "root", "NICE_LEVEL": 0, "DISABLE_OOM_KILLER": 0}
+        (site.dir / f"{name}.cfg").write_text("".join(f"{key} = {value}\n" for key, value in (common | settings).items()))
+        site.serve(ready, programs / "sbin" / program, "-f", "-c", site.dir / f"{name}.cfg")
+
+    master = site.directory("master")
+    shutil.copy(TOOLS / "moosefs/var/lib/mfs/metadata.mfs.empty", master / "metadata.mfs")
+    (master / "exports").write_text("* / rw,alldirs,admin,maproot=0:0\n")
+    serve("mfsmaster", "master", 9421, DATA_PATH=master, EXPORTS_FILENAME=master / "exports", CHANGELOG_SAVE_MODE=2)
+    for n in range(3):
+        state, port = site.directory(f"state-{n}"), site.port + n
+        (state / "disks").write_text(f"{site.directory(f'chunks-{n}')}\n")
+        own = {"DATA_PATH": state, "HDD_CONF_FILENAME": state / "disks", "CSSERV_LISTEN_PORT": port}
+        serve("mfschunkserver", f"chunks-{n}", port, MASTER_HOST=host, HDD_FSYNC_BEFORE_CLOSE=1, **own)
+    for at in site.mount_points():
+        site.mount(at, programs / "bin/mfsmount", "-f", "-H", host, "-o", "mfsnice=0,mfsallowoomkiller", at)
+    site.run(programs / "bin/mfssetgoal", 3, at)
+    site.until(f"rm -f {at}/first; echo >{at}/first; {programs}/bin/mfsfileinfo {at}/first | grep -q 'copy 3'")
+
+
+def cephfs(site: Site) -> None:
+    cluster, monitor, file = uuid.uuid4(), f"v2:127.0.0.1:{site.port}", site.dir / "ceph.conf"
+    settings = {
+        **{f"auth {who} required": "none" for who in ("cluster", "service", "client")},
+        **{name: site.dir for name in ("run dir", "crash dir", "mds data")},
+        "fsid": cluster,
+        "mon host": monitor,
+        "public addr": "127.0.0.1",
+        "log file": "",
+        "mon cluster log to file": "false",
+        "mon data": site.dir / "mon",
+        "osd data": site.dir / "osd-$id",
+        "osd crush chooseleaf type": 0,
+        "osd memory target": 1 << 30,
+        "osd pool default pg autoscale mode": "off",
+        "bluestore block size": 6 << 30,
+        "bluestore debug enforce settings": "ssd",
+    }
+    file.write_text("[global]\n" + "".join(f"{name} = {value}\n" for name, value in settings.items()))
+    site.run("monmaptool", "--create", "--fsid", cluster, "--addv", "a", f"[{monitor}]", site.dir / "monmap")
+    site.run("ceph-mon", "-c", file, "-i", "a", "--mkfs", "--monmap", site.dir / "monmap")
+    site.serve(site.port, "ceph-mon", "-c", file, "-f", "-i", "a")
+    for n in range(3):
+        own = uuid.uuid4()
+        site.directory(f"osd-{n}")
+        site.run("ceph", "-c", file, "osd", "new", own)
+        site.run("ceph-osd", "-c", file, "-i", n, "--mkfs", "--osd-uuid", own)
+        site.start("ceph-osd", "-c", file, "-f", "-i", n, ready=lambda: True)
+    for command in ("osd pool create data 16", "osd pool create meta 8", "fs new bench meta data"):
+        site.run("ceph", "-c", file, *command.split())
+    site.start("ceph-mds", "-c", file, "-f", "-i", "a", ready=lambda: True)
+    site.until(f"ceph -c {file} mds stat | grep -q up:active")
+    for at in site.mount_points():
+        site.mount(at, "ceph-fuse", "-c", file, "-f", at)
+    site.until(f"echo >{at}/first && sync {at}/first")
 
 
 def juicefs(site: Site) -> None:
@@ -154,6 +224,9 @@ SYSTEMS = {
         "three MetaServers and four DataServers, three replicas. Each change is flushed on two MetaServers, and each block on "
         "at least two DataServers.",
     ),
+    "minfs-quota": System("MinFS below a quota", lambda site: minfs(site, "1T"), "the same, with a quota of 1 TiB on the mounted directory."),
+    "moosefs": System("MooseFS", moosefs, "one master, whose change log is flushed. Three chunk servers flush three copies at each close."),
+    "cephfs": System("CephFS", cephfs, "one monitor, one MDS, and three OSDs that flush three copies. BlueStore is in files. The client is ceph-fuse."),
     "local": System("local disk", local, "one copy, flushed. Its cold reads come from the page cache, as those of all servers do."),
     "juicefs": System(
         "JuiceFS",
