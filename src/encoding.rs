@@ -28,6 +28,7 @@ pub use self::commands::{
     applied_from_proto, applied_to_proto, command_from_proto, command_to_proto, digest, digest_by,
     drop_newer_fields, format_of, refusal_from_proto, refusal_to_proto,
 };
+pub use self::leases::booked_to_proto;
 pub use self::mounts::{
     conflict_to_proto, session_group_from_proto, special_from_proto, special_to_proto, time_to_proto,
 };

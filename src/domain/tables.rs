@@ -102,6 +102,8 @@ pub trait ReadTables {
     fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
         Ok(())
     }
+    /// Says that the present change needs this, beside what its [accesses](crate::domain::mounts::claims) show.
+    fn claim(&self, _directory: InodeId, _need: Need) {}
     /// Up to `limit` runs of stored blocks whose first block is in this range, in the order of their blocks.
     fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
     /// The same from a block on.
@@ -261,8 +263,6 @@ pub trait Tables: ReadTables {
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
     /// Writes a record of leases, or removes it.
     fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
-    /// Says that the present change needs this, beside what its [accesses](crate::domain::mounts::claims) show.
-    fn claim(&self, _directory: InodeId, _need: Need) {}
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
     /// Removes the record of a user.

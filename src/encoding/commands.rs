@@ -23,12 +23,12 @@ use super::{
 };
 use crate::domain::access::rights::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, Limit, MountOp, NewKind, Op, Orphan, Outcome,
-    Part, Purpose, Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
+    Applied, Caller, ClientOp, Command, Credential, Group, LeaseOp, Limit, MountOp, NewKind, Op, Orphan,
+    Outcome, Part, Purpose, Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
 };
 use crate::domain::state::{
-    Piece, SessionId, Stamp, Tenure, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS, WITH_MOUNTS,
-    WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_VERSIONS,
+    Piece, SessionId, Stamp, Tenure, WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS,
+    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -172,6 +172,13 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
             }
         }
     }
+    if format < WITH_BOOKINGS {
+        for op in command.op.client_ops_mut() {
+            if let ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books, .. })) = op {
+                *books = false;
+            }
+        }
+    }
     if format < WITH_CRC32C {
         for op in command.op.client_ops_mut() {
             if let ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. } = op {
@@ -193,6 +200,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
         ClientOp::Write(write) if write.clears_setuid => WITH_CREATION_TIMES,
         ClientOp::Write(write) if write.is_same_save => WITH_SAFE_UNDO,
         ClientOp::Copy { purpose, .. } if *purpose != Purpose::Copy => WITH_SAFE_UNDO,
+        ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books: true, .. })) => WITH_BOOKINGS,
         ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
         ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
         ClientOp::Create {
@@ -560,6 +568,7 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
             replaced: replaced.0,
         }),
         Ok(Outcome::LockConflict { session, lock }) => P::LockConflict(conflict_to_proto(*session, lock)),
+        Ok(Outcome::Booked { quota, room }) => P::Booked(super::booked_to_proto(*quota, *room)),
         Ok(Outcome::Changed) => P::Changed(done),
         Ok(Outcome::Postponed) => P::Postponed(done),
         Ok(Outcome::Leased { directory, need }) => P::Leased(pb::Leased {
@@ -623,6 +632,10 @@ pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> 
             P::LockConflict(o) => Ok(Outcome::LockConflict {
                 session: SessionId(o.session),
                 lock: conflict_from_proto(o),
+            }),
+            P::Booked(v1::Booked { quota, bytes, files }) => Ok(Outcome::Booked {
+                quota: InodeId(quota),
+                room: minfs_leases::records::Room { bytes, files },
             }),
             P::Changed(_) => Ok(Outcome::Changed),
             P::Postponed(_) => Ok(Outcome::Postponed),

@@ -1,5 +1,6 @@
 //! The operations on leases, to and from their messages.
 
+use minfs_leases::records::Room;
 use minfs_leases::table::MAX_GIVEN_BACK;
 use minfs_leases::{Mode, Need};
 use minfs_proto::ids::InodeId;
@@ -16,10 +17,12 @@ pub(super) fn lease_to_proto(op: &LeaseOp) -> v1::Lease {
             directory,
             mode,
             generation,
+            books,
         } => Action::Take(v1::TakeLease {
             directory: directory.0,
             write: mode == Mode::Write,
             generation,
+            books,
         }),
         LeaseOp::GiveBack {
             directories,
@@ -44,6 +47,7 @@ pub(super) fn lease_from_proto(lease: v1::Lease) -> Result<LeaseOp, DecodeError>
                 directory: InodeId(take.directory),
                 mode: if take.write { Mode::Write } else { Mode::Read },
                 generation: take.generation,
+                books: take.books,
             },
             Action::GiveBack(back) if back.directories.len() > MAX_GIVEN_BACK => {
                 return Err(invalid(format!(
@@ -68,4 +72,9 @@ pub(super) fn lease_from_proto(lease: v1::Lease) -> Result<LeaseOp, DecodeError>
 pub(super) fn need_from_proto(need: u32) -> Result<Need, DecodeError> {
     let known = Need::ALL.get(need as usize).copied();
     known.ok_or_else(|| invalid(format!("unknown need of a directory: {need}")))
+}
+
+/// The answer to a write lease below the quota of a directory.
+pub fn booked_to_proto(InodeId(quota): InodeId, Room { bytes, files }: Room) -> v1::Booked {
+    v1::Booked { quota, bytes, files }
 }

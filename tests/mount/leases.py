@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import functools
 import os
 import random
 import shutil
@@ -11,7 +12,7 @@ from errno import EAGAIN, EDQUOT, EIO, ENOENT
 
 import programs
 from harness import BUSY, KIB, Mount, ask, check, fill, frozen, local, main, minfs, opened, refused, remote, s3, session_of
-from harness import together, until, write_durably
+from harness import run, sync, together, until, write_durably
 
 
 def facts(root, *more):
@@ -165,6 +166,52 @@ def queued_locks_and_a_new_quota_hold(a, b):
     minfs("quota", remote(a), "--files", 18)
     refused(EDQUOT, (a / "quota/more").touch)
     assert len(os.listdir(b / "quota")) == 8
+
+
+@check
+def below_a_quota_changes_are_queued_and_two_mounts_fill_it_exactly(a, b):
+    minfs("quota", remote(a), "--bytes", "1G", "--files", 10_000)
+    trees = iter(range(1000))
+    until("a tree takes fewer requests than files", lambda: cost("requests", lambda: fill(a / str(next(trees)), 50)) < 50)
+
+    def until_full(directory, size, made):
+        for n in range(1000):
+            try:
+                (directory / str(n)).write_bytes(bytes(size))
+            except OSError as error:
+                assert error.errno == EDQUOT, error
+                made.append(n)
+                # That reports the loss, if the content was refused.
+                with contextlib.suppress(OSError):
+                    sync(directory / str(n))
+                return
+
+    for unit, limit, size, fitting in [("files", 122, 10, 120), ("bytes", 60 * 20 * KIB, 20 * KIB, 60)]:
+        made = []
+        minfs("mkdir", "-p", remote(a / unit / "a"), remote(a / unit / "b"))
+        minfs("quota", remote(a / unit), f"--{unit}", limit)
+        together(*(functools.partial(until_full, top / unit / name, size, made) for top, name in [(a, "a"), (b, "b")]))
+        assert sum(made) == fitting == sum(path.stat().st_size == size for path in (b / unit).glob("*/*")), made
+        # The room of a deletion that has only returned is there for others.
+        directory = max([a / unit / "a", a / unit / "b"], key=lambda it: len(os.listdir(it)))
+        for n in range(8):
+            (directory / str(n)).unlink()
+        (b / unit / "late").write_bytes(bytes(8 * size))
+
+
+@check
+def a_walk_shares_the_leases_of_its_directories(a, b):
+    for n in range(60):
+        (a / f"tree/{n % 4}/{n}").mkdir(parents=True)
+        (a / f"tree/{n % 4}/{n}/file").write_text(str(n))
+    listed = run("ls", "-lR", "--time-style=full-iso", ".", cwd=a / "tree")
+    directories = sum(1 for _ in os.walk(a / "tree"))
+
+    def walk():
+        with Mount(remote(a)) as cold:
+            assert run("ls", "-lR", "--time-style=full-iso", ".", cwd=cold.path / "tree") == listed
+
+    until("it takes fewer log entries than directories", lambda: cost("log-index", walk) < directories)
 
 
 @check

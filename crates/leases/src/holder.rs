@@ -62,6 +62,11 @@ impl Holder {
         used.map(|used| *used = now).is_some()
     }
 
+    /// [`Request::generation`], for a lease that is held and taken again.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
     /// The number of all leases, and that of the write leases.
     pub fn counts(&self) -> (usize, usize) {
         (self.held.len(), self.written.len())

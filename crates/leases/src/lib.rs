@@ -4,7 +4,7 @@
 //! before they are committed. Whoever meets a lease of another session *recalls* it, and goes on when it is gone.
 //! `docs/design/leases.md` says why that is safe.
 //!
-//! - [`records`]: the leases in the replicated state. [`table`]: their rules
+//! - [`records`]: the leases in the replicated state. [`table`]: their rules. [`bookings`]: their room below quotas
 //! - [`Watchdog`]: when the leader revokes what is not given back
 //! - [`Holder`]: which leases a mount may rely on. [`Queue`]: its changes, in order
 
@@ -19,6 +19,7 @@ macro_rules! planted {
     }};
 }
 
+pub mod bookings;
 mod holder;
 mod queue;
 pub mod records;

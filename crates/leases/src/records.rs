@@ -23,6 +23,11 @@ pub(crate) const BACKOFF: u8 = 19;
 /// One record: the number of all [`Lease`] records.
 pub(crate) const TOTAL: u8 = 20;
 
+/// By session and the nearest directory with a quota: a [`Booking`].
+pub(crate) const BOOKING: u8 = 25;
+/// By directory: the [`Room`] of all bookings that count for its quota.
+pub(crate) const BOOKED: u8 = 26;
+
 /// By directory and session: its leases are in the way of `need`. The value is the number of their recall, or 0.
 pub(crate) fn obstacle(need: Need) -> u8 {
     21 + need as u8
@@ -59,6 +64,9 @@ pub(crate) struct Lease {
     pub reads: i64,
     #[prost(int64, tag = "4")]
     pub writes: i64,
+    /// The session has a [`Booking`] here.
+    #[prost(bool, tag = "5")]
+    pub has_booking: bool,
 }
 
 impl Lease {
@@ -74,6 +82,27 @@ impl Lease {
             Need::Move => self.reads + self.writes > 0,
         }
     }
+}
+
+/// An amount of a quota.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Room {
+    /// Of content.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// Files, links and directories.
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+}
+
+/// What the steps of a session may add below a quota, after they have returned.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Booking {
+    #[prost(message, required, tag = "1")]
+    pub room: Room,
+    /// Its directory, and those with a quota above that. They stay the same while a write lease is below them.
+    #[prost(uint64, repeated, tag = "2")]
+    pub quotas: Vec<u64>,
 }
 
 /// What belongs to a session as a whole.

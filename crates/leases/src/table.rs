@@ -13,7 +13,7 @@ use crate::records::{
     ACCOUNT, Account, BACKOFF, Backoff, Key, LEASE, Lease, RECALL, Recall, Store, StoreMut, TOTAL, first_key,
     get, obstacle, put, rows,
 };
-use crate::{Mode, Need, Renewal};
+use crate::{Mode, Need, Renewal, bookings};
 
 /// The root directory.
 pub const ROOT: u64 = 1;
@@ -243,6 +243,7 @@ fn set_mode<S: StoreMut>(store: &mut S, by: By, way: &[u64], mode: Option<Mode>)
         mode: mode.map_or(0, |mode| mode as i64),
         reads: old.reads + reads,
         writes: old.writes + writes,
+        ..old
     };
     save(store, by, way[0], old, new)?;
     match &way[1..] {
@@ -275,7 +276,17 @@ fn count<S: StoreMut>(
 }
 
 /// Writes a record with all that follows from it.
-fn save<S: StoreMut>(store: &mut S, by: By, directory: u64, old: Lease, new: Lease) -> Result<(), S::Error> {
+fn save<S: StoreMut>(
+    store: &mut S,
+    by: By,
+    directory: u64,
+    old: Lease,
+    mut new: Lease,
+) -> Result<(), S::Error> {
+    if old.has_booking && new.writes == 0 {
+        new.has_booking = false;
+        bookings::end(store, by.session, directory)?;
+    }
     for need in Need::ALL {
         let key = (obstacle(need), directory, by.session);
         match (old.blocks(need), new.blocks(need)) {

@@ -95,7 +95,7 @@ impl Fs {
 
     /// A window that has `offset`, unless the directory ends before it.
     pub(crate) async fn list(
-        &self,
+        self: &Arc<Self>,
         number: u64,
         handle: u64,
         offset: u64,
@@ -119,6 +119,10 @@ impl Fs {
             let page = match self.what(number) {
                 What::Real(directory) => {
                     let (page, last) = self.page(&directory, &window.after).await?;
+                    let place = self.inodes().get(number).map(|inode| inode.place.clone());
+                    if let Some(place) = place.filter(|_| window.after.is_empty()) {
+                        self.list_ahead(&directory, &place);
+                    }
                     window.after = last;
                     self.leases.note_listing(self.inode_of(number));
                     page

@@ -1,10 +1,12 @@
 //! Reverts a change that meets the lease of another session, and recalls that lease.
 
+use minfs_leases::Need;
 use minfs_leases::table::By;
 use minfs_proto::ids::InodeId;
 
 use super::work::{Metered, Stop};
 use crate::domain::command::{Applied, Outcome, Refusal, RefusalKind};
+use crate::domain::mounts::bookings::takes_booked_room;
 use crate::domain::mounts::leases::{first_in_the_way, recall};
 use crate::domain::tables::Tables;
 
@@ -19,8 +21,14 @@ pub(crate) fn guarded<'t, T: Tables>(
     }
     tables.begin_part()?;
     let applied = rule(tables);
-    let (needs, session) = (tables.claims.needs.take(), tables.claims.session.0);
+    let (mut needs, session) = (tables.claims.needs.take(), tables.claims.session.0);
+    let quotas = std::mem::take(&mut tables.claims.quotas);
     let (tables, by) = (tables.unmetered(), By { session, now_ms });
+    for (inode, before) in quotas {
+        if takes_booked_room(tables, inode, &before).map_err(Stop::Tables)? {
+            needs.insert((inode.0, Need::Flush));
+        }
+    }
     let met = match &applied {
         // Who has no right there must not disturb a mount, or learn of it.
         Err(_)

@@ -33,13 +33,13 @@ use crate::domain::content::{allocations, compose, finalize, inline, write_at};
 use crate::domain::history::past::Cause;
 use crate::domain::history::{expiry, forget};
 use crate::domain::mounts::claims::Leases;
-use crate::domain::mounts::{leases, locks, sessions};
+use crate::domain::mounts::{bookings, leases, locks, sessions};
 use crate::domain::names::{expected, links, namespace, restore};
 use crate::domain::objects::{bucket_commands, keys};
 use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::object_lock;
-use crate::domain::tree::quotas::Quotas;
+use crate::domain::tree::quotas::{Claim, Quotas};
 use crate::domain::tree::walk::{LastLink, allowed, place_of};
 
 /// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
@@ -217,7 +217,7 @@ fn perform_with_stamp<T: Tables>(
     if tables.claims.are_possible {
         tables.claims.counted = leases::counted(op, has_returned);
     }
-    let cause = Cause {
+    let mut cause = Cause {
         stamp,
         began,
         now_ms: command.time_ms,
@@ -225,11 +225,16 @@ fn perform_with_stamp<T: Tables>(
         format,
         session: command.op.session(),
         inode: None,
+        claim: Claim::New,
         caller: &command.caller.name,
         access,
     };
     if let Some(expects) = expects {
         allowed!(expected::check(tables, cause, op, expects)?);
+    }
+    tables.claims.is_booked = has_returned && bookings::use_room(tables, cause, op)?;
+    if tables.claims.is_booked {
+        cause.claim = Claim::Reserved;
     }
     let applied = match has_returned {
         true => leases::returned(tables, cause, op, |tables, cause| {

@@ -254,6 +254,10 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         self.tables.counters().map_err(Stop::Tables)
     }
 
+    fn claim(&self, directory: InodeId, need: Need) {
+        self.claims.add(directory, need);
+    }
+
     fn count_work(&self, units: u64) -> Result<(), Self::Error> {
         self.charge(units)
     }
@@ -277,8 +281,10 @@ impl<T: Tables> Tables for Metered<'_, T> {
         self.tables.roll_back().map_err(Stop::Tables)
     }
 
-    fn claim(&self, directory: InodeId, need: Need) {
-        self.claims.add(directory, need);
+    fn put_directory(&mut self, inode: InodeId, directory: &Directory) -> Result<(), Self::Error> {
+        self.charge(WRITE_DIRECTORY)?;
+        self.claims.write_directory(self.tables, inode, directory).map_err(Stop::Tables)?;
+        self.tables.put_directory(inode, directory).map_err(Stop::Tables)
     }
 
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), Self::Error> {
@@ -302,7 +308,6 @@ impl<T: Tables> Tables for Metered<'_, T> {
 
     writes! {
         set_lease_record(key: Key, value: Option<&[u8]>) = WRITE;
-        put_directory(inode: InodeId, directory: &Directory) = WRITE_DIRECTORY;
         remove_directory(inode: InodeId) = WRITE;
         put_past(parent: InodeId, name: &str, past: &PastEntry) = 2 * WRITE + 3 * of_past(past);
         remove_past(parent: InodeId, name: &str, until: Stamp) = 2 * WRITE;

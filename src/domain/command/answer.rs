@@ -63,6 +63,13 @@ pub enum Outcome {
         /// The lock, without its owner and kind.
         lock: Lock,
     },
+    /// A session has a write lease below a quota.
+    Booked {
+        /// The nearest directory with a quota.
+        quota: InodeId,
+        /// What its steps may add there.
+        room: minfs_leases::records::Room,
+    },
     /// The blocks of abandoned writes were freed.
     WritesAbandoned {
         /// The number of writes. Writes that were already finalized or removed are not counted.

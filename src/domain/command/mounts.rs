@@ -123,6 +123,8 @@ pub enum LeaseOp {
         mode: Mode,
         /// How many revocations the mount knows of.
         generation: u64,
+        /// The mount can keep to the room of a quota.
+        books: bool,
     },
     /// Ends leases.
     GiveBack {

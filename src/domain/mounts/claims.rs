@@ -4,14 +4,14 @@
 //! these claims the directory.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, RangeInclusive};
 
 use minfs_leases::records::{Key, Store, StoreMut};
 use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 
-use crate::domain::state::{Entry, HIDDEN, SessionId};
+use crate::domain::state::{Directory, Entry, HIDDEN, Quota, SessionId};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::Versioning;
 
@@ -71,6 +71,10 @@ pub(crate) struct Claims {
     pub(crate) counted: Counted,
     pub(crate) session: SessionId,
     pub(crate) needs: RefCell<BTreeSet<(u64, Need)>>,
+    /// The directories with a quota that it has written, as they were before.
+    pub(crate) quotas: BTreeMap<InodeId, Directory>,
+    /// It uses room that its session has booked.
+    pub(crate) is_booked: bool,
 }
 
 impl Claims {
@@ -90,6 +94,21 @@ impl Claims {
             && let Some(directory) = met_by_read(tables, self.session, parent, found)?
         {
             self.add(directory, Need::Read);
+        }
+        Ok(())
+    }
+
+    /// The record of a directory is about to be `new`.
+    pub(crate) fn write_directory<T: ReadTables>(
+        &mut self,
+        tables: &T,
+        inode: InodeId,
+        new: &Directory,
+    ) -> Result<(), T::Error> {
+        let counts = self.counted != Counted::None && !self.is_booked && new.quota != Quota::default();
+        if counts && !self.quotas.contains_key(&inode) {
+            self.quotas
+                .extend(tables.directory(inode)?.map(|old| (inode, old)));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A change that meets another session's lease is reverted, and recalls that lease.
-//! - No write lease is below a quota or in a bucket with versioning. There, only the servers can tell what is refused.
+//! - A write lease below a quota has a booking. None is in a bucket with versioning: there, only the servers can tell what is refused.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use minfs_proto::refusals;
 
 use super::claims::{Counted, Leases};
 use super::locks::session_of;
-use super::sessions;
+use super::{bookings, sessions};
 use crate::domain::command::{Applied, ClientOp, LeaseOp, MountOp, NewKind, Outcome, Refusal, Target};
 use crate::domain::history::past::Cause;
 use crate::domain::state::{Right, SessionId};
@@ -152,7 +152,8 @@ pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) 
             directory,
             mode,
             generation,
-        } => return take(tables, (cause, by), *directory, *mode, *generation),
+            books,
+        } => return take(tables, (cause, by), *directory, (*mode, *books), *generation),
         LeaseOp::Reserve { lacks_space } => return reserve(tables, by, *lacks_space),
         LeaseOp::GiveBack {
             directories,
@@ -175,7 +176,7 @@ fn take<T: Tables>(
     tables: &mut T,
     (cause, by): (Cause<'_>, By),
     directory: InodeId,
-    mode: Mode,
+    (mode, books): (Mode, bool),
     generation: u64,
 ) -> Result<Applied, T::Error> {
     let demand = cause.access.to(if mode == Mode::Write {
@@ -186,13 +187,20 @@ fn take<T: Tables>(
     if !demand.is_met(tables, directory, "", None)? {
         return Ok(Err(demand.refusal(&Target::from(directory))));
     }
+    let quotas = match mode {
+        Mode::Write => quotas_above(tables, directory)?,
+        Mode::Read => Vec::new(),
+    };
     let may_be_refused = mode == Mode::Write
-        && (!quotas_above(tables, directory)?.is_empty() || versioning_at(tables, directory, "")?.is_some());
+        && (!quotas.is_empty() && !books || versioning_at(tables, directory, "")?.is_some());
     if !may_be_refused && is_in_tree(tables, directory)? {
         let way = way_from(tables, directory)?;
         if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, mode)? {
             tables.claim(directory, need);
-            return Ok(Ok(Outcome::Changed));
+            return match quotas.is_empty() {
+                true => Ok(Ok(Outcome::Changed)),
+                false => bookings::book(tables, by.session, &quotas).map(Ok),
+            };
         }
     }
     Ok(Err(refusals::no_lease().into()))

@@ -22,7 +22,7 @@ use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Stamp
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::object_lock::{has_same_metadata, is_locked};
-use crate::domain::tree::quotas::{Quotas, check_all_bytes, check_quotas};
+use crate::domain::tree::quotas::{Quotas, check_all_bytes, check_claim, check_quotas};
 use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, place_of};
 
@@ -198,7 +198,7 @@ pub(crate) fn revise<T: Tables>(
         Revision::Content { .. } | Revision::Attributes | Revision::Rewrite => Growth::default(),
     };
     let growth = growth(&found.entry, entry.size).plus(stays);
-    allowed!(check_quotas(tables, found.directory, growth, &[])?);
+    allowed!(check_claim(tables, found.directory, growth, &[], cause.claim)?);
     allowed!(check_other_names(
         tables,
         found.place(),

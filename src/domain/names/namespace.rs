@@ -26,7 +26,7 @@ use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put
 use crate::domain::tree::object_lock::{
     check_may_delete, check_may_forget, check_none_below, has_same_metadata, is_locked,
 };
-use crate::domain::tree::quotas::{check_may_end, check_quotas, count_change};
+use crate::domain::tree::quotas::{check_claim, check_may_end, check_quotas, count_change};
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::{
     Dentry, LastLink, allowed, assign_inode, continued, place_of, with_those_above,
@@ -122,7 +122,7 @@ pub(crate) fn new_entry<T: Tables>(
         EntryKind::Directory => Growth::NEW_DIRECTORY,
         EntryKind::File { .. } | EntryKind::Symlink { .. } => Growth::new(0, 1),
     };
-    allowed!(check_quotas(tables, directory, growth, &[])?);
+    allowed!(check_claim(tables, directory, growth, &[], cause.claim)?);
     if kind == EntryKind::Directory {
         allowed!(check_new(tables, directory, 1)?);
     }

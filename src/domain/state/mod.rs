@@ -20,8 +20,8 @@ mod version;
 pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
-    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_CREATION_TIMES, WITH_LEASES,
-    WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
+    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_BOOKINGS,
+    WITH_CREATION_TIMES, WITH_LEASES, WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
 };
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,

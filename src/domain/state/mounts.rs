@@ -17,6 +17,9 @@ pub const WITH_CREATION_TIMES: u32 = 15;
 /// From this format on, the work of a write in place, and of a search for a version, does not grow with the past of its file.
 pub const WITH_STEADY_WRITES: u32 = 15;
 
+/// The first format with write leases below quotas.
+pub const WITH_BOOKINGS: u32 = 15;
+
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path
 /// leads into it, and it has no past.
 pub const HIDDEN: InodeId = InodeId(ID_LIMIT);

@@ -14,8 +14,8 @@ use super::walk::{allowed, path_of};
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::state::{
-    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun, WITH_LIMITS,
-    WriteState,
+    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun,
+    WITH_BOOKINGS, WITH_LIMITS, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -34,7 +34,7 @@ const COUNTED_AT_ONCE: usize = 64;
 pub(crate) enum Claim {
     /// It does.
     New,
-    /// It does not: the growth ends a write that has its own reservation.
+    /// It does not: the growth ends a write that has its own reservation, or uses booked room.
     Reserved,
     /// No quota is asked yet: [`Quotas::check_since`] follows.
     Deferred,
@@ -51,7 +51,7 @@ impl Claim {
 }
 
 /// What counts for the quota of a directory.
-fn used(record: &Directory) -> Totals {
+pub(crate) fn used(record: &Directory) -> Totals {
     record.totals.plus(record.versions)
 }
 
@@ -173,6 +173,10 @@ impl Excess {
     }
 
     fn refusal<T: ReadTables>(self, tables: &T, directory: InodeId) -> Result<Refusal, T::Error> {
+        // A mount may have reported a deletion that is still in its queue.
+        if tables.counters()?.format >= WITH_BOOKINGS {
+            tables.claim(directory, Need::Flush);
+        }
         let path = path_of(tables, directory)?;
         Ok(Refusal::from(match self.open {
             Some(open) => refusals::quota_reserved(path, self.limit, self.unit, open),

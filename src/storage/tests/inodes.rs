@@ -13,6 +13,7 @@ use crate::domain::history::inode_names::link_count;
 use crate::domain::names::inodes::resolve;
 use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time, WITH_MOUNTS};
 
+mod bookings;
 mod format_15;
 mod leases;
 mod random;

@@ -21,7 +21,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use self::renewals::Stamps;
 use self::sender::Waiting;
 use crate::client::missing_content;
-use crate::files::{Files, Patch};
+use crate::files::{Files, Patch, Staged};
 use crate::{Client, Error, Operation, Outcome, Reason, Result, rpc};
 
 /// The time between two renewals, and between two tries while no server answers.
@@ -254,13 +254,21 @@ impl Session {
             last.time = time;
             return queue.returned();
         }
-        let bytes = content
-            .iter()
-            .flat_map(|(_, patch)| &patch.content)
-            .map(|(_, data)| data.len())
-            .sum();
         let mut waiting = Waiting::new(operation, time);
         waiting.content = content.map(Arc::new);
+        self.push_returned(&mut queue, waiting)
+    }
+
+    /// The same for a patch. With `staged`, its content is on DataServers already.
+    pub fn write_content_behind(&self, files: Files, patch: Patch, staged: Option<Staged>) -> u64 {
+        let mut waiting = Waiting::new(Operation::Write(patch.write.clone()), patch.time);
+        (waiting.content, waiting.staged) = (Some(Arc::new((files, patch))), staged);
+        self.push_returned(&mut locked(&self.state.queue), waiting)
+    }
+
+    fn push_returned(&self, queue: &mut Queue<Waiting>, waiting: Waiting) -> u64 {
+        let content = waiting.content.iter().flat_map(|it| &it.1.content);
+        let bytes = content.map(|(_, data)| data.len()).sum();
         queue.push_returned(waiting, bytes, Self::clock());
         let _ = self.added.try_send(());
         queue.returned()

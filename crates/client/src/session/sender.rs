@@ -47,7 +47,9 @@ pub(super) struct Waiting {
     pub answer: Option<oneshot::Sender<Result<Outcome>>>,
     /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
     pub content: Option<Arc<(Files, Patch)>>,
-    staged: Option<Staged>,
+    pub staged: Option<Staged>,
+    /// It was staged for a request, which may have had no room for it.
+    is_due: bool,
     /// Why its content cannot be stored.
     failure: Option<String>,
     pub was_sent: bool,
@@ -64,6 +66,7 @@ impl Waiting {
             answer: None,
             content: None,
             staged: None,
+            is_due: false,
             failure: None,
             was_sent: false,
             goes_alone: false,
@@ -162,7 +165,7 @@ impl State {
             || queue.steps().len() > MAX_OPERATIONS / 4
             || queue
                 .steps()
-                .any(|(waiting, has_returned)| !has_returned || waiting.staged.is_some())
+                .any(|(waiting, has_returned)| !has_returned || waiting.is_due)
     }
 
     /// Stores the contents of all steps at once, when the next request would otherwise end early for one.
@@ -171,7 +174,7 @@ impl State {
             let mut queue = locked(&self.queue);
             let next = queue
                 .steps()
-                .find(|(waiting, has_returned)| waiting.content.is_some() || !has_returned);
+                .find(|(waiting, has_returned)| waiting.needs_staging() || !has_returned);
             if !next.is_some_and(|(waiting, _)| waiting.needs_staging()) {
                 return;
             }
@@ -195,7 +198,7 @@ impl State {
             .zip(staged)
         {
             match staged {
-                Ok(staged) => waiting.staged = Some(staged),
+                Ok(staged) => (waiting.staged, waiting.is_due) = (Some(staged), true),
                 // The steps before it can still be committed.
                 Err(error) => (waiting.content, waiting.failure) = (None, Some(error.to_string())),
             }

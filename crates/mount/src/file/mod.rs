@@ -38,7 +38,7 @@ use self::locks::Locks;
 use self::pages::{KernelView, Pages};
 use self::read::{ReadAhead, View};
 pub(crate) use self::show::Occasion;
-pub(crate) use self::small::SmallFiles;
+pub(crate) use self::small::{SMALL, SmallFiles};
 use self::write::Pending;
 pub(crate) use self::write::{Admitted, MAX_BUFFERED, Placement};
 use crate::attributes::{attr_of, now};

@@ -13,7 +13,7 @@ use crate::fs::{Fs, locked};
 use crate::inodes::Address;
 
 /// The largest such file.
-pub(super) const SMALL: u64 = 256 << 10;
+pub(crate) const SMALL: u64 = 256 << 10;
 
 /// The most files and bytes that are fetched together.
 const MAX_FILES: usize = 128;

@@ -171,6 +171,14 @@ impl State {
         patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
     }
 
+    /// All its content is in the session's queue.
+    fn queued(&mut self, fs: &Fs, node: minfs_client::Node, data: Bytes) {
+        fs.metrics.queued.inc();
+        self.known.add(fs, 0, &data);
+        locked(&fs.small_files).keep(&node, data);
+        (self.node, self.as_of, self.view) = (node, Some(Instant::now()), None);
+    }
+
     fn committed(&mut self, fs: &Fs, patch: &Patch, written: Written, sent: Instant) {
         let is_only_change = self.as_of.is_some() && written.replaced == self.node.version;
         if !is_only_change {
@@ -322,36 +330,58 @@ impl File {
         }
     }
 
-    /// Queues all content of a file that was empty, if it travels in the log. Any other `Write` may be refused, or needs DataServers.
-    fn write_behind(&self, fs: &Fs) -> Option<()> {
+    /// Queues all content of a file that was empty, if it travels in the log. A little more is sealed: its task stores it, and
+    /// queues the `Write`. Any other `Write` may be refused.
+    fn write_behind(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<()> {
         let (_gate, mut state) = (self.gate.try_write().ok()?, self.state());
         let is_whole = |batch: &&Batch| {
             batch.dirty.0.keys().eq([&0])
-                && batch.dirty.end() <= MAX_INLINE_BYTES as u64
+                && batch.dirty.end() <= SMALL
                 && state.pending.sealed.is_empty()
                 && state.node.size == 0
         };
-        let session = state
-            .pending
-            .collecting
-            .as_ref()
-            .filter(is_whole)?
-            .admitted
-            .session
-            .clone();
-        let mut data = Bytes::new();
-        let node = fs.leases.queue_content(&session, &state.address.handle(), || {
+        let batch = state.pending.collecting.as_ref().filter(is_whole)?;
+        let (session, bytes, file) = (
+            batch.admitted.session.clone(),
+            batch.dirty.end(),
+            state.address.handle(),
+        );
+        let take = |state: &mut State| {
             let mut batch = state.pending.collecting.take()?;
             batch.dirty.0.values_mut().for_each(Vec::shrink_to_fit);
-            let (mut patch, _) = batch.into_patch();
+            Some(batch.into_patch())
+        };
+        if bytes > MAX_INLINE_BYTES as u64 {
+            let ahead_in = Some(fs.leases.writing(&session, &file)?.taken_in);
+            let (patch, Admitted { room, .. }) = take(&mut state)?;
+            drop(self.enqueue(fs, &mut state, (session, patch), Some(room), ahead_in));
+            return None;
+        }
+        let mut data = Bytes::new();
+        let node = fs.leases.queue_content(&session, (&file, bytes), || {
+            let (mut patch, _) = take(&mut state)?;
             state.address_patch(&mut patch);
             data = patch.content[0].1.clone();
-            Some((fs.transfers.clone(), patch))
+            Some((fs.transfers.clone(), patch, None))
         })?;
-        fs.metrics.queued.inc();
-        state.known.add(fs, 0, &data);
-        locked(&fs.small_files).keep(&node, data);
-        (state.node, state.as_of, state.view) = (node, Some(Instant::now()), None);
+        state.queued(fs, node, data);
+        Some(())
+    }
+
+    /// Queues the `Write` of the first sealed batch, if it can. It takes `staged` then.
+    fn write_staged_behind(
+        &self,
+        fs: &Fs,
+        session: &Session,
+        patch: &Patch,
+        staged: &mut Staged,
+    ) -> Option<()> {
+        let (mut state, data) = (self.state(), patch.content[0].1.clone());
+        let whole = (patch.write.file.as_ref()?, data.len() as u64);
+        let queued = || Some((fs.transfers.clone(), patch.clone(), Some(std::mem::take(staged))));
+        let node = fs.leases.queue_content(session, whole, queued)?;
+        state.pending.sealed.pop_front();
+        state.queued(fs, node, data);
         Some(())
     }
 
@@ -360,7 +390,7 @@ impl File {
             return;
         };
         let (patch, Admitted { session, room, .. }) = batch.into_patch();
-        drop(self.enqueue(fs, state, (session, patch), Some(room)));
+        drop(self.enqueue(fs, state, (session, patch), Some(room), None));
     }
 
     /// Commits `write` behind all that is buffered. Its refusal is no failure of the file.
@@ -372,15 +402,17 @@ impl File {
             time: now(),
             ..Patch::default()
         };
-        self.enqueue(fs, &mut state, (session, patch), None)
+        self.enqueue(fs, &mut state, (session, patch), None, None)
     }
 
+    /// `ahead_in`: the `Write` may be queued. See [`Patch::ahead_in`].
     fn enqueue(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
         state: &mut State,
         (session, mut patch): (Session, Patch),
         room: Option<OwnedSemaphorePermit>,
+        ahead_in: Option<u64>,
     ) -> Done {
         state.address_patch(&mut patch);
         let patch = Arc::new(patch);
@@ -389,15 +421,22 @@ impl File {
         let (file, fs, of_task) = (self.clone(), fs.clone(), patch.clone());
         let task = tokio::spawn(async move {
             let _room = room;
-            let staged = tokio::select! {
+            let mut staged = tokio::select! {
                 biased;
-                staged = file.stage(&fs, &of_task) => staged,
+                staged = file.stage(&fs, &of_task, ahead_in) => staged,
                 () = session.ended() => Err(Errno::EIO),
             };
             if let Some(before) = before {
                 let _ = before.await;
             }
             let _gate = file.gate.write().await;
+            if let (Ok(staged), Some(_)) = (&mut staged, ahead_in)
+                && file
+                    .write_staged_behind(&fs, &session, &of_task, staged)
+                    .is_some()
+            {
+                return Ok(());
+            }
             let is_behind_failure = failures.is_some_and(|then| then != file.state().pending.failures);
             let sent = (Instant::now(), fs.leases.changing(vec![file.number]));
             let written = match staged {
@@ -419,7 +458,19 @@ impl File {
         done
     }
 
-    async fn stage(&self, fs: &Fs, patch: &Patch) -> Result<Staged> {
+    async fn stage(&self, fs: &Fs, patch: &Patch, ahead_in: Option<u64>) -> Result<Staged> {
+        // Only one try: the directory may be gone by the next.
+        if ahead_in.is_some()
+            && let Ok(staged) = fs
+                .transfers
+                .try_stage(&Patch {
+                    ahead_in,
+                    ..patch.clone()
+                })
+                .await
+        {
+            return Ok(staged);
+        }
         // The file itself may still be in the queue.
         let is_small = patch.content.iter().map(|(_, data)| data.len()).sum::<usize>() <= MAX_INLINE_BYTES;
         if !is_small {

@@ -46,8 +46,10 @@ pub(super) struct Directory {
 pub(crate) struct Writing {
     pub(super) since: Tick,
     /// The directory where it was taken, and how many levels below that it is inherited.
-    pub(super) taken_in: u64,
+    pub(crate) taken_in: u64,
     pub(super) level: u32,
+    /// The nearest directory with a quota.
+    pub(super) quota: Option<u64>,
 }
 
 pub(super) struct Cache {
@@ -295,9 +297,14 @@ impl Cache {
         found.split_off(1)
     }
 
+    /// Whether directories are given up for room.
+    pub fn is_crowded(&self) -> bool {
+        self.bytes >= MAX_BYTES / 4 * 3 || self.directories.len() >= MAX_DIRECTORIES
+    }
+
     /// The directories to give up.
     pub fn surplus(&self) -> Vec<u64> {
-        if self.bytes < MAX_BYTES / 4 * 3 && self.directories.len() < MAX_DIRECTORIES {
+        if !self.is_crowded() {
             return Vec::new();
         }
         let mut all = Vec::from_iter(

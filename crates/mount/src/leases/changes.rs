@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use futures::future::join_all;
-use minfs_client::files::{Files, Patch};
+use minfs_client::files::{Files, Patch, Staged};
 use minfs_client::proto::v1::lease::Action;
 use minfs_client::proto::v1::{Expected, Handle, Lock, Reserve, Time, Written};
 use minfs_client::{Kind, Node, Operation, Outcome, Session};
+use minfs_leases::records::Room;
 use minfs_leases::{Mode, RESERVED_INODES};
 
 use super::cache::{Tick, Writing};
 use super::effect::{Effect, plain_handle};
+use super::rooms::Rooms;
 use super::{Leases, PATIENCE, State, operation};
 use crate::attributes::{keep_atime, set_patched};
 use crate::errno::Result;
@@ -39,6 +41,7 @@ pub(super) struct Behind {
     /// The number of the last queued change: of each inode, and of all.
     pub queued: HashMap<u64, u64>,
     last: u64,
+    pub rooms: Rooms,
     inodes: std::ops::Range<u64>,
     bytes: u64,
     reserved: Option<Instant>,
@@ -73,7 +76,13 @@ impl Behind {
 
 impl State {
     fn may_queue(&mut self, session: &Session, directories: &[u64], inodes: &[u64]) -> bool {
+        // A move may not fit into another quota, and not everybody may delete a directory that has one.
+        let quota = |directory: &u64| self.cache.peek(*directory).map(|it| it.writing.quota);
+        let has_one_quota = directories
+            .windows(2)
+            .all(|pair| quota(&pair[0]) == quota(&pair[1]));
         self.is_of(session)
+            && has_one_quota
             && directories
                 .iter()
                 .all(|it| self.holder.may_queue(*it, Session::clock()))
@@ -110,6 +119,7 @@ impl State {
         match (&mut *effect, &directories[..]) {
             (Effect::Create(name, node), _) => {
                 let above = self.cache.peek(name.directory)?.writing;
+                self.behind.rooms.take(above.quota, Room { bytes: 0, files: 1 })?;
                 created = self.behind.inodes.next()?;
                 node.inode = created;
                 inodes.push(created);
@@ -239,6 +249,7 @@ impl Leases {
             if let (Effect::Remove(_), &[parent, removed]) = (&*effect, &directories[..]) {
                 self.take_ahead(&mut state, parent, removed);
             }
+            self.top_up(&mut state, session, directories[0]);
             match state.queue(session, change, effect) {
                 None if pays => directories,
                 queued => return queued,
@@ -267,6 +278,26 @@ impl Leases {
         }
     }
 
+    /// Asks for more room below the quota of a directory, before all is used up.
+    fn top_up(self: &Arc<Self>, state: &mut State, session: &Session, directory: u64) {
+        if let Some(quota) = state.cache.peek(directory).and_then(|it| it.writing.quota)
+            && state.is_of(session)
+            && state.holder.may_queue(directory, Session::clock())
+            && state.behind.rooms.wants_more(quota)
+        {
+            let (answer, this, session) = (
+                state.request(session, directory, true),
+                self.clone(),
+                session.clone(),
+            );
+            tokio::spawn(async move {
+                let (asked, answer) = answer.await;
+                let mut state = this.state();
+                state.is_of(&session).then(|| state.booked(asked, &answer))
+            });
+        }
+    }
+
     async fn reserve(&self, session: &Session) {
         let _alone = self.reserving.lock().await;
         let is_useless = |state: &State| state.behind.is_reserved() || state.is_declined(0, Mode::Write);
@@ -289,34 +320,28 @@ impl Leases {
         }
     }
 
-    /// Queues the first content of an empty file, if it can. Only then is `patch` called. Returns the file as it is afterwards.
+    /// Queues the first `bytes` of an empty file, if it can. Only then is `patch` called. Returns the file as it is afterwards.
     pub(crate) fn queue_content(
         &self,
         session: &Session,
-        file: &Handle,
-        patch: impl FnOnce() -> Option<(Files, Patch)>,
+        (file, bytes): (&Handle, u64),
+        patch: impl FnOnce() -> Option<(Files, Patch, Option<Staged>)>,
     ) -> Option<Node> {
-        let mut state = self.state();
+        let state = &mut *self.state();
         let (directory, inode) = (plain_handle(&state.cache, file)?, file.inode);
         let is_first = state.node(inode)?.size == 0 && state.behind.is_reserved();
         (is_first && state.may_queue(session, &[directory], &[inode])).then_some(())?;
-        let (ahead_in, version) = (state.cache.peek(directory)?.writing.taken_in, state.cache.tick());
+        let (writing, version) = (state.cache.peek(directory)?.writing, state.cache.tick());
+        state.behind.rooms.take(writing.quota, Room { bytes, files: 0 })?;
         let node = state.cache.node_mut(inode)?;
-        let (files, mut patch) = patch()?;
+        let (files, mut patch, staged) = patch()?;
         keep_atime(node);
         set_patched(node, &patch);
-        (node.size, node.version) = (
-            patch.content.iter().map(|(_, data)| data.len() as u64).sum(),
-            version,
-        );
+        (node.size, node.version) = (bytes, version);
         let node = node.clone();
-        patch.ahead_in = Some(ahead_in);
-        state.behind.bytes = state.behind.bytes.saturating_sub(node.size);
-        let number = session.write_behind(
-            Operation::Write(patch.write.clone()),
-            patch.time,
-            Some((files, patch)),
-        );
+        patch.ahead_in = Some(writing.taken_in);
+        state.behind.bytes = state.behind.bytes.saturating_sub(bytes);
+        let number = session.write_content_behind(files, patch, staged);
         state.note_queued(number, &[directory], &[inode]);
         Some(node)
     }

@@ -1,16 +1,18 @@
 //! Takes leases and gives them back. [`Holder`] has the rules, and `docs/design/leases.md` the reasons.
 //!
-//! - `cache`: names and attributes. `reads`: answers from it, or fills it
-//! - `effect`: what a change does to it. `changes`: queues a change, or waits for it
+//! - `cache`: names and attributes. `reads`: answers from it, or fills it. `ahead`: fills it ahead of a walk
+//! - `effect`: what a change does to it. `changes`: queues a change, or waits for it. `rooms`: what may be queued below quotas
 //! - `kernel_cache`: what the kernel may keep
 //!
 //! Invariant: the holder, the caches and the order of the session's queue change together, under one mutex.
 
+mod ahead;
 mod cache;
 mod changes;
 mod effect;
 mod kernel_cache;
 mod reads;
+mod rooms;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,7 +21,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use minfs_client::proto::v1::lease::Action;
 use minfs_client::proto::v1::{GiveBackLeases, Lease, TakeLease, Time};
-use minfs_client::{Operation, Reason, Session};
+use minfs_client::{Operation, Outcome, Reason, Session};
 use minfs_leases::table::MAX_GIVEN_BACK;
 use minfs_leases::{Duties, Holder, Mode};
 
@@ -52,6 +54,7 @@ struct State {
     behind: Behind,
     cache: Cache,
     kernel: KernelCache,
+    ahead: ahead::Ahead,
     /// By directory, and whether it was a write lease: until when it is not asked for.
     declined: HashMap<(u64, bool), Instant>,
 }
@@ -76,6 +79,33 @@ impl State {
 
     fn is_valid(&self, directory: u64) -> bool {
         self.holder.valid_for(directory, Session::clock()).is_some()
+    }
+
+    /// Queues the request for a lease. The future must give its answer to [`Self::booked`].
+    fn request(
+        &mut self,
+        session: &Session,
+        directory: u64,
+        write: bool,
+    ) -> impl Future<Output = (rooms::Asked, minfs_client::Result<Outcome>)> + use<> {
+        let take = TakeLease {
+            directory,
+            write,
+            generation: self.holder.generation(),
+            books: write,
+        };
+        let asked = self.behind.rooms.ask(self.cache.tick());
+        let answer = session.change_once(operation(Action::Take(take)), Time::default());
+        async move { (asked, answer.await) }
+    }
+
+    /// Notes the room that has come with a lease. Returns the directory with the quota.
+    fn booked(&mut self, asked: rooms::Asked, answer: &minfs_client::Result<Outcome>) -> Option<u64> {
+        let Ok(Outcome::Booked(booked)) = answer else {
+            return None;
+        };
+        self.behind.rooms.answered(asked, *booked);
+        Some(booked.quota)
     }
 
     fn is_declined(&self, directory: u64, mode: Mode) -> bool {
@@ -155,6 +185,9 @@ impl Leases {
         let mut duties = state.holder.give_up(state.cache.surplus());
         duties.downgrade = state.holder.downgrade_idle(Session::clock()).downgrade;
         self.carry_out(state, duties);
+        if state.holder.counts().1 == 0 {
+            state.behind.rooms.clear();
+        }
         state.declined.retain(|_, until| now < *until);
         state
             .behind
@@ -192,6 +225,7 @@ impl Leases {
 
     /// Tries to get a lease.
     async fn take(self: &Arc<Self>, directory: u64, mode: Mode) {
+        self.awaits_ahead(directory).await;
         let began = Instant::now();
         let tries = async {
             // A task of its own: the holder must get the answer, also if the call is interrupted.
@@ -218,24 +252,22 @@ impl Leases {
             .clone()
             .filter(|_| !state.is_declined(directory, mode))?;
         let request = state.holder.ask(directory, mode, Session::clock())?;
-        let take = TakeLease {
-            directory,
-            write,
-            generation: request.generation,
-        };
-        let answer = session.change_once(operation(Action::Take(take)), Time::default());
+        let answer = state.request(&session, directory, write);
         Some(async move {
-            let answer = answer.await;
+            let (asked, answer) = answer.await;
             let (mut state, reason) = (
                 this.state(),
                 answer.as_ref().err().and_then(|error| error.reason()),
             );
-            if state.is_of(&session) && state.holder.answered(request, answer.is_ok(), Session::clock()) {
+            let is_current = state.is_of(&session);
+            let quota = is_current.then(|| state.booked(asked, &answer)).flatten();
+            if is_current && state.holder.answered(request, answer.is_ok(), Session::clock()) {
                 let since = state.cache.tick();
                 state.cache.open(directory).writing = Writing {
                     since,
                     taken_in: directory,
                     level: 0,
+                    quota,
                 };
             } else if reason != Some(Reason::Leased) {
                 state

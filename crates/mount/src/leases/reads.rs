@@ -148,6 +148,9 @@ impl Leases {
 impl Fs {
     /// The attributes of an inode. The totals of a directory may be old.
     pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
+        if address.is_present() {
+            self.leases.awaits_ahead(address.target.directory).await;
+        }
         if let Some(node) = self.leases.node(address) {
             return Ok(node);
         }
@@ -243,11 +246,17 @@ impl Fs {
     /// The entries behind the name `after`, and the last name of them. Fewer than [`PAGE`] are the last ones.
     pub(crate) async fn page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
         if directory.is_present() {
+            self.leases.awaits_ahead(directory.inode).await;
             if let Some(page) = self.leases.page(directory.inode, after) {
                 return Ok(page);
             }
             self.leases.take(directory.inode, Mode::Read).await;
         }
+        self.fetch_page(directory, after).await
+    }
+
+    /// Asks the servers for them.
+    pub(super) async fn fetch_page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
         let (client, asked) = (
             self.client(directory.tree.moment),
             self.leases.settled(directory.inode).await,

@@ -286,6 +286,7 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
             size,
             replaced: replaced.0,
         }),
+        Outcome::Booked { quota, room } => P::Booked(crate::encoding::booked_to_proto(quota, room)),
         Outcome::Leased { .. } => P::Refusal(minfs_proto::refusals::leased()),
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {

@@ -43,6 +43,8 @@ pub(crate) struct Cause<'c> {
     pub(crate) session: Option<SessionId>,
     /// The reserved number of what it creates.
     pub(crate) inode: Option<InodeId>,
+    /// Whether what open writes have reserved of a quota counts against it.
+    pub(crate) claim: crate::domain::tree::quotas::Claim,
     pub(crate) caller: &'c str,
     /// What whoever asked for it may do.
     pub(crate) access: &'c Access,

@@ -26,6 +26,7 @@ fn take(rig: &Rig, path: &str, mode: Mode) -> Op {
         directory,
         mode,
         generation,
+        books: false,
     }))
 }
 

@@ -37,7 +37,7 @@ const TRIES_WHEN_FULL: u32 = 2;
 const MAX_COMPACTIONS: u32 = 2048;
 
 /// A change of a file's content that happens in one step.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Patch {
     /// The change without `content`. Its ranges come first.
     pub write: Write,
@@ -95,6 +95,14 @@ impl Files {
                 open: Vec::new(),
             })
         })
+    }
+
+    /// One try of [`Self::stage`], always on DataServers.
+    ///
+    /// # Errors
+    /// Also those that may pass.
+    pub fn try_stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
+        Box::pin(self.stage_once(patch))
     }
 
     /// Carries out `patch`, whose content is `staged`. Compacts the file if it has too many extents or pieces for that.

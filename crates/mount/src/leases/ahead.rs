@@ -1,0 +1,111 @@
+//! Fills the cache ahead of a program that walks a tree. The directories that it probably lists next share one request for their
+//! leases, and their attributes and first names are fetched together.
+//!
+//! One listing is no walk: leases are in the way of other clients' changes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fuser::FileType;
+use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use minfs_leases::Mode;
+
+use super::{Leases, PATIENCE, State};
+use crate::fs::Fs;
+use crate::inodes::{Address, Place};
+
+/// A walk lists a directory within this time after the last one.
+const RECENT: Duration = Duration::from_secs(1);
+
+/// The most directories that are under way.
+const MOST: usize = 64;
+
+/// They are looked for below so many directories that follow, and among so many names of each.
+const FOLLOWING: usize = 3;
+const NAMES: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Ahead {
+    /// By directory.
+    fetches: HashMap<u64, Shared<BoxFuture<'static, ()>>>,
+    /// The last directory that a program has listed, and when.
+    listed: Option<(u64, Instant)>,
+}
+
+impl State {
+    fn directories_behind(&self, parent: u64, name: &str) -> impl Iterator<Item = u64> {
+        let entries = self.cache.peek(parent).map(|it| it.behind(name).take(NAMES));
+        let entries = entries.into_iter().flatten();
+        entries.filter_map(|(_, it)| (it.kind == FileType::Directory).then_some(it.number))
+    }
+
+    /// Notes a listing of `directory`, which is at `name` in `parent`. Returns what to fetch.
+    fn walks_on(&mut self, directory: u64, parent: u64, name: &str) -> Vec<u64> {
+        let before = self.ahead.listed.replace((directory, Instant::now()));
+        let has_listed_parent = self.cache.peek(parent).is_some_and(|it| it.read.is_some());
+        if !has_listed_parent || !before.is_some_and(|(it, at)| it != directory && at.elapsed() < RECENT) {
+            return Vec::new();
+        }
+        let following = || self.directories_behind(parent, name);
+        let below = following().take(FOLLOWING);
+        let below = below.flat_map(|it| self.directories_behind(it, ""));
+        let next = self
+            .directories_behind(directory, "")
+            .chain(following())
+            .chain(below);
+        let is_new = |it: &u64| {
+            let known = self.cache.peek(*it);
+            !self.ahead.fetches.contains_key(it)
+                && !self.is_declined(*it, Mode::Read)
+                && known.is_none_or(|it| !it.is_complete && it.listed.is_empty())
+        };
+        let room = if self.cache.is_crowded() {
+            0
+        } else {
+            MOST - self.ahead.fetches.len()
+        };
+        next.take(2 * MOST).filter(is_new).take(room).collect()
+    }
+}
+
+impl Leases {
+    /// Waits for what is fetched of a directory.
+    pub(super) async fn awaits_ahead(&self, directory: u64) {
+        let fetch = self.state().ahead.fetches.get(&directory).cloned();
+        if let Some(fetch) = fetch {
+            let _ = tokio::time::timeout(PATIENCE, fetch).await;
+        }
+    }
+}
+
+impl Fs {
+    /// A program has begun to list `directory`, which is at `place`.
+    pub(crate) fn list_ahead(self: &Arc<Self>, directory: &Address, place: &Place) {
+        if !directory.is_present() || self.leases.most.is_none() {
+            return;
+        }
+        let mut state = self.leases.state();
+        let mut fetches = Vec::new();
+        for next in state.walks_on(directory.inode, self.inode_of(place.parent), &place.name) {
+            let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
+            let fetch = async move {
+                // One try. Whoever works there must not be disturbed again and again for a guess.
+                if let Some(answered) = fs.leases.ask(next, Mode::Read) {
+                    answered.await;
+                }
+                if fs.leases.state().is_valid(next) {
+                    let _ = tokio::join!(fs.fetch(&address), fs.fetch_page(&address, ""));
+                }
+                fs.leases.state().ahead.fetches.remove(&next);
+            };
+            let fetch = fetch.boxed().shared();
+            state.ahead.fetches.insert(next, fetch.clone());
+            fetches.push(fetch);
+        }
+        if !fetches.is_empty() {
+            // In one task, so that they share their requests.
+            tokio::spawn(join_all(fetches));
+        }
+    }
+}

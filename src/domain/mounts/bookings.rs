@@ -1,0 +1,117 @@
+//! Joins [`minfs_leases::bookings`] to quotas. `apply` calls it.
+//!
+//! No check of a quota counts bookings, so nothing is refused because of them. A change that needs their room recalls them.
+//!
+//! Invariant: what is used of a quota and what is booked fit into it together, if anything is booked.
+
+use minfs_leases::bookings;
+use minfs_leases::records::Room;
+use minfs_proto::ids::InodeId;
+
+use super::claims::Leases;
+use crate::domain::command::{ClientOp, Outcome, Source};
+use crate::domain::history::past::Cause;
+use crate::domain::state::{Directory, Totals, WITH_BOOKINGS};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::quotas::{quotas_above, used};
+
+/// The most that a session books at one quota. A mount asks again when it has used half.
+const MOST: Room = Room {
+    bytes: 32 << 20,
+    files: 4096,
+};
+
+/// It gets this part of what is free at most, so others rarely have to recall it: that ends the session of a frozen mount.
+const SHARE: u64 = 16;
+
+/// What is left of the quota of a directory beside `taken`.
+fn free(record: &Directory, Totals { bytes, files }: Totals) -> Room {
+    let left = |limit: Option<u64>, taken| limit.map_or(u64::MAX, |limit| limit.saturating_sub(taken));
+    Room {
+        bytes: left(record.quota.bytes, bytes),
+        files: left(record.quota.files, files),
+    }
+}
+
+/// With what open writes have reserved.
+fn taken(record: &Directory) -> Totals {
+    used(record).plus(record.reserved.growth)
+}
+
+/// Books room for a session that has just got a write lease below `quotas`, the nearest first. It keeps what it has: steps
+/// that count on that may follow in its queue.
+pub(super) fn book<T: Tables>(
+    tables: &mut T,
+    session: u64,
+    quotas: &[(InodeId, Directory)],
+) -> Result<Outcome, T::Error> {
+    let (leases, quota) = (&mut Leases(tables), quotas[0].0);
+    let (own, mut room) = (bookings::room(leases, session, quota.0)?, MOST);
+    for (inode, record) in quotas {
+        let others = bookings::booked(leases, inode.0)?.each(own, u64::saturating_sub);
+        let free = free(record, taken(record)).each(others, u64::saturating_sub);
+        room = room.each(free, |room, free| room.min(free / SHARE));
+    }
+    room = room.each(own, u64::max);
+    bookings::book(leases, session, &numbers(quotas), room)?;
+    Ok(Outcome::Booked { quota, room })
+}
+
+fn numbers(quotas: &[(InodeId, Directory)]) -> Vec<u64> {
+    quotas.iter().map(|(inode, _)| inode.0).collect()
+}
+
+/// Takes what a step that has returned adds from its session's booking. Returns whether that had enough.
+pub(crate) fn use_room<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &ClientOp) -> Result<bool, T::Error> {
+    let length = |source: &Source| match *source {
+        Source::Content(ref content) => content.len() as u64,
+        Source::Staged { length, .. } | Source::Zeros(length) | Source::Shared { length, .. } => length,
+    };
+    let (target, bytes, files) = match op {
+        ClientOp::Create { target, .. } => (target, 0, 1),
+        ClientOp::Write(write) if write.truncate.is_none() && write.extend_to == 0 => {
+            let end = write.ranges.iter().try_fold(0_u64, |end, range| {
+                range.offset.is_none_or(|at| at == end).then_some(())?;
+                end.checked_add(length(&range.source))
+            });
+            (&write.file.target, end.unwrap_or(u64::MAX), 0)
+        }
+        _ => return Ok(false),
+    };
+    let Some(session) = cause.session.filter(|_| cause.format >= WITH_BOOKINGS) else {
+        return Ok(false);
+    };
+    let (quotas, adds) = (
+        numbers(&quotas_above(tables, target.directory)?),
+        Room { bytes, files },
+    );
+    let (Some(&quota), 1, true) = (
+        quotas.first(),
+        target.path.names().count(),
+        adds != Room::default(),
+    ) else {
+        return Ok(false);
+    };
+    let leases = &mut Leases(tables);
+    match bookings::room(leases, session.0, quota)?.without(adds) {
+        Some(left) => bookings::book(leases, session.0, &quotas, left).map(|()| true),
+        None => Ok(false),
+    }
+}
+
+/// Whether a directory has grown since `before`, into room that is booked.
+pub(crate) fn takes_booked_room<T: ReadTables>(
+    tables: &T,
+    inode: InodeId,
+    before: &Directory,
+) -> Result<bool, T::Error> {
+    let booked = bookings::booked(&Leases(tables), inode.0)?;
+    let Some(now) = tables.directory(inode)?.filter(|_| booked != Room::default()) else {
+        return Ok(false);
+    };
+    // The end of an open write makes used of what was reserved. That may have been beyond the quota.
+    Ok([taken, used].into_iter().any(|counted| {
+        let (more, free) = (counted(&now).minus(counted(before)), free(&now, counted(&now)));
+        more.bytes > 0 && free.bytes < booked.bytes || more.files > 0 && free.files < booked.files
+    }))
+}

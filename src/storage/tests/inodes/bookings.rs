@@ -1,0 +1,266 @@
+//! Write leases below nested quotas, with sessions that keep to their room and a client that knows nothing of them.
+
+use minfs_leases::records::Room;
+use minfs_leases::{Mode, bookings};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::domain::command::{AllocationPlan, LeaseOp, Source, Write, WriteRange};
+use crate::domain::mounts::claims::Leases;
+use crate::domain::state::{Totals, WITH_BOOKINGS};
+
+const QUOTAS: [(&str, Room); 2] = [
+    (
+        "/q",
+        Room {
+            bytes: 3000,
+            files: 90,
+        },
+    ),
+    (
+        "/q/inner",
+        Room {
+            bytes: 1500,
+            files: 40,
+        },
+    ),
+];
+
+static CONTENT: [u8; 120] = [7; 120];
+
+/// A mount that works in one directory. `room`: it has the write lease.
+struct Mount {
+    session: SessionId,
+    path: &'static str,
+    room: Option<Room>,
+}
+
+fn cluster() -> (Rig, Vec<Mount>) {
+    let mut rig = Rig::new();
+    rig.ok(UpkeepOp::RaiseFormat {
+        format: WITH_BOOKINGS,
+    });
+    for path in [
+        "/q",
+        "/q/inner",
+        "/q/a",
+        "/q/inner/b",
+        "/q/inner/c",
+        "/q/x",
+        "/q/inner/x",
+    ] {
+        rig.ok(mkdir(path));
+    }
+    for (path, Room { bytes, files }) in QUOTAS {
+        let (bytes, files) = (Some(bytes), Some(files));
+        rig.ok(ClientOp::SetRules {
+            target: target(path),
+            quota: Some(Quota { bytes, files }),
+            keeps_versions: None,
+        });
+    }
+    let mounts = ["/q/a", "/q/inner/b", "/q/inner/c"].map(|path| {
+        let session = rig.open_session();
+        let reserve = LeaseOp::Reserve { lacks_space: false };
+        rig.step(session, mount(MountOp::Lease(reserve))).unwrap();
+        let room = None;
+        Mount { session, path, room }
+    });
+    (rig, mounts.into())
+}
+
+impl Mount {
+    fn ask(&self, rig: &mut Rig, books: bool) -> Applied {
+        let take = LeaseOp::Take {
+            directory: rig.handle(self.path).inode,
+            mode: Mode::Write,
+            generation: 0,
+            books,
+        };
+        rig.step(self.session, mount(MountOp::Lease(take)))
+    }
+
+    fn take(&mut self, rig: &mut Rig) {
+        // Behind all back-offs.
+        rig.now += 60_000;
+        let Ok(Outcome::Booked { room, .. }) = self.ask(rig, true) else {
+            panic!("no lease")
+        };
+        assert!(room.without(self.room.unwrap_or_default()).is_some());
+        self.room = Some(room);
+    }
+
+    fn give_back(&mut self, rig: &mut Rig) {
+        let back = LeaseOp::GiveBack {
+            directories: vec![rig.handle(self.path).inode],
+            keeps_reading: true,
+        };
+        rig.step(self.session, mount(MountOp::Lease(back))).unwrap();
+        self.room = None;
+    }
+
+    fn returned(&self, rig: &mut Rig, op: ClientOp) {
+        rig.number += 1;
+        let Op::Session(mut group) = rig.request(self.session, rig.number, &[op.into()]) else {
+            unreachable!()
+        };
+        group.returned = [0].into();
+        let answer = rig.ok(Op::Session(group));
+        let is_done = |it: &Applied| matches!(it, Ok(Outcome::Created { .. } | Outcome::Written { .. }));
+        assert!(
+            matches!(&answer, Outcome::Group(all) if is_done(&all[0])),
+            "{answer:?}"
+        );
+    }
+
+    /// Returns whether it had the room.
+    fn create(&mut self, rig: &mut Rig, name: &str, bytes: usize) -> bool {
+        let adds = Room {
+            bytes: bytes as u64,
+            files: 1,
+        };
+        let Some(left) = self.room.and_then(|room| room.without(adds)) else {
+            return false;
+        };
+        self.room = Some(left);
+        let directory = rig.handle(self.path).inode;
+        let target = Target {
+            directory,
+            ..target(name)
+        };
+        let create = ClientOp::Create {
+            target: target.clone(),
+            kind: NewKind::File,
+            attributes: AttributeChange::default(),
+        };
+        self.returned(rig, create);
+        let (inode, source) = (
+            rig.handle(&format!("{}{name}", self.path)).inode,
+            Source::Content(CONTENT[..bytes].into()),
+        );
+        let write = Write {
+            file: Handle { target, inode },
+            truncate: None,
+            ranges: vec![WriteRange {
+                offset: Some(0),
+                source,
+            }],
+            extend_to: 0,
+            amends: false,
+            is_same_save: false,
+            compacts: false,
+            clears_setuid: false,
+            expected: Vec::new(),
+            plan: Some(AllocationPlan {
+                block_size: 1 << 20,
+                replication: 2,
+                servers: [1, 2].map(ServerId).into(),
+            }),
+        };
+        self.returned(rig, ClientOp::Write(Box::new(write)));
+        true
+    }
+}
+
+fn put_whole(path: &str, bytes: usize) -> Op {
+    let mut op = put(path, &CONTENT[..bytes], &[1, 2]);
+    if let Op::Client(ClientOp::Put { plan: Some(plan), .. }) = &mut op {
+        plan.block_size = 1 << 20;
+    }
+    op
+}
+
+/// What is free of a quota, and what is booked of that. It fails if the quota is exceeded.
+fn free(rig: &Rig, (path, limit): (&str, Room)) -> (Room, Room) {
+    let inode = rig.handle(path).inode;
+    let read = rig
+        .storage
+        .reader()
+        .read(|view| Ok((view.directory(inode)?, bookings::booked(&Leases(view), inode.0)?)));
+    let (record, booked) = read.unwrap();
+    let Totals { bytes, files } = record.unwrap().totals;
+    (limit.without(Room { bytes, files }).unwrap(), booked)
+}
+
+#[test]
+fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_only_booked() {
+    let (mut queued, mut recalls, mut refusals) = (0, 0, 0);
+    for seed in 0..12 {
+        let ((mut rig, mut mounts), mut dice, mut stored) =
+            (cluster(), StdRng::seed_from_u64(seed), Vec::new());
+        for n in 0..300 {
+            let (one, bytes) = (
+                dice.random_range(0..mounts.len()),
+                dice.random_range(1..CONTENT.len()),
+            );
+            match dice.random_range(0..10) {
+                0 | 1 => mounts[one].take(&mut rig),
+                2 => mounts[one].give_back(&mut rig),
+                3..=5 => queued += u32::from(mounts[one].create(&mut rig, &format!("/{n}"), bytes / 8 + 1)),
+                6 => stored
+                    .pop()
+                    .into_iter()
+                    .for_each(|path: String| drop(rig.ok(remove(&path, false)))),
+                _ => {
+                    let (above, adds) = (
+                        &QUOTAS[..=n % 2],
+                        Room {
+                            bytes: bytes as u64,
+                            files: 1,
+                        },
+                    );
+                    let fits = above
+                        .iter()
+                        .all(|quota| free(&rig, *quota).0.without(adds).is_some());
+                    let path = format!("{}/x/{n}", QUOTAS[n % 2].0);
+                    let mut answer = rig.apply(put_whole(&path, bytes));
+                    if matches!(answer, Ok(Outcome::Leased { .. })) {
+                        recalls += u32::from(fits);
+                        mounts.iter_mut().for_each(|it| it.give_back(&mut rig));
+                        answer = rig.apply(put_whole(&path, bytes));
+                    }
+                    assert_eq!(
+                        matches!(answer, Ok(Outcome::Finalized { .. })),
+                        fits,
+                        "{seed} {n} {answer:?}"
+                    );
+                    refusals += u32::from(!fits);
+                    stored.extend(fits.then_some(path));
+                }
+            }
+            for quota in QUOTAS {
+                let rooms = mounts
+                    .iter()
+                    .filter(|it| it.path.starts_with(quota.0))
+                    .filter_map(|it| it.room);
+                let (free, booked) = free(&rig, quota);
+                assert_eq!(
+                    booked,
+                    rooms.fold(Room::default(), |sum, room| sum.each(room, u64::strict_add))
+                );
+                assert!(free.without(booked).is_some(), "{seed} {n}");
+            }
+        }
+    }
+    assert!(
+        queued > 100 && recalls > 0 && refusals > 100,
+        "{queued} {recalls} {refusals}"
+    );
+}
+
+#[test]
+fn a_mount_that_does_not_book_gets_no_write_lease_and_an_ended_session_keeps_no_room() {
+    let (mut rig, mut mounts) = cluster();
+    assert_eq!(refused(mounts[0].ask(&mut rig, false)), Reason::LimitReached);
+    mounts[0].take(&mut rig);
+    assert_eq!(free(&rig, QUOTAS[0]).1, Room { bytes: 187, files: 5 });
+    let session = mounts[0].session;
+    rig.step(session, mount(MountOp::CloseSession)).unwrap();
+    rig.ok(UpkeepOp::RevokeLeases(minfs_leases::table::Revocation {
+        session: session.0,
+        recall: 1,
+        ends: true,
+    }));
+    assert_eq!(free(&rig, QUOTAS[0]).1, Room::default());
+}
