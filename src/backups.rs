@@ -170,7 +170,7 @@ struct Newest {
     sequence: u64,
     began: Instant,
     content: tolerance::Backup,
-    /// Its name, and those of all backups in the place.
+    /// Its name, and those of the backups in the place that were looked at.
     names: (String, Vec<String>),
 }
 
@@ -254,6 +254,7 @@ impl Schedule {
         };
         let client = Client::connect(Source::servers(&self.server)?, options).await?;
         let cluster = client.node_status(&self.server, NODE_TIMEOUT).await?.cluster_id;
+        let seen = place.names().await?;
         let all = place.manifests_of(&cluster).await?;
         // A leader that was paused would take the backups of its successor for those of a copy.
         client.leader().await?;
@@ -310,11 +311,14 @@ impl Schedule {
                 (now, made?)
             }
         };
+        // What a rival has added meanwhile must count as a change: it may have displaced this one.
+        let mut names = self.open().await?.names().await?;
+        names.retain(|name| *name == newest.name || seen.contains(name));
         Ok(Newest {
             sequence: newest.sequence,
             began,
             content: rival.map_or_else(|| self.content_of(&newest), |_| tolerance::Backup::Failing),
-            names: (newest.name, self.open().await?.names().await?),
+            names: (newest.name, names),
         })
     }
 
