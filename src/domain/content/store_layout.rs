@@ -166,7 +166,7 @@ struct Bounds<'b> {
     size: u64,
     /// The stored blocks of the replaced extents. `None`: the format has no limit for them, and no wide blocks.
     inherited: Option<&'b BTreeSet<BlockId>>,
-    /// Whether a DataServer assembles wide blocks for old clients, once that is read.
+    /// Whether a DataServer assembles wide blocks for old clients. `None`: it is not read yet.
     is_wide: Option<bool>,
 }
 

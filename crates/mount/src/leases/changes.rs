@@ -320,7 +320,7 @@ impl Leases {
         }
     }
 
-    /// Queues the first `bytes` of an empty file, if it can. Only then is `patch` called. Returns the file as it is afterwards.
+    /// Queues the first content of an empty file, and returns the changed file. It calls `patch` only if it can queue `bytes`.
     pub(crate) fn queue_content(
         &self,
         session: &Session,

@@ -36,7 +36,7 @@ const MAX_EXPIRED_UPLOADS: usize = 10_000;
 /// Expired objects that are deleted at the same time.
 const DELETED_AT_ONCE: usize = 16;
 
-/// A bucket with up to so many objects and versions is listed in each pass.
+/// Each pass lists the buckets that have at most this number of objects and versions.
 const SMALL_BUCKET: u64 = 10_000;
 
 /// What decides which objects and versions of a bucket have expired. They expire at midnight, so the day is enough.

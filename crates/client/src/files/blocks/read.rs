@@ -85,7 +85,8 @@ impl StoredRead {
         self
     }
 
-    /// The same for a layer of a patched block. Its connection is open already, and a direct read saves the DataServer copies.
+    /// Reads a layer of a patched block. The caller accounts for the memory. Above one chunk it reads directly, which costs the
+    /// DataServer fewer copies.
     pub(super) fn of_layer(mut self) -> Self {
         self.most_shared = CHUNK;
         self.within_memory()

@@ -87,7 +87,7 @@ impl Files {
         }
     }
 
-    /// Gives some `extents` of the block that begins at `start` one stored block.
+    /// Copies `extents` of the block at `start` into one new stored block.
     async fn merge(
         &self,
         session: &Session,
@@ -178,8 +178,8 @@ fn or_next_way(compacted: Result<v1::Written, TransferError>) -> Result<Option<v
     }
 }
 
-/// The extents to merge: those of the stored blocks that give `block` the fewest bytes. A larger one joins only if the smaller ones
-/// have more together, so each byte is written again a few times at most. None: the whole block is the better choice.
+/// Chooses the extents to merge, from the smallest layers on. It adds a layer while too many would be left, or while the layer is
+/// smaller than the chosen ones together. So a byte is copied only a few times. An empty result: write the whole block again.
 fn small_extents(block: &Block) -> Vec<Extent> {
     let id_of = |extent: &Extent| extent.stored.as_ref().map_or(0, |stored| stored.id);
     let mut used = BTreeMap::<u64, u64>::new();
