@@ -126,6 +126,12 @@ impl Model {
         if present.is_some_and(|old| from != to || old.is_directory() || lost.node.is_directory()) {
             return Err(RefusalKind::AlreadyExists);
         }
+        let mut asked = self.way(&self.present.tree, &from.directory.into(), false, None)?;
+        asked.extend(from.path.names().map(str::to_owned));
+        // A link has taken the place of a directory on the way.
+        if from == to && asked != way {
+            return Err(RefusalKind::FailedPrecondition);
+        }
         if let Some((whole, deleted)) = self.deleted_directory(&lost.node) {
             let new = self.with_whole(at, whole, &way);
             self.check_quotas(&new)?;
