@@ -28,6 +28,21 @@ while read -r unit; do
 done <units
 
 getent passwd minfs >/dev/null || useradd --system --no-create-home --home-dir /var/lib/minfs --shell /usr/sbin/nologin minfs
+# The directories of a `minfs server` that becomes this host.
+if [ -e grown ]; then
+    while read -r dir; do
+        [ -s "$dir/blocks/id" ] || fail "$dir has no data: run this on the machine of minfs server, with all its disks"
+        runuser -u minfs -- test -x "$dir/.." || fail "the account minfs cannot reach $dir: move it, for example into /srv"
+    done <grown
+    systemctl disable --now minfs-server 2>/dev/null || true
+    while read -r dir; do
+        flock --nonblock "$dir/lock" true || fail "minfs server still runs in $dir: stop it, and run $PWD/install.sh"
+    done <grown
+    while read -r dir; do
+        touch "$dir/grown"
+        chown -R -L minfs: "$dir"
+    done <grown
+fi
 install -d -m 755 /etc/minfs
 for file in etc/minfs/*.*; do
     cmp -s "$file" "/$file" || install --backup -m 644 "$file" "/$file"

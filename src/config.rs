@@ -170,6 +170,11 @@ section! {
         /// `balance_rate`, bytes per second: how fast each DataServer sends and receives replicas that move to less full
         /// DataServers or to other failure domains. 0: none moves.
         balance_rate: Bytes = 16 * MIB, rate;
+        /// `erasure_delay`: a block is erasure-coded when it is so old. Temporary files are gone by then.
+        erasure_delay: Duration = seconds(60), duration_or_zero;
+        /// `erasure_rate`, bytes per second: how fast each DataServer reads blocks to code them, or to replicate them again. 0: none
+        /// does.
+        erasure_rate: Bytes = 32 * MIB, rate;
         /// `write_lease`: a write without any progress for this long is abandoned.
         write_lease: Duration = seconds(3600), duration;
         /// `orphan_grace`: how long an orphan is kept before it becomes garbage. Longer than `write_lease`.

@@ -6,10 +6,11 @@
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
+use minfs_proto::shards::Scheme;
 use prost::Message;
 
 use crate::domain::command::Command;
-use crate::domain::state::{BlockRun, ServerMode, ServerStatus};
+use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
 mod commands;
@@ -118,6 +119,7 @@ pub fn decode_batch(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
 /// Encodes a run of blocks.
 pub fn run_to_proto(run: &BlockRun) -> pb::BlockRun {
     pb::BlockRun {
+        scheme: run.scheme.map_or(0, Scheme::number),
         first: run.first.0,
         count: run.count,
         block_size: run.block_size,
@@ -139,12 +141,38 @@ pub fn run_from_proto(run: pb::BlockRun) -> Result<BlockRun, DecodeError> {
         )));
     }
     Ok(BlockRun {
+        scheme: scheme_from_proto(run.scheme)?,
         first: BlockId(run.first),
         count: run.count,
         block_size: run.block_size,
         replication: run.replication,
         servers: run.servers.into_iter().map(ServerId).collect(),
     })
+}
+
+fn scheme_from_proto(number: u32) -> Result<Option<Scheme>, DecodeError> {
+    let known = || Scheme::from_number(number).ok_or_else(|| invalid(format!("unknown scheme {number}")));
+    (number != 0).then(known).transpose()
+}
+
+/// Encodes the setting of erasure coding.
+pub fn erasure_to_proto(erasure: Option<Erasure>) -> pb::Erasure {
+    erasure.map_or_else(pb::Erasure::default, |Erasure { scheme, replication }| {
+        pb::Erasure {
+            scheme: scheme.number(),
+            replication,
+        }
+    })
+}
+
+/// Decodes the setting of erasure coding.
+///
+/// # Errors
+/// The scheme is unknown.
+pub fn erasure_from_proto(
+    pb::Erasure { scheme, replication }: pb::Erasure,
+) -> Result<Option<Erasure>, DecodeError> {
+    Ok(scheme_from_proto(scheme)?.map(|scheme| Erasure { scheme, replication }))
 }
 
 /// Encodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from).

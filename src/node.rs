@@ -142,14 +142,15 @@ impl Node {
     }
 
     /// Starts the MetaServer of `minfs server`, whose DataServer is copied and moved together with it.
-    pub(crate) async fn start_standalone(settings: NodeSettings) -> Result<Node, NodeError> {
-        Node::start_as(settings, true, true).await
+    pub(crate) async fn start_standalone(settings: NodeSettings, bootstrap: bool) -> Result<Node, NodeError> {
+        Node::start_as(settings, bootstrap, true).await
     }
 
     async fn start_as(settings: NodeSettings, bootstrap: bool, standalone: bool) -> Result<Node, NodeError> {
-        let identity = lock_data_dir(&settings).await?;
+        let identity = lock_data_dir(&settings, standalone).await?;
         let mut listeners = Listeners::bind(&settings).await?;
-        let (core, unverified) = Core::open(settings, identity).await?;
+        let (mut core, unverified) = Core::open(settings, identity).await?;
+        core.is_standalone = standalone;
         let data = |error| core.data_error(error);
         let copy_check = copy_check(&core, standalone).await.map_err(data)?;
         if let Some(check) = copy_check

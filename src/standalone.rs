@@ -6,10 +6,11 @@
 //! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
 //!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
 //! - `ports`, `meta_server`, `ready`: the start. `restore`: the start from a backup.
-//! - `disk`: watches the directory, and keeps a reserve for a full disk. `mount`, `console`: their options.
+//! - `disk`: watches the directory, and keeps a reserve for a full disk. `doors`: S3, `console` and `mount`.
+//! - `disks`: the same with several directories, each in a process of its own.
 //!
 //! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
-//! If one server cannot work, the process ends and says why.
+//! If one server of a single directory cannot work, the process ends and says why.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -18,28 +19,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{OptionFuture, join};
 use minfs_cli::ServerArguments;
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
-use minfs_daemon::{addresses, monitoring, private};
+use minfs_daemon::private;
 use minfs_dataserver::DataServer;
-use minfs_s3::ClusterKeys;
 use minfs_security::accounts::Owner;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::config::{Database, NodeSettings};
-use crate::domain::access::rights::ADMIN;
+use crate::config::{Database, NodeSettings, Peer};
 
 mod console;
 mod credentials;
 mod directory;
 mod disk;
+mod disks;
+mod doors;
 mod meta_server;
 mod mount;
 mod ports;
@@ -49,8 +48,8 @@ mod restore;
 use self::credentials::Credentials;
 use self::directory::Directory;
 use self::disk::{Reserve, Watch};
+use self::doors::Doors;
 use self::meta_server::MetaServer;
-use self::mount::Mount;
 use self::ready::Servers;
 use self::restore::Restore;
 
@@ -120,34 +119,41 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
     }
 }
 
-/// Checks the data directory, reads its settings, and starts the log. Makes nothing in a directory that lacks a part.
-fn open(dir: &Directory) -> Result<(NodeSettings, Credentials)> {
-    let environment = Credentials::from_environment()?;
-    dir.check_parts(environment.is_none())?;
+/// Reads the settings of a data directory, and starts its log. `own`: see [`Directory::settings`].
+fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
     let reserve = Reserve::of(&dir.path);
     reserve.make_room()?;
-    let (mut settings, warnings) = dir.settings()?;
-    dir.check_owner(&settings)?;
+    let is_single = own.is_none();
+    let (mut settings, warnings) = dir.settings(own)?;
+    if is_single {
+        dir.check_owner(&settings)?;
+    }
     logging::init(&Logging {
         level: settings.config.logging.level.clone(),
         file: settings.config.logging.file.clone(),
         stderr: false,
     })?;
-    for warning in warnings {
+    for warning in warnings.iter().filter(|_| is_single) {
         say(&format!("warning: {warning}"));
     }
     dir.close_to_others();
-    match settings.config.security.open_to_all {
-        true => log::warn!(
-            "every account of this machine can read, change and delete all files (security.open_to_all)"
-        ),
-        false => settings.owner = Some(Owner::of_this_process()?),
-    }
+    settings.owner = owner_by(&settings)?;
     let min_free = &mut settings.config.database.min_free_space;
     if *min_free == Database::default().min_free_space {
         *min_free = reserve.min_free_space(*min_free)?;
     }
-    Ok((settings, Credentials::of(environment, &dir.path)?))
+    Ok(settings)
+}
+
+/// The account that needs no key. `None`: no account needs one.
+fn owner_by(settings: &NodeSettings) -> Result<Option<Owner>> {
+    if settings.config.security.open_to_all {
+        log::warn!(
+            "every account of this machine can read, change and delete all files (security.open_to_all)"
+        );
+        return Ok(None);
+    }
+    Ok(Some(Owner::of_this_process()?))
 }
 
 async fn serve(
@@ -155,23 +161,44 @@ async fn serve(
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
-    let public_url = arguments.endpoint()?;
-    // The second one to start must not touch the settings.
-    let dir = Directory::lock(&arguments.data()?)?;
+    arguments.endpoint()?;
+    let paths = arguments.directories()?;
+    if let Some(path) = paths.iter().find(|path| path.join(minfs_cli::GROWN).exists()) {
+        return Err(format!(
+            "{} has become a part of a cluster: its units are metaserver-* and dataserver-*",
+            path.display()
+        )
+        .into());
+    }
+    match &*paths {
+        [path] if arguments.as_disk => disks::serve_one(path, is_ready, stop).await,
+        // The second one to start must not touch the settings.
+        [path] if !path.join(directory::LABEL).exists() => {
+            serve_single(arguments, Directory::lock(path)?, is_ready, stop).await
+        }
+        _ => disks::serve(arguments, paths, is_ready, stop).await,
+    }
+}
+
+/// Makes nothing in a directory that lacks a part.
+async fn serve_single(
+    arguments: &ServerArguments,
+    dir: Directory,
+    is_ready: &AtomicBool,
+    stop: oneshot::Receiver<()>,
+) -> Result<()> {
     let restore = Restore::begin(arguments, &dir).await?;
-    let (settings, credentials) = open(&dir)?;
+    let environment = Credentials::from_environment()?;
+    dir.check_parts(environment.is_none())?;
+    let settings = open(&dir, None)?;
+    let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
-    let ports::HttpPort {
-        listener,
-        endpoint,
-        reserved: _reserved,
-    } = ports::listen_for_http("--s3", &arguments.s3, addresses::S3).await?;
-    let s3_address = listener.local_addr()?;
+    let doors = Doors::listen(arguments, &settings, credentials).await?;
     if let Some(restore) = &restore {
         restore.make_state(&dir, &settings).await?;
     }
-    let mut meta_server = MetaServer::start(settings.clone()).await?;
+    let mut meta_server = MetaServer::start(settings.clone(), true).await?;
     let client = Client::connect(Source::servers(address)?, Options::default()).await?;
     let servers = Servers {
         client: &client,
@@ -194,66 +221,19 @@ async fn serve(
     let is_full = servers.check_disk(&store, false).await?;
 
     let client = client.with_local(data_server.shortcut());
-    let made = minfs_s3::make_buckets(&client, "/", &arguments.buckets()).await;
-    made.map_err(|error| format!("a bucket cannot be made: {error} (--bucket)"))?;
-    let keys = Arc::new(ClusterKeys::new(&client, None).and(credentials.keys(ADMIN)));
-    let mut s3_settings = minfs_s3::Settings::default();
-    s3_settings.domains.extend_from_slice(&arguments.domain);
-    let (stop_gateway, stopped) = oneshot::channel::<()>();
-    let stopped = stopped.map(drop).shared();
-    // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
-    let off = settings.config.monitoring.port.filter(|port| *port == 0);
-    let monitoring = monitoring::listen(off, s3_address).await?;
-    // It chooses its port last, so that it never takes that of another server.
-    let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;
-    let (link, console) = console
-        .map(|port| {
-            console::start(
-                port,
-                (&client, keys.clone()),
-                credentials.id(),
-                (s3_address, public_url),
-                stopped.clone().boxed(),
-            )
-        })
-        .unzip();
-    let mut gateway = tokio::spawn(minfs_s3::serve_with(
-        listener,
-        minfs_s3::Extras {
-            monitoring,
-            trusted_proxies: arguments.proxies.trusted_proxy.clone(),
-        },
-        client.clone(),
-        keys,
-        s3_settings,
-        stopped.boxed(),
-    ));
-    is_ready.store(true, Ordering::SeqCst);
-    let mut mount = Mount::start(&client, arguments.mount.as_deref(), &dir.path).await?;
-    // A closed terminal does not end the servers.
-    let _ = io::stdout().write_all(
-        credentials
-            .instructions(&endpoint, address, link.as_deref())
-            .as_bytes(),
-    );
-    let failure = tokio::select! {
-        biased;
-        _ = stop => None,
-        why = spawn_blocking(|| watch.run()) => Some(why?.into()),
-        why = meta_server.failed() => Some(why.into()),
-        why = data_server.failed() => Some(why.into()),
-        _ = &mut gateway => Some("the S3 gateway ended".into()),
-        why = servers.watch_disk(&store, is_full) => Some(why),
-        () = mount.watch() => None,
+    let until = async {
+        tokio::select! {
+            biased;
+            _ = stop => Ok(()),
+            why = spawn_blocking(|| watch.run()) => Err(why?.into()),
+            why = meta_server.failed() => Err(why.into()),
+            why = data_server.failed() => Err(why.into()),
+            why = servers.watch_disk(&store, is_full) => Err(why),
+        }
     };
-    // After a failure nothing more is written, so there is no clean stop. Only the mount point is freed.
-    if let Some(why) = failure {
-        let _ = mount.stop(Duration::from_millis(500)).await;
-        return Err(why);
-    }
-    drop(stop_gateway);
-    let gateway = timeout(REQUESTS_END_WITHIN, join(gateway, OptionFuture::from(console)));
-    let (unmounted, _) = tokio::join!(mount.stop(REQUESTS_END_WITHIN), gateway);
+    let data = std::slice::from_ref(&dir.path);
+    // After a failure nothing more is written, so there is no clean stop.
+    let unmounted = doors.serve((&client, address), data, is_ready, until).await?;
     data_server.stop().await;
     meta_server.stop().await;
     unmounted
@@ -266,15 +246,25 @@ async fn start_data_server(dir: &Directory, servers: &Servers<'_>) -> Result<Dat
     servers.check_keys()?;
     servers.accept_older_state(dir).await?;
     let meta_server = &servers.settings.peer.grpc_addr;
-    let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), vec![meta_server.clone()]);
-    let port = ports::of_data_server(meta_server);
+    let settings = data_server_settings(dir, meta_server, vec![meta_server.clone()]);
+    let port = settings.listen.port();
     servers
         .record_address(&dir.data_server_id()?, format!("localhost:{port}"))
         .await?;
-    settings.listen.set_port(port);
-    settings.monitoring_port = None;
-    settings.stop_timeout = (STOP_WITHIN - REQUESTS_END_WITHIN) / 2;
     let data_server = DataServer::start_for(settings, servers.settings.owner).await?;
     servers.wait_for_data_server(data_server.id(), dir).await?;
     Ok(data_server)
+}
+
+/// For the DataServer whose port goes with the MetaServer's address `beside`.
+fn data_server_settings(
+    dir: &Directory,
+    beside: &str,
+    meta_servers: Vec<String>,
+) -> minfs_dataserver::Settings {
+    let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), meta_servers);
+    settings.listen.set_port(ports::of_data_server(beside));
+    settings.monitoring_port = None;
+    settings.stop_timeout = (STOP_WITHIN - REQUESTS_END_WITHIN) / 2;
+    settings
 }

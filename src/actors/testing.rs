@@ -301,6 +301,7 @@ pub fn register_data_server(n: u32) -> Op {
 /// Plans allocations with at least `at_least` of the DataServers that are healthy in `state`.
 pub fn planner(state: &TestState, at_least: u32) -> AllocationPlanner {
     let settings = DataServersSettings {
+        erasure_rate: 1 << 20,
         heartbeat_timeout: Duration::from_secs(15),
         permanent_down_threshold: Duration::from_secs(60),
         block_size: 4 << 20,
@@ -324,6 +325,7 @@ pub fn role(term: u64, role: Role) -> LeadershipChanged {
 /// The report of a healthy DataServer without blocks.
 pub fn report(server: u32) -> DataServerReport {
     DataServerReport {
+        takes_shards: true,
         server: ServerId(server),
         id: format!("ds-{server}"),
         addr: format!("host-{server}:8000"),

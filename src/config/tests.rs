@@ -231,6 +231,12 @@ fn every_key_changes_its_setting() {
     check("scheduler.balance_rate", "1MiB", &|c| {
         c.scheduler.balance_rate = 1 << 20
     });
+    check("scheduler.erasure_delay", "0s", &|c| {
+        c.scheduler.erasure_delay = Duration::ZERO
+    });
+    check("scheduler.erasure_rate", "1MiB", &|c| {
+        c.scheduler.erasure_rate = 1 << 20
+    });
     check("scheduler.write_lease", "10m", &|c| {
         c.scheduler.write_lease = seconds(600)
     });

@@ -210,6 +210,7 @@ impl State {
             );
         }
         let run = BlockRun {
+            scheme: 0,
             first,
             count,
             block_size: plan.block_size,

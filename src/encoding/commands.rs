@@ -17,9 +17,9 @@ use super::mounts::{
 };
 use super::users::{subject_from_proto, subject_to_proto};
 use super::{
-    DecodeError, OLDEST_FORMAT, invalid, mode_from_proto, mode_to_proto, operation_from_proto,
-    operation_to_proto, own_from_from_proto, own_from_to_proto, run_from_proto, run_to_proto,
-    status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
+    DecodeError, OLDEST_FORMAT, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto,
+    mode_to_proto, operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto,
+    run_from_proto, run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
 };
 use crate::domain::access::rights::{ADMIN, SINCE_FORMAT};
 use crate::domain::command::{
@@ -28,7 +28,7 @@ use crate::domain::command::{
 };
 use crate::domain::state::{
     Piece, SessionId, Stamp, Tenure, WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS,
-    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_VERSIONS,
+    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_SHARDS, WITH_VERSIONS,
 };
 use crate::domain::tables::ExpiryKey;
 
@@ -113,6 +113,8 @@ fn format_of_op(op: &Op) -> u32 {
         Op::Upkeep(UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_)) => WITH_LEASES,
         Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
+        Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => WITH_SHARDS,
+        Op::Upkeep(UpkeepOp::MoveReplica { block, .. }) if block.shard().is_some() => WITH_SHARDS,
         Op::Upkeep(
             UpkeepOp::AbandonWrites { .. }
             | UpkeepOp::MoveReplica { .. }
@@ -317,6 +319,10 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
                 .collect(),
             replicas: *replicas,
         }),
+        UpkeepOp::SetErasure(erasure) => P::SetErasure(erasure_to_proto(*erasure)),
+        UpkeepOp::SetStorage { runs } => P::SetStorage(pb::PlaceBlocks {
+            runs: runs.iter().map(run_to_proto).collect(),
+        }),
         UpkeepOp::PlaceBlocks { runs } => P::PlaceBlocks(pb::PlaceBlocks {
             runs: runs.iter().map(run_to_proto).collect(),
         }),
@@ -473,6 +479,10 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
                 replicas: c.replicas,
             })
         }
+        P::SetErasure(c) => Op::Upkeep(UpkeepOp::SetErasure(erasure_from_proto(c)?)),
+        P::SetStorage(c) => Op::Upkeep(UpkeepOp::SetStorage {
+            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
+        }),
         P::PlaceBlocks(c) => Op::Upkeep(UpkeepOp::PlaceBlocks {
             runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
         }),

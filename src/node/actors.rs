@@ -199,6 +199,7 @@ fn start_scheduler(
 ) -> Addr<SchedulerActor> {
     let config = &core.settings.config;
     let settings = SchedulerSettings {
+        erasure_delay: config.scheduler.erasure_delay,
         heartbeat_timeout: config.cluster.heartbeat_timeout,
         permanent_down_threshold: config.cluster.permanent_down_threshold,
         poll_interval: UPKEEP_POLL_INTERVAL,
@@ -235,6 +236,7 @@ fn start_surveyor(
 ) -> Addr<SurveyorActor> {
     let peers = core.peers.clone();
     let neighbours = SurveyorNeighbours {
+        is_standalone: core.is_standalone,
         state: core.reader.clone(),
         reports: data_servers.clone().recipient(),
         status: raft_node.clone().recipient(),
@@ -291,6 +293,7 @@ pub(super) fn max_waiting(config: &Config) -> usize {
 
 fn data_servers_settings(config: &Config) -> DataServersSettings {
     DataServersSettings {
+        erasure_rate: config.scheduler.erasure_rate,
         heartbeat_timeout: config.cluster.heartbeat_timeout,
         permanent_down_threshold: config.cluster.permanent_down_threshold,
         block_size: config.scheduler.block_size,

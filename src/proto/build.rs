@@ -15,10 +15,13 @@ const SERVICES: [&str; 4] = [
 ];
 
 /// The types that are part of the client's view of a cluster, which can be serialized.
-const IN_THE_VIEW: [&str; 5] = [
+const IN_THE_VIEW: [&str; 8] = [
     "BlockProblem",
     "DataServerUpkeep",
     "FileCounts",
+    "GetErasureCodingResponse",
+    "CodingProgress",
+    "Redundancy",
     "GetUpkeepResponse",
     "Role",
 ];

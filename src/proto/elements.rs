@@ -62,7 +62,14 @@ fn check_extents(block: &[u8]) -> Result<(), Status> {
             .flat_map(fields)
     };
     let has_too_many = values(block, 9).nth(MAX_WIDE_EXTENTS).is_some() || stored().nth(MAX_FIELDS).is_some();
-    match has_too_many || stored().any(|(tag, _)| tag == 9) {
+    let all = values(block, 9)
+        .flat_map(|extent| values(extent, 3))
+        .chain([block]);
+    let mut of_shards = all.flat_map(|block| values(block, 11)).flat_map(fields);
+    match has_too_many
+        || of_shards.nth(MAX_FIELDS.max(16 * MAX_WIDE_EXTENTS)).is_some()
+        || stored().any(|(tag, _)| tag == 9)
+    {
         false => Ok(()),
         true => Err(Status::invalid_argument(format!(
             "a block can have {MAX_WIDE_EXTENTS} extents of stored blocks, with {MAX_FIELDS} fields together"

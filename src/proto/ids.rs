@@ -23,7 +23,7 @@ id! {
 }
 
 id! {
-    /// The id of a block, from 1 to 2^63 - 1.
+    /// The id of a block, from 1 to 2^63 - 1. Higher numbers are those of [shards](crate::shards).
     BlockId(u64)
 }
 
@@ -40,6 +40,11 @@ impl InodeId {
     pub const ROOT: InodeId = InodeId(1);
 }
 
+impl ServerId {
+    /// Stands in a record for a shard that no DataServer has.
+    pub const NONE: ServerId = ServerId(0);
+}
+
 /// The limit for [`InodeId`] and [`BlockId`] (exclusive): clients store them in signed 64-bit integers.
 pub const ID_LIMIT: u64 = 1 << 63;
 
@@ -49,6 +54,6 @@ pub const PATCHED_FROM: u64 = 7 << 60;
 impl BlockId {
     /// Whether it is a patched block, see [`PATCHED_FROM`].
     pub fn is_patched(self) -> bool {
-        self.0 >= PATCHED_FROM
+        (PATCHED_FROM..ID_LIMIT).contains(&self.0)
     }
 }

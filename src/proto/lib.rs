@@ -7,6 +7,7 @@
 //! - [`raft`]: messages between MetaServers, and the entries of the Raft log
 //! - [`address`], [`channel`], [`metadata`]: connections and request metadata, for every client and server
 //! - [`reports`]: the heartbeats that name only changed blocks
+//! - [`shards`]: the schemes of erasure coding
 //! - [`refusals`]: the reason and the wording of each refusal
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`etcd`]: the registrations in etcd
@@ -37,6 +38,7 @@ pub mod path;
 pub mod pem;
 pub mod refusals;
 pub mod reports;
+pub mod shards;
 pub mod state_hash;
 pub mod text_file;
 mod timeout;

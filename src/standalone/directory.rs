@@ -14,21 +14,28 @@ use minfs_security::Mode;
 
 use super::credentials::write_private;
 use super::{Result, ports};
-use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, STANDALONE_TITLE, Security};
+use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, Peer, STANDALONE_TITLE, Security};
 use crate::domain::state::{ServerMode, Storage};
 use crate::domain::tables::ReadTables;
 use crate::raft::identity::Identity;
 use crate::storage::StateReader;
 
-const CONFIG: &str = "config.yaml";
-const CREDENTIALS: &str = "credentials";
-const SECRET: &str = "security/secrets.key";
-const IDENTITY: &str = "meta/raft/identity";
-const DATA_SERVER_ID: &str = "blocks/id";
+pub(super) const CONFIG: &str = "config.yaml";
+pub(super) const CREDENTIALS: &str = "credentials";
+pub(super) const SECRET: &str = "security/secrets.key";
+pub(super) const IDENTITY: &str = "meta/raft/identity";
+pub(super) const DATA_SERVER_ID: &str = "blocks/id";
 const OWNING_CLUSTER: &str = "blocks/cluster";
 const SERVED: &str = "blocks/served";
 const LOG: &str = "minfs.log";
 const LIST: &str = "parts";
+
+/// One of several disks has the list of all in this file, and keeps the data of a MetaServer that was replaced in this directory.
+pub(super) const LABEL: &str = "disks.json";
+pub(super) const FORMER_META: &str = "meta.former";
+
+/// The line of the first settings that holds only for one disk.
+pub(super) const ONE_REPLICA: &str = "cluster: { default_replication: 1 }\n";
 
 /// It exists while a backup is restored.
 pub(super) const RESTORING: &str = "restoring";
@@ -37,7 +44,9 @@ pub(super) const RESTORING: &str = "restoring";
 pub(super) const PARTS: [&str; 5] = [CONFIG, IDENTITY, DATA_SERVER_ID, SECRET, CREDENTIALS];
 
 /// What the data directory has.
-const ENTRIES: [&str; 9] = [
+const ENTRIES: [&str; 11] = [
+    LABEL,
+    FORMER_META,
     "lock",
     RESTORING,
     CONFIG,
@@ -56,7 +65,7 @@ const SAMPLE: usize = 10_000;
 pub(super) struct Directory {
     /// Absolute.
     pub path: PathBuf,
-    _lock: File,
+    lock: Option<File>,
 }
 
 impl Directory {
@@ -68,7 +77,15 @@ impl Directory {
         }
         durable::create_dir_all(&path)?;
         let lock = durable::lock_directory(&path)?;
-        Ok(Directory { path, _lock: lock })
+        Ok(Directory {
+            path,
+            lock: Some(lock),
+        })
+    }
+
+    /// Leaves it to the process of its disk.
+    pub fn unlock(&mut self) {
+        drop(self.lock.take());
     }
 
     /// Closes it to other accounts.
@@ -241,8 +258,9 @@ impl Directory {
         }
     }
 
-    /// Reads `config.yaml`. Writes it first, if it is missing. Also returns warnings about it.
-    pub fn settings(&self) -> Result<(NodeSettings, Vec<String>)> {
+    /// Reads `config.yaml`. Writes it first, if it is missing. Also returns warnings about it. `own`: the addresses of
+    /// this directory, if it is one of several disks.
+    pub fn settings(&self, own: Option<Peer>) -> Result<(NodeSettings, Vec<String>)> {
         let path = self.path.join(CONFIG);
         if !path.try_exists()? {
             self.make_secret()?;
@@ -250,6 +268,9 @@ impl Directory {
         }
         let mut loaded = Config::load(&path)?;
         loaded.config.follow_directory(&self.path);
+        if let Some(own) = own {
+            loaded.config.raft.peers = vec![own];
+        }
         // A file that an operator wrote need not name a directory for the secret.
         let security = &mut loaded.config.security.dir;
         if *security == Security::default().dir && !security.exists() {
@@ -328,15 +349,14 @@ impl Directory {
 }
 
 fn first_config() -> Result<String> {
-    let (port, raft_port) = ports::first_free().ok_or("no port from 9090 to 9990 is free")?;
+    let (port, raft_port) = ports::first_free(&[])?;
     Ok(format!(
         "\
 {STANDALONE_TITLE} Change it as you like: the file config.yaml of the release describes all
 # settings.
 server: {{ grpc_port: {port} }}
 database: {{ dir: \"{CONFIG_DIR}/meta\" }}
-cluster: {{ default_replication: 1 }}
-etcd: {{ endpoints: [] }}
+{ONE_REPLICA}etcd: {{ endpoints: [] }}
 raft:
   peers:
     - {{ id: \"meta-{port}\", raft_addr: \"localhost:{raft_port}\", grpc_addr: \"localhost:{port}\" }}

@@ -129,7 +129,9 @@ impl Reserve {
         let wanted = RESERVE.min(size / RESERVE_SHARE);
         // A copy of the directory may have a hole there.
         let held = fs::metadata(&self.file).map_or(0, |file| file.blocks() * 512);
-        if held < wanted && free > 2 * (wanted - held) + 2 * STEP {
+        // Not every disk of several has a MetaServer.
+        let is_needed = self.file.parent().is_some_and(Path::is_dir);
+        if is_needed && held < wanted && free > 2 * (wanted - held) + 2 * STEP {
             let file = File::options().create(true).append(true).open(&self.file);
             let file = file.map_err(|error| durable::with_path(&self.file, &error))?;
             // Without this call, a file system has no way to reserve space.

@@ -11,6 +11,9 @@ use crate::config::NodeSettings;
 use crate::node::Node;
 use crate::storage::StateReader;
 
+/// Why a MetaServer ends whose data are not used any more.
+pub(super) const REMOVED: &str = "this MetaServer was removed from its cluster";
+
 /// A running MetaServer.
 pub(super) struct MetaServer {
     pub state: StateReader,
@@ -21,14 +24,14 @@ pub(super) struct MetaServer {
 }
 
 impl MetaServer {
-    pub async fn start(mut settings: NodeSettings) -> Result<MetaServer> {
+    pub async fn start(mut settings: NodeSettings, bootstrap: bool) -> Result<MetaServer> {
         // It is a member of no other cluster.
         settings.config.raft.bootstrap_wait = Duration::ZERO;
         let (started, starting) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
         let (fail, ended) = oneshot::channel();
         let serve = async move {
-            let mut node = match Node::start_standalone(settings).await {
+            let mut node = match Node::start_standalone(settings, bootstrap).await {
                 Ok(node) => node,
                 Err(error) => return drop(started.send(Err(error))),
             };
@@ -37,7 +40,7 @@ impl MetaServer {
             let _ = started.send(Ok((node.state(), node.proposer())));
             let why = tokio::select! {
                 Ok(()) = stopped => None,
-                () = removed => Some("this MetaServer was removed from its cluster".to_owned()),
+                () = removed => Some(REMOVED.to_owned()),
                 error = node.failed() => Some(error.to_string()),
             };
             match why {

@@ -17,15 +17,16 @@ pub(super) struct Mount(Option<(Mounted, PathBuf)>);
 
 impl Mount {
     /// Mounts the root at `directory`, which is created if it is missing. The servers have their files in `data`.
-    pub async fn start(client: &Client, directory: Option<&Path>, data: &Path) -> Result<Mount> {
+    pub async fn start(client: &Client, directory: Option<&Path>, data: &[PathBuf]) -> Result<Mount> {
         let Some(directory) = directory else {
             return Ok(Mount(None));
         };
         // The mount says what is wrong with its mount point.
         let _ = fs::create_dir_all(directory);
         // The servers would wait for their own mount.
-        if let (Ok(point), Ok(data)) = (directory.canonicalize(), data.canonicalize())
-            && (data.starts_with(&point) || point.starts_with(&data))
+        let mut data = data.iter().filter_map(|path| path.canonicalize().ok());
+        if let Ok(point) = directory.canonicalize()
+            && data.any(|data| data.starts_with(&point) || point.starts_with(&data))
         {
             return Err("--mount and --data must not be inside each other".into());
         }

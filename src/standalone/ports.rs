@@ -24,11 +24,19 @@ fn is_taken(address: SocketAddr) -> bool {
     net::TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-/// The first ports for clients and for Raft that are free, with that of the DataServer.
-pub(super) fn first_free() -> Option<(u16, u16)> {
+/// The first ports for clients and for Raft that are free, with that of the DataServer. Those for clients in `known` are left out.
+pub(super) fn first_free(known: &[u16]) -> Result<(u16, u16)> {
     let is_free = |port| !LOCALHOST.iter().any(|ip| is_taken((*ip, port).into()));
-    let mut ports = (FIRST_PORT..FIRST_PORT + 900).map(|port| (port, port + RAFT_OFFSET));
-    ports.find(|(port, raft)| [*port, *raft, port - BLOCKS_OFFSET].into_iter().all(is_free))
+    // Several disks keep their ports together, wherever an operator has put the first.
+    let first = known
+        .first()
+        .copied()
+        .filter(|port| (BLOCKS_OFFSET..63_000).contains(port));
+    let first = first.unwrap_or(FIRST_PORT);
+    let ports = (first..first + 900).filter(|port| !known.contains(port));
+    let mut ports = ports.map(|port| (port, port + RAFT_OFFSET));
+    let found = ports.find(|(port, raft)| [*port, *raft, port - BLOCKS_OFFSET].into_iter().all(is_free));
+    Ok(found.ok_or_else(|| format!("no port from {first} to {} is free", first + 900))?)
 }
 
 /// The port of the DataServer beside the MetaServer at this address. 0: any.

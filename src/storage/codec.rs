@@ -3,6 +3,7 @@
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
+use minfs_proto::shards::Scheme;
 use prost::Message;
 
 use super::StorageError;
@@ -53,6 +54,9 @@ struct RunRecord {
     /// Absent: the write is finalized.
     #[prost(message, optional, tag = "8")]
     open: Option<OpenRecord>,
+    /// Since format 15. 0: replicas.
+    #[prost(uint32, tag = "9")]
+    scheme: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -174,6 +178,11 @@ struct CountersRecord {
     patched_blocks: u64,
     #[prost(message, optional, tag = "25")]
     lock_clock: Option<object_lock::ClockRecord>,
+    /// Since format 15, like the next one.
+    #[prost(message, optional, tag = "26")]
+    erasure: Option<pb::Erasure>,
+    #[prost(uint64, tag = "27")]
+    coded_below: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -219,6 +228,7 @@ pub fn encode_run(used: &UsedRun) -> Vec<u8> {
         block_size,
         replication,
         servers,
+        scheme,
     } = &used.run;
     let mut record = RunRecord {
         more_blocks: count - 1,
@@ -233,6 +243,7 @@ pub fn encode_run(used: &UsedRun) -> Vec<u8> {
             *replication
         },
         servers: servers.iter().map(|server| server.0).collect(),
+        scheme: scheme.map_or(0, Scheme::number),
         ..RunRecord::default()
     };
     match &used.write {
@@ -274,6 +285,7 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
     let record: RunRecord = decode("block run", bytes)?;
     let usual = |value, usual| if value == 0 { usual } else { value };
     let run = pb::BlockRun {
+        scheme: record.scheme,
         first: be_u64("block run", key)?,
         count: record.more_blocks.saturating_add(1),
         block_size: usual(record.block_size, USUAL_BLOCK_SIZE),
@@ -432,6 +444,8 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         sessions,
         patched_blocks,
         lock_clock,
+        erasure,
+        coded_below,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -453,6 +467,8 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         sessions,
         patched_blocks,
         lock_clock: lock_clock.map(Into::into),
+        erasure: erasure.map(|_| encoding::erasure_to_proto(erasure)),
+        coded_below,
     })
 }
 
@@ -477,6 +493,8 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         sessions,
         patched_blocks,
         lock_clock,
+        erasure,
+        coded_below,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -500,6 +518,13 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         sessions,
         patched_blocks,
         lock_clock: lock_clock.map(Into::into),
+        erasure: encoding::erasure_from_proto(erasure.unwrap_or_default()).map_err(|source| {
+            StorageError::Decode {
+                what: "counters".to_owned(),
+                source,
+            }
+        })?,
+        coded_below,
     })
 }
 

@@ -12,9 +12,9 @@ use minfs_daemon::values::{accept_home, accept_homes};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
-    attributes, backup, cluster, console, copy, diff, edit, find, fsck, init_cluster, list, members, mirror,
-    mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3, security, server,
-    share, stat, transfer, usage,
+    attributes, backup, cluster, console, copy, diff, edit, erasure, find, fsck, init_cluster, list, members,
+    mirror, mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3, security,
+    server, share, stat, transfer, usage,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -93,6 +93,7 @@ pub(crate) enum Command {
     Sync(copy::Sync),
     Migrate(copy::Migrate),
     Replicas(replicas::Replicas),
+    Erasure(erasure::Erasure),
     Fsck(fsck::Fsck),
     /// Run commands interactively, with history and completion
     ///
@@ -105,6 +106,7 @@ pub(crate) enum Command {
     Leader,
     Backup(backup::Backup),
     Server(server::ServerArguments),
+    ReplaceDisk(server::ReplaceDisk),
     Mount(Box<mount::Mount>),
     Mounts(mounts::Mounts),
     #[command(subcommand)]
@@ -226,6 +228,8 @@ impl Command {
             | Command::Leader
             | Command::Backup(_)
             | Command::Server(_)
+            | Command::ReplaceDisk(_)
+            | Command::Erasure(_)
             | Command::Mount(_)
             | Command::Mounts(_)
             | Command::Security(_)

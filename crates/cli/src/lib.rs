@@ -32,7 +32,7 @@ use serde_json::json;
 
 pub use self::arguments::Arguments;
 use self::arguments::{Command, parse_words};
-pub use self::commands::server::ServerArguments;
+pub use self::commands::server::{GROWN, NEW_DISK, ServerArguments};
 use self::commands::{mount, profile, security};
 use self::session::Session;
 pub use self::shared::environment::Environment;
@@ -216,6 +216,7 @@ async fn run_command(
     match command {
         Command::Security(command) => security::run(out, command),
         Command::InitCluster(init) => init.run(out),
+        Command::ReplaceDisk(replace) => replace.run(out),
         Command::Ready(ready) => ready.run(out, connection.timeout).await,
         Command::Profile(command) => profile::run(out, command, &connection, environment),
         Command::Completions(completions) => {

@@ -93,6 +93,8 @@ impl Session {
             Command::Sync(sync) => sync.run(client, out).await,
             Command::Migrate(migrate) => migrate.run(client, out).await,
             Command::Replicas(replicas) => replicas.run(client, out).await,
+            Command::Erasure(erasure) => erasure.run(client, out).await,
+            Command::ReplaceDisk(replace) => replace.run(out),
             Command::Fsck(fsck) => fsck.run(client, out).await,
             Command::Cluster(cluster) => cluster.run(client, out).await,
             Command::S3(s3) => s3.run(client, out).await,

@@ -7,14 +7,16 @@ use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
     CheckFilesRequest, CheckFilesResponse, CheckStopRequest, CheckStopResponse, EndMountRequest,
-    GetBlockSizesRequest, GetNodeStatusRequest, GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse,
-    ListMountsRequest, Mount, ReportBlocksRequest, ReportBlocksResponse, SetPastReplicasRequest,
+    GetBlockSizesRequest, GetErasureCodingRequest, GetErasureCodingResponse, GetNodeStatusRequest,
+    GetNodeStatusResponse, GetUpkeepRequest, GetUpkeepResponse, ListMountsRequest, Mount,
+    ReportBlocksRequest, ReportBlocksResponse, SetErasureCodingRequest, SetPastReplicasRequest,
     VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
     ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
     GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse, MetaServerMsg,
 };
+use minfs_proto::shards::Scheme;
 use tonic::{Response, Status};
 
 use super::client::{Client, DISCOVERY_INTERVAL, MEMBERS_INTERVAL, missing_content};
@@ -205,6 +207,26 @@ impl Client {
                 return Ok(());
             }
         }
+    }
+
+    /// The scheme of erasure coding, its progress, and the schemes that the cluster can carry.
+    ///
+    /// # Errors
+    /// [`Error::Denied`], [`Error::Unavailable`]; [`Error::Server`] from a server of release 0.4.0.
+    pub async fn erasure_coding(&self) -> Result<GetErasureCodingResponse> {
+        rpc::get_erasure_coding(self, GetErasureCodingRequest {}).await
+    }
+
+    /// Sets the scheme of erasure coding; `None`: replicas. The blocks follow in the background. It does not check whether the
+    /// scheme survives less than the replicas.
+    ///
+    /// # Errors
+    /// [`Error::FailedPrecondition`]: the cluster cannot carry it. Those of [`Client::erasure_coding`].
+    pub async fn set_erasure_coding(&self, scheme: Option<Scheme>) -> Result<()> {
+        let scheme = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
+        rpc::set_erasure_coding(self, SetErasureCodingRequest { scheme })
+            .await
+            .map(drop)
     }
 
     /// The state of the leader's upkeep: DataServers, garbage, repairs.

@@ -283,7 +283,7 @@ impl Client {
         rpc::renew_ticket(self, request).await
     }
 
-    /// The extents of the patched block `id`, for a DataServer that assembles it. `ticket`: that of the reader.
+    /// The extents of the patched block `id`, or the place of a stored one, for a DataServer that assembles it. `ticket`: that of the reader.
     ///
     /// # Errors
     /// [`Error::NotFound`]: no file has this block. [`Error::Denied`], [`Error::Server`]: the ticket is not valid for it.

@@ -1,10 +1,10 @@
-//! Serves patched blocks to clients that do not know extents.
+//! Serves patched and erasure-coded blocks to clients that know neither extents nor shards, and makes shards for the leader.
 //!
 //! The assembler shows the reader's ticket to a MetaServer, and gets the extents with tickets of their own. It reads those that
 //! are here from the disk, and the others with the client's reader.
 //!
-//! Invariants: nothing is stored. One [`WINDOW`] of a block is assembled at a time. No request goes to this DataServer, so an
-//! assembly never competes with itself for the limits of the service.
+//! Invariants: nothing is stored. One [`WINDOW`] of a block is assembled at a time. Only requests for shards go to this DataServer,
+//! and those never reach the assembler.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt};
-use minfs_client::files::{Files, TransferOptions};
+use minfs_client::files::{Files, TransferError, TransferOptions};
 use minfs_client::{Client, Error};
 use minfs_proto::ids::BlockId;
+use minfs_proto::shards::MAX_CODED_BYTES;
 use minfs_proto::v1::{Block, Extent};
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::block_store::{BlockStore, CHUNK};
@@ -42,10 +44,12 @@ pub(super) struct Assembler {
     stall_timeout: Duration,
     /// Set when the MetaServers are known.
     files: Arc<OnceLock<Files>>,
+    /// The bytes of the blocks that are rebuilt at once. Each is in memory up to three times.
+    rebuilding: Arc<Semaphore>,
 }
 
-/// A patched block that a reader may read.
-pub(super) struct Patched {
+/// A block that is not on this disk, and that a reader may read.
+pub(super) struct Assembled {
     assembler: Assembler,
     ticket: Bytes,
     block: Block,
@@ -58,6 +62,7 @@ impl Assembler {
             own_address,
             stall_timeout,
             files: Arc::default(),
+            rebuilding: Arc::new(Semaphore::new(MAX_CODED_BYTES as usize)),
         }
     }
 
@@ -78,13 +83,13 @@ impl Assembler {
         files.ok_or_else(|| Status::unavailable("this DataServer knows no MetaServer yet"))
     }
 
-    /// Asks for the extents of a block.
+    /// Asks for the extents or the shards of a block.
     ///
     /// # Errors
     /// `NOT_FOUND`: no file has it. `PERMISSION_DENIED`: the ticket is not for it. `UNAVAILABLE`.
-    pub async fn locate(&self, id: BlockId, ticket: Bytes) -> Result<Patched, Status> {
+    pub async fn locate(&self, id: BlockId, ticket: Bytes) -> Result<Assembled, Status> {
         match self.files()?.client().locate_patched(id.0, ticket.clone()).await {
-            Ok(block) => Ok(Patched {
+            Ok(block) => Ok(Assembled {
                 assembler: self.clone(),
                 ticket,
                 block,
@@ -97,8 +102,34 @@ impl Assembler {
         }
     }
 
+    /// Makes the shard or the replica `number` of what other DataServers have. `ticket`: that of the leader's order.
+    pub async fn rebuild(&self, number: BlockId, ticket: Bytes) -> Result<Bytes, Status> {
+        let block = self.locate(number.whole(), ticket).await?.block;
+        let _memory = self
+            .rebuilding
+            .acquire_many(block.size.min(MAX_CODED_BYTES) as u32)
+            .await;
+        let made = Arc::new(self.files()?.clone()).rebuild(block, number).await;
+        made.map_err(|error| match error {
+            TransferError::Damaged(why) => Status::data_loss(why),
+            other => Status::unavailable(other.to_string()),
+        })
+    }
+
     /// The bytes `window` of a block.
     async fn assemble(&self, block: &Block, window: Range<u64>) -> Result<Bytes, Status> {
+        if !BlockId(block.id).is_patched() {
+            let mut block = block.clone();
+            // Those of a coded block are assemblers, which would pass the request around.
+            block
+                .locations
+                .retain(|addr| block.shards.is_none() && !self.own_address.is_own(addr));
+            let read = self.files()?.read_block(&block, window).await;
+            return read.map_err(|error| match error.may_pass() {
+                true => Status::unavailable(error.to_string()),
+                false => Status::data_loss(error.to_string()),
+            });
+        }
         let extents: Vec<Extent> = block.extents.iter().filter_map(|it| cut(it, &window)).collect();
         let (store, start, length) = (
             self.store.clone(),
@@ -128,15 +159,19 @@ impl Assembler {
     }
 }
 
-impl Patched {
+impl Assembled {
     /// In bytes.
     pub fn length(&self) -> u64 {
         self.block.size
     }
 
-    /// What a read of it may take, in bytes.
+    pub fn is_coded(&self) -> bool {
+        self.block.shards.is_some()
+    }
+
+    /// What a read of it may take, in bytes. A coded block may have to be decoded as a whole.
     pub fn memory(&self) -> usize {
-        (WINDOWS_IN_MEMORY * self.length().min(WINDOW)) as usize
+        (WINDOWS_IN_MEMORY * self.length().min(WINDOW) + u64::from(self.is_coded()) * self.length()) as usize
             + self.block.extents.iter().map(memory_of).sum::<usize>()
     }
 

@@ -1,5 +1,7 @@
-//! Asks the MetaServers whether the write of a block has ended. `guard` needs that for clients without a ticket.
+//! Asks the MetaServers whether the write of a block has ended. `guard` needs that for clients without a ticket, and for
+//! blocks that may be erasure-coded.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,17 +15,31 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clones share the connection.
 #[derive(Clone, Default)]
-pub(super) struct BlockStates(Arc<OnceLock<Client>>);
+pub(super) struct BlockStates {
+    client: Arc<OnceLock<Client>>,
+    coded_below: Arc<AtomicU64>,
+}
 
 impl BlockStates {
     /// From now on it asks the MetaServers of `client`.
     pub fn connect(&self, client: &Client) {
-        self.0.get_or_init(|| client.with_timeout(TIMEOUT).linearizable());
+        self.client
+            .get_or_init(|| client.with_timeout(TIMEOUT).linearizable());
+    }
+
+    /// The leader says that no block from this number on has been coded.
+    pub fn set_coded_below(&self, block: u64) {
+        self.coded_below.store(block, Ordering::Relaxed);
+    }
+
+    /// Whether a block that is not here may be stored as shards. New blocks never are, so their writes ask nobody.
+    pub fn may_be_coded(&self, block: BlockId) -> bool {
+        block.0 < self.coded_below.load(Ordering::Relaxed)
     }
 
     /// What the cluster has recorded about a block. `None`: no MetaServer has answered.
     pub async fn of(&self, block: BlockId) -> Option<BlockSize> {
-        match self.0.get()?.block_sizes(vec![block.0]).await {
+        match self.client.get()?.block_sizes(vec![block.0]).await {
             Ok(mut sizes) => sizes.pop(),
             // A MetaServer without this call accepts an overwrite in place, so all its blocks count as open.
             Err(Error::Server {

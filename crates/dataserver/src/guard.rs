@@ -8,6 +8,8 @@
 //!
 //! Invariant: without a ticket, a block gets other bytes only while the MetaServers say that its write is open. Old clients need
 //! that: an allocation that one of them has given up goes to the next one.
+//!
+//! Invariant: no client writes or deletes a shard, or writes a replica of a coded block. The ticket to read a block reads its shards.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,6 +22,7 @@ use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
 use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::tickets::{Operation, TicketKeys, WriteLimit};
+use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use super::block_states::BlockStates;
@@ -41,6 +44,8 @@ pub(super) struct Guard {
     pub writing: Writing,
     pub surplus: Surplus,
     pub states: BlockStates,
+    /// The addresses of the other DataServers of this `minfs server`.
+    pub siblings: Option<watch::Receiver<Vec<String>>>,
 }
 
 impl Guard {
@@ -65,7 +70,11 @@ impl Guard {
         operation: Operation,
         id: u64,
     ) -> Result<(BlockId, Option<WriteLimit>), Status> {
-        let block = block_id(id)?;
+        let block = match BlockId(id) {
+            shard if operation == Operation::Read && shard.is_valid() => shard,
+            _ => block_id(id)?,
+        };
+        let id = block.whole().0;
         let checked = match (account_of(caller), operation) {
             (Account::Owner, _) => Ok(None),
             (Account::Other, _) if ticket.is_empty() => Err(Status::unauthenticated(NEEDS_TOKEN)),
@@ -143,7 +152,8 @@ impl Guard {
         block: BlockId,
         peers: &[String],
     ) -> Result<(), Status> {
-        match peers.first() {
+        let is_sibling = |peer: &&String| self.siblings.iter().any(|all| all.borrow().contains(peer));
+        match peers.iter().find(|peer| !is_sibling(peer)) {
             Some(peer) if account_of(caller) == Account::Other => {
                 let why = format!("`minfs server` connects to {peer:?} only for its owner");
                 Err(self.refuse(caller, Operation::Write, block, Status::permission_denied(why)))
@@ -283,6 +293,7 @@ impl WriteOnce<'_> {
         if self.is_stored() {
             return Ok(());
         }
+        self.check_not_coded().await?;
         if self.may_replace() {
             self.check_open(has_checksum).await?;
         } else if self.store.has(self.block) {
@@ -294,6 +305,21 @@ impl WriteOnce<'_> {
         }
         self.will_store(self.length);
         Ok(())
+    }
+
+    /// Checks that the block is not stored as shards. A ticket to write may outlive the replicas.
+    pub async fn check_not_coded(&self) -> Result<(), Status> {
+        let (block, states) = (self.block, &self.guard.states);
+        if !states.may_be_coded(block) {
+            return Ok(());
+        }
+        match states.of(block).await {
+            Some(known) if known.is_coded => Err(self.refuse("is written already")),
+            Some(_) => Ok(()),
+            None => Err(Status::unavailable(format!(
+                "no MetaServer says whether block {block} may be written"
+            ))),
+        }
     }
 
     /// Checks that new bytes change no file. This comes last, because another client may finalize while they arrive.

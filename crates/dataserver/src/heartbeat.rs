@@ -262,7 +262,7 @@ impl HeartbeatSender {
         if reporting.old.contains(LEADER) {
             return Ok(None);
         }
-        let (mut changes, failure) = self.store.disk().take_changes(list_from);
+        let (mut changes, failure) = self.store.disk().take_changes(list_from, &self.orders.doomed());
         reporting.sequence += 1;
         changes.sequence = reporting.sequence;
         let request = ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes);
@@ -274,6 +274,8 @@ impl HeartbeatSender {
         // A list that must begin again waits, so that a fault makes no busy loop.
         reporting.is_listing = answer.list_from > list_from;
         (reporting.list_from, reporting.has_more) = (answer.list_from, answer.has_more);
+        // Before the orders of this answer delete a replica.
+        self.states.set_coded_below(answer.coded_below);
         let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
         answer.heartbeat().ok_or_else(malformed).map(Some)
     }

@@ -161,7 +161,7 @@ impl DataServer {
     /// # Errors
     /// See [`StartError`].
     pub fn start(settings: Settings) -> BoxFuture<'static, Result<DataServer, StartError>> {
-        Box::pin(Self::starting(settings, None, false))
+        Box::pin(Self::starting(settings, None, false, None))
     }
 
     /// The same for `minfs server`, whose MetaServer decides whether the directory is a copy.
@@ -174,7 +174,19 @@ impl DataServer {
         owner: Option<Owner>,
     ) -> BoxFuture<'static, Result<DataServer, StartError>> {
         // Boxed, so that the server is compiled here, and not in each program that starts it.
-        Box::pin(Self::starting(settings, owner, true))
+        Box::pin(Self::starting(settings, owner, true, None))
+    }
+
+    /// The same for one of several disks. It passes the blocks of every account on to the DataServers at `siblings`.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn start_beside(
+        settings: Settings,
+        owner: Option<Owner>,
+        siblings: watch::Receiver<Vec<String>>,
+    ) -> BoxFuture<'static, Result<DataServer, StartError>> {
+        Box::pin(Self::starting(settings, owner, true, Some(siblings)))
     }
 
     /// For [`Client::with_local`](minfs_client::Client::with_local). Whoever has it can read all blocks.
@@ -190,6 +202,7 @@ impl DataServer {
         settings: Settings,
         owner: Option<Owner>,
         standalone: bool,
+        siblings: Option<watch::Receiver<Vec<String>>>,
     ) -> Result<DataServer, StartError> {
         let source = match (settings.metaservers.is_empty(), settings.etcd.is_empty()) {
             (false, _) => Source::Servers(meta_servers::recall(&settings.data_dir, &settings.metaservers)),
@@ -238,15 +251,7 @@ impl DataServer {
         let peers = Peers::new(own_address, tls.clone(), members.clone());
         let copies = Arc::new(Semaphore::new(settings.max_copies));
         let mut tasks = JoinSet::new();
-        let orders = Orders::start(
-            store.clone(),
-            peers.clone(),
-            copies.clone(),
-            settings.max_copies,
-            settings.stall_timeout,
-            tickets.clone(),
-            &mut tasks,
-        );
+        let of_orders = tickets.clone();
         // The orders come from the owner's MetaServer, which may have no secret for tickets.
         let tickets = match owner {
             Some(_) if !tickets.are_needed() => TicketKeys::needed(),
@@ -255,18 +260,28 @@ impl DataServer {
         let blank = Blank::new(owning_cluster.cluster().is_none() && store.counts() == (0, 0));
         let mut service = Service::new(
             store.clone(),
-            peers,
+            peers.clone(),
             settings.max_writes,
-            copies,
+            copies.clone(),
             settings.stall_timeout,
             Guard {
                 tickets: tickets.clone(),
                 record: record.clone(),
+                siblings,
                 ..Guard::default()
             },
         );
         service.blank = blank.clone();
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
+        let orders = Orders::start(
+            store.clone(),
+            (peers, assembler.clone()),
+            copies,
+            settings.max_copies,
+            settings.stall_timeout,
+            of_orders,
+            &mut tasks,
+        );
         let states = service.guard.states.clone();
         let (stop_serving, stopped) = oneshot::channel();
         let ports = Ports {

@@ -1,4 +1,5 @@
-//! Carries out the leader's orders in the background: copy a block from another DataServer, or delete one.
+//! Carries out the leader's orders in the background: copy a block or a shard from another DataServer, make one, or
+//! delete one.
 //!
 //! The heartbeat task adds orders ([`Orders::enqueue`]); worker tasks carry them out. The leader repeats an
 //! order until a block report shows the result, so a dropped or failed order is not lost.
@@ -6,7 +7,7 @@
 //! Invariants: an order waits or runs once, however often it is repeated; at most one order per block runs,
 //! and the last order for a block wins; at most [`MAX_WAITING`] blocks have orders.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,11 +17,12 @@ use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
 use minfs_daemon::metrics::prometheus_client::registry::Registry;
 use minfs_proto::dfs::Command;
 use minfs_proto::dfs::command::Action;
-use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_proto::ids::BlockId;
 use minfs_security::tickets::{Operation, TicketKeys};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
+use super::assembler::Assembler;
 use super::block_store::{BlockStore, MAX_BLOCK};
 use super::fetch;
 use super::peers::Peers;
@@ -38,6 +40,8 @@ const MAX_DELETES: usize = 256;
 enum Order {
     /// From this address, with the ticket for the DataServer there.
     CopyFrom(String, Bytes),
+    /// From the block's other form, with the ticket for a MetaServer that says where that is.
+    Rebuild(Bytes),
     Delete,
 }
 
@@ -50,7 +54,7 @@ enum Kind {
 impl Order {
     fn kind(&self) -> Kind {
         match self {
-            Order::CopyFrom(..) => Kind::Copy,
+            Order::CopyFrom(..) | Order::Rebuild(_) => Kind::Copy,
             Order::Delete => Kind::Delete,
         }
     }
@@ -145,6 +149,7 @@ pub(super) struct Orders {
 struct Shared {
     store: BlockStore,
     peers: Peers,
+    assembler: Assembler,
     /// Shared with `CopyBlock`.
     copies: Arc<Semaphore>,
     stall_timeout: Duration,
@@ -166,7 +171,7 @@ impl Orders {
     /// Starts the worker tasks in `tasks`, with `max_copies` concurrent copies.
     pub fn start(
         store: BlockStore,
-        peers: Peers,
+        (peers, assembler): (Peers, Assembler),
         copies: Arc<Semaphore>,
         max_copies: usize,
         stall_timeout: Duration,
@@ -176,6 +181,7 @@ impl Orders {
         let shared = Arc::new(Shared {
             store,
             peers,
+            assembler,
             copies,
             stall_timeout,
             tickets,
@@ -210,6 +216,19 @@ impl Orders {
         registry.register("orders", "Orders of the leader that were carried out", counts);
     }
 
+    /// The blocks whose deletes wait or run. Reports leave them out: the leader must not delete another form of a block because
+    /// this one seems to stay.
+    pub fn doomed(&self) -> BTreeSet<u64> {
+        let queue = self.shared.queue();
+        let is_doomed = |it: &Pending| it.running == Some(Kind::Delete) || it.next == Some(Order::Delete);
+        queue
+            .pending
+            .iter()
+            .filter(|(_, it)| is_doomed(it))
+            .map(|(block, _)| *block)
+            .collect()
+    }
+
     /// Adds the orders from the answer to a heartbeat.
     pub fn enqueue(&self, commands: Vec<Command>) {
         let mut dropped = 0;
@@ -233,7 +252,7 @@ impl Orders {
 
 fn read(command: &Command, tickets: &TicketKeys) -> Result<(BlockId, Order), String> {
     let block = command.block_id;
-    if !(1..ID_LIMIT).contains(&block) {
+    if !BlockId(block).is_valid() {
         return Err(format!("not a block id: {block}"));
     }
     let (order, operation) = match Action::try_from(command.action) {
@@ -243,11 +262,11 @@ fn read(command: &Command, tickets: &TicketKeys) -> Result<(BlockId, Order), Str
                 Order::CopyFrom(source.clone(), command.ticket.clone()),
                 Operation::Write,
             ),
-            None => return Err(format!("the copy order for block {block} has no source")),
+            None => (Order::Rebuild(command.ticket.clone()), Operation::Write),
         },
         Err(_) => return Err(format!("action {} is unknown", command.action)),
     };
-    let permitted = tickets.check(&command.ticket, operation, block);
+    let permitted = tickets.check(&command.ticket, operation, BlockId(block).whole().0);
     permitted.map_err(|status| status.message().to_owned())?;
     Ok((BlockId(block), order))
 }
@@ -306,12 +325,32 @@ impl Shared {
                 Order::CopyFrom(source, ticket) => {
                     results.push(self.copy(*block, source, ticket.clone()).await);
                 }
+                Order::Rebuild(ticket) => results.push(self.rebuild(*block, ticket.clone()).await),
                 Order::Delete => deletes.push(*block),
             }
         }
         let deleted = self.store.delete_all(deletes).await.into_iter();
         results.extend(deleted.map(|result| result.map(drop).map_err(|e| e.to_string())));
         results
+    }
+
+    async fn rebuild(&self, block: BlockId, ticket: Bytes) -> Result<(), String> {
+        if self.store.has(block) {
+            return Ok(());
+        }
+        let data = self.assembler.rebuild(block, ticket).await.map_err(|status| {
+            if status.code() == tonic::Code::DataLoss {
+                log::error!("a shard or replica was not made: {}", status.message());
+            }
+            status.message().to_owned()
+        })?;
+        let stored = async {
+            let writer = self.store.write(block, data.len() as u64)?.uncached();
+            writer.append(vec![data]).await?.finish().await
+        };
+        stored
+            .await
+            .map_err(|e| format!("block {block} cannot be stored: {e}"))
     }
 
     async fn copy(&self, block: BlockId, source: &str, ticket: Bytes) -> Result<(), String> {
@@ -406,7 +445,6 @@ mod tests {
         assert_eq!(read(&command(1, 7, &["a:1", "b:1"])), Ok((BlockId(7), copy())));
         for (command, named) in [
             (command(0, 0, &[]), "block id: 0"),
-            (command(1, 7, &[]), "has no source"),
             (command(2, 7, &[]), "action 2"),
         ] {
             assert!(read(&command).unwrap_err().contains(named));

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
-use super::assembler::Assembler;
+use super::assembler::{Assembled, Assembler};
 use super::blank::Blank;
 use super::block_store::{BlockReader, BlockStore, MAX_BLOCK, ReadError, WHOLE};
 use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
@@ -126,6 +126,26 @@ impl Service {
         match others.len() > MAX_REPLICAS {
             true => Err(too_many_replicas(block, others.len())),
             false => Ok(others),
+        }
+    }
+
+    /// Whether a reader of this block may need the assembler. Who holds a shard, or has held a replica, serves a coded block.
+    pub(super) fn may_assemble(&self, block: BlockId) -> bool {
+        // The leader may not have answered yet.
+        let has_shards = || block.0 < ID_LIMIT && self.store.next_after(BlockId(ID_LIMIT)).is_some();
+        block.is_patched()
+            || !self.store.has(block) && (self.guard.states.may_be_coded(block) || has_shards())
+    }
+
+    /// The block, if it is patched or coded. `None`: the store has it, or says why not.
+    pub(super) async fn assembled(&self, block: BlockId, ticket: Bytes) -> Result<Option<Assembled>, Status> {
+        if !self.may_assemble(block) {
+            return Ok(None);
+        }
+        match self.assembler.locate(block, ticket).await {
+            located if block.is_patched() => located.map(Some),
+            Err(status) if status.code() == Code::Unavailable => Err(status),
+            located => Ok(located.ok().filter(Assembled::is_coded)),
         }
     }
 
@@ -261,9 +281,8 @@ impl DataServerService for Service {
             length => offset..offset.saturating_add(length),
         };
         let offset = (offset > 0 || length > 0).then_some(offset);
-        let (memory, batches) = if block.is_patched() {
-            let patched = self.assembler.locate(block, ticket).await?;
-            (patched.memory(), patched.batches(range))
+        let (memory, batches) = if let Some(assembled) = self.assembled(block, ticket).await? {
+            (assembled.memory(), assembled.batches(range))
         } else {
             let store = self.store.clone();
             let reader = blocking(move || store.read_range(block, &range)).await?;
@@ -330,6 +349,7 @@ impl DataServerService for Service {
         let accepted = self.blank.check().await;
         accepted.map_err(|e| Status::unavailable(e.to_string()))?;
         let _permit = permit(&self.copies, "blocks are being copied")?;
+        once.check_not_coded().await?;
         let most = once.limit.map_or(MAX_BLOCK, |limit| limit.bytes.into());
         once.will_store(most);
         let copied = fetch::copy(

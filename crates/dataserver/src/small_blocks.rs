@@ -15,8 +15,8 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use minfs_proto::blocks::blocks_server::Blocks;
 use minfs_proto::blocks::{
-    MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, QUORUM, ReadRequest, ReadResponse, ReadResult,
-    WriteRequest, WriteResponse, WriteResult,
+    GetChecksumsRequest, GetChecksumsResponse, MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, QUORUM,
+    ReadRequest, ReadResponse, ReadResult, WriteRequest, WriteResponse, WriteResult,
 };
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
-use super::block_store::{BlockStore, CHUNK};
+use super::block_store::{BlockStore, CHUNK, ReadError};
 use super::guard::WriteOnce;
 use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure};
 use super::service::{
@@ -92,6 +92,24 @@ impl Blocks for SmallBlocks {
         Ok(Response::new(WriteResponse { results }))
     }
 
+    async fn get_checksums(
+        &self,
+        request: Request<GetChecksumsRequest>,
+    ) -> Result<Response<GetChecksumsResponse>, Status> {
+        Charge::of(&request).add(2 * MAX_BLOCK_BYTES)?;
+        let (caller, GetChecksumsRequest { block_id, ticket }) = split(request);
+        let block = self
+            .0
+            .guard
+            .check(caller.as_ref(), &ticket, Operation::Read, block_id)?;
+        let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
+        let store = self.0.store.clone();
+        let reader = blocking(move || store.read(block)).await?;
+        let reader = reader.map_err(|e| read_status(&e))?;
+        let (length, crc32c) = (reader.length(), reader.into_checksums());
+        Ok(Response::new(GetChecksumsResponse { length, crc32c }))
+    }
+
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
         let charge = Charge::of(&request);
         charge.add(BLOCK_BUFFERS)?;
@@ -104,8 +122,9 @@ impl Blocks for SmallBlocks {
         ) = split(request);
         check_count(ids.len())?;
         let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
-        let (store, guard) = (self.0.store.clone(), self.0.guard.clone());
+        let service = self.0.clone();
         let read = move || {
+            let Service { store, guard, .. } = &*service;
             let mut room = Room {
                 answer: MAX_BYTES,
                 wasted: 0,
@@ -114,11 +133,11 @@ impl Blocks for SmallBlocks {
             let (mut results, mut patched) = (Vec::with_capacity(ids.len()), Vec::new());
             for (id, ticket) in ids.into_iter().zip(tickets) {
                 results.push(match guard.check(caller.as_ref(), &ticket, Operation::Read, id) {
-                    Ok(id) if id.is_patched() => {
+                    Ok(id) if service.may_assemble(id) => {
                         patched.push((results.len(), id, ticket));
                         ReadResult::default()
                     }
-                    permitted => read_result(permitted.and_then(|id| read(&store, id, &mut room))),
+                    permitted => read_result(permitted.and_then(|id| read(store, id, &mut room))),
                 });
             }
             (results, patched, room)
@@ -138,9 +157,10 @@ impl SmallBlocks {
     /// Reads a whole patched block.
     async fn assemble(&self, id: BlockId, ticket: Bytes, room: &mut Room) -> Result<Bytes, Status> {
         room.check(id)?;
-        let mut patched = self.0.assembler.locate(id, ticket).await?;
-        room.take(id, patched.length())?;
-        patched.read(0..patched.length()).await
+        let missing = || read_status(&ReadError::Missing(id));
+        let mut block = self.0.assembled(id, ticket).await?.ok_or_else(missing)?;
+        room.take(id, block.length())?;
+        block.read(0..block.length()).await
     }
 
     async fn accept<'w>(

@@ -302,6 +302,20 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn get_erasure_coding(
+        &self,
+        _: Request<GetErasureCodingRequest>,
+    ) -> Answer<GetErasureCodingResponse> {
+        unsupported()
+    }
+
+    async fn set_erasure_coding(
+        &self,
+        _: Request<SetErasureCodingRequest>,
+    ) -> Answer<SetErasureCodingResponse> {
+        unsupported()
+    }
+
     async fn list_backups(&self, _: Request<ListBackupsRequest>) -> Answer<ListBackupsResponse> {
         unsupported()
     }

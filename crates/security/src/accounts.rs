@@ -82,7 +82,7 @@ impl Owner {
     }
 
     /// Who is at the other end of a connection that this process has accepted.
-    pub(crate) fn account_of(self, socket: &TcpStream) -> Account {
+    pub fn account_of(self, socket: &TcpStream) -> Account {
         let ends = socket
             .peer_addr()
             .and_then(|peer| Ok((peer, socket.local_addr()?)));

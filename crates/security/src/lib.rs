@@ -34,7 +34,7 @@ pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
 pub use guesses::Guesses;
 pub use identity::{Identity, Role};
-pub use process::{is_this_process, this_process};
+pub use process::{act_as_process, is_this_process, this_process};
 pub use revocation::Revoked;
 pub use secrets::{Secrets, SecretsError};
 pub use settings::{Mode, Settings};

@@ -1,33 +1,40 @@
-//! Whether a request comes from the process that answers it.
+//! Whether a request comes from the process that answers it, or from the one that has started it.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Drawn at the first use. `None`: the system has no randomness, and nobody is recognized.
-static KEY: LazyLock<Option<hmac::Key>> = LazyLock::new(|| {
-    let mut bytes = [0; 32];
-    SystemRandom::new().fill(&mut bytes).ok()?;
-    Some(hmac::Key::new(hmac::HMAC_SHA256, &bytes))
-});
+/// Drawn at the first use. Empty: the system has no randomness, and nobody is recognized.
+static SAID: OnceLock<String> = OnceLock::new();
 
-const MESSAGE: &[u8] = b"this process";
+fn secret() -> &'static str {
+    SAID.get_or_init(|| {
+        let mut bytes = [0; 32];
+        let drawn = SystemRandom::new().fill(&mut bytes);
+        drawn.map_or(String::new(), |()| crate::token::hex(&bytes))
+    })
+}
 
 /// What only this process can say.
 pub fn this_process() -> String {
-    static SAID: LazyLock<String> = LazyLock::new(|| {
-        let tag = KEY.as_ref().map(|key| hmac::sign(key, MESSAGE));
-        tag.map_or(String::new(), |tag| crate::token::hex(tag.as_ref()))
-    });
-    SAID.clone()
+    secret().to_owned()
+}
+
+/// Makes this process count as its parent, whose [`this_process`] is `said`. Returns whether that was in time.
+#[must_use]
+pub fn act_as_process(said: String) -> bool {
+    SAID.set(said).is_ok()
 }
 
 /// Whether this process said it. Compares in constant time.
 pub fn is_this_process(said: &str) -> bool {
-    let tag = crate::token::from_hex(said);
-    let verified = KEY.as_ref().zip(tag);
-    verified.is_some_and(|(key, tag)| hmac::verify(key, MESSAGE, &tag).is_ok())
+    static TAG: OnceLock<(hmac::Key, hmac::Tag)> = OnceLock::new();
+    let (key, tag) = TAG.get_or_init(|| {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret().as_bytes());
+        (key.clone(), hmac::sign(&key, secret().as_bytes()))
+    });
+    !said.is_empty() && hmac::verify(key, said.as_bytes(), tag.as_ref()).is_ok()
 }
 
 #[cfg(test)]

@@ -188,7 +188,7 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
             .reported(server.server)
             .into_iter()
             .flat_map(|(lists, _)| lists);
-        let highest = lists.filter_map(|list| list.last_below(SKIPPED_BELOW));
+        let highest = lists.filter_map(|list| list.last_whole_below(SKIPPED_BELOW));
         highest.max().map_or(BlockId(0), |highest| BlockId(highest + 1))
     };
     // All of them at once: then a block that is written from now on may go to any that is admitted later.
@@ -200,9 +200,13 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
     })
 }
 
-/// The blocks of a report that may belong to this cluster.
-pub fn own_part(report: &BlockSet, own_from: Option<BlockId>) -> BlockSet {
-    own_from.map_or_else(BlockSet::default, |from| report.starting_at(from.0))
+/// The blocks and shards of a report that may belong to this cluster. An old DataServer serves no shards.
+pub fn own_part(report: &BlockSet, known: &DataServer) -> BlockSet {
+    let Some(BlockId(from)) = known.own_from else {
+        return BlockSet::default();
+    };
+    let own = report.starting_at(from);
+    own.without_shards_below(if known.assembles_wide { from } else { u64::MAX })
 }
 
 impl Handler<AdmitDataServer> for DataServersActor {

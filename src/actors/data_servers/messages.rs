@@ -116,6 +116,8 @@ pub enum DataServerCommand {
         /// `host:port` of a DataServer that has it.
         from: String,
     },
+    /// Make a shard of its block, or a replica of a block's shards.
+    Rebuild(BlockId),
     /// Write a file anew, in one piece.
     Rewrite {
         /// Its path.
@@ -199,6 +201,8 @@ impl From<&DataServerReports> for ReplicaMap {
         let servers = reports.servers.iter();
         let places = places(servers.clone().map(|report| (&*report.zone, &*report.addr)));
         let servers = servers.zip(places).map(|(report, place)| ReportedServer {
+            takes_shards: report.takes_shards,
+            is_nearly_full: report.free_space < report.total_capacity / 20,
             server: report.server,
             status: report.status,
             alive: report.alive,
@@ -241,6 +245,8 @@ pub struct DataServerReport {
     pub is_listing: bool,
     /// Whether new replicas may be placed there.
     pub takes_blocks: bool,
+    /// Whether its release knows shards.
+    pub takes_shards: bool,
     /// Bytes.
     pub free_space: u64,
     /// Bytes.
@@ -279,11 +285,11 @@ pub struct Repair {
     pub block: BlockId,
     /// The DataServer that must copy it.
     pub to: ServerId,
-    /// The DataServers that have it, the best source first. At least one.
+    /// The DataServers that have it, the best source first. None: it is rebuilt from the block's recorded form.
     pub from: Vec<ServerId>,
     /// Its size.
     pub bytes: u64,
-    /// Whether the block has all its replicas, and only gets a better place. Such copies are slow.
+    /// Whether the block has all its replicas, and only gets a better place or another form. Such copies are slow.
     pub is_relocation: bool,
 }
 
@@ -309,7 +315,7 @@ pub struct RepairReplicas {
     pub repairs: Vec<Repair>,
     /// Surplus replicas.
     pub surplus: Vec<Removal>,
-    /// For each block of `surplus`, the DataServers whose replicas stay. The removal waits for their next reports.
+    /// What stays of the blocks of `surplus`: the DataServers of each block or shard. A removal waits for their next reports.
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
 }
 

@@ -82,6 +82,8 @@ pub struct DataServersSettings {
     pub max_concurrent_repairs: usize,
     /// How fast each DataServer sends and receives replicas that only get a better place, in bytes per second.
     pub balance_rate: u64,
+    /// `scheduler.erasure_rate`, in bytes per second.
+    pub erasure_rate: u64,
 }
 
 impl DataServersSettings {
@@ -193,7 +195,8 @@ impl Handler<LeadershipChanged> for DataServersActor {
             let full_block = self.settings.block_size.max(orders::MIN_COPY_BYTES);
             let max_copying = (self.settings.max_concurrent_repairs as u64).saturating_mul(full_block);
             let contacts = self.contacts.clone();
-            let orders = Orders::new(max_copying, self.settings.balance_rate);
+            let orders = Orders::new(max_copying, self.settings.balance_rate)
+                .converting_at(self.settings.erasure_rate);
             self.view = Some(LeaderView::new(term, Instant::now(), orders, contacts));
             self.generation += 1;
         }

@@ -22,10 +22,10 @@ pub(super) struct Stock {
 }
 
 impl Stock {
-    /// How many replicas of these blocks are reported.
+    /// How many replicas and shards of these blocks are reported.
     pub fn replicas_of(&self, blocks: &Range<u64>) -> u64 {
         let reports = self.reports.iter();
-        reports.map(|report| report.count_in(blocks.clone()) as u64).sum()
+        reports.map(|report| report.count_of(blocks.clone()) as u64).sum()
     }
 }
 
@@ -52,11 +52,12 @@ impl DataServersActor {
         let (last, space) = (view.last_heartbeat(known.server), view.space(known.server));
         let reported = view.reported(known.server);
         let held: usize = reported.map_or(0, |(all, _)| all.iter().map(|list| list.len()).sum());
-        let own = reported.map(|(all, _)| all.map(|list| own_part(list, known.own_from)));
+        let own = reported.map(|(all, _)| all.map(|list| own_part(list, &known)));
         let [blocks, corrupt] = own.unwrap_or_default();
         let disk_failure = view.disk_failure(known.server);
         let blank = view.blank.get(&known.server);
         DataServerReport {
+            takes_shards: known.assembles_wide,
             server: known.server,
             reported_ms: reported.map(|(_, at_ms)| at_ms),
             is_listing: reported.is_none() && view.report(known.server).is_some(),

@@ -65,6 +65,8 @@ about! {
     admin::CheckFilesRequest: it => it.path.clone();
     admin::GetMetricsRequest: _it => String::new();
     admin::GetFaultToleranceRequest: _it => String::new();
+    admin::GetErasureCodingRequest: _it => String::new();
+    admin::SetErasureCodingRequest: it => it.scheme.clone();
     admin::SetPastReplicasRequest: it => it.path.clone();
     admin::GetUpkeepRequest: _it => String::new();
     admin::AllowMassDeleteRequest: _it => String::new();

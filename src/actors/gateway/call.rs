@@ -266,6 +266,11 @@ impl Call {
         self.metadata.get(metadata::TOKEN)?.to_str().ok()
     }
 
+    /// What the client said of its process.
+    pub fn process(&self) -> Option<tonic::metadata::AsciiMetadataValue> {
+        self.metadata.get(metadata::PROCESS).cloned()
+    }
+
     /// Where a request comes from that no service has seen yet.
     pub fn address_of(request: &http::Request<Body>) -> Option<IpAddr> {
         let connected_from = request.extensions().get::<TcpConnectInfo>()?.remote_addr()?;

@@ -102,6 +102,7 @@ mod tests {
     #[test]
     fn a_data_server_is_shown_in_megabytes_without_overflow() {
         let report = |free, total| DataServerReport {
+            takes_shards: true,
             server: minfs_proto::ids::ServerId(1),
             id: "ds-1".into(),
             status: crate::domain::state::ServerStatus::Healthy,

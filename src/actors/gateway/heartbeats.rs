@@ -18,6 +18,7 @@ use prost::Message;
 use super::backend::Backend;
 use super::call::Call;
 use super::copies;
+use super::locator::NO_DATA_SERVER;
 use super::old_clients::old_locations;
 use super::status::Failure;
 use crate::actors::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
@@ -144,7 +145,8 @@ async fn take(
         addr,
     };
     let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
-    let (mut response, for_changes) = response(cluster_id, orders);
+    let (mut response, mut for_changes) = response(cluster_id, orders);
+    for_changes.coded_below = backend.scanner.state.read(|view| view.counters())?.coded_below;
     response.unregistered = request.blank;
     response.position = copies::position(backend, &response.cluster_id)?;
     add_tickets(backend, &id, &mut response)?;
@@ -252,9 +254,14 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
             Action::DeleteBlock => &[Operation::Delete],
             Action::CopyBlock => &[Operation::Read, Operation::Write],
         };
-        let data_servers = source.map(String::as_str).into_iter().chain([id]);
+        // A DataServer that rebuilds a block asks a MetaServer where it is.
+        let is_rebuild = order.action() == Action::CopyBlock && order.targets.is_empty();
+        let source = source
+            .map(String::as_str)
+            .or(is_rebuild.then_some(NO_DATA_SERVER));
+        let data_servers = source.into_iter().chain([id]);
         let keys: Vec<_> = data_servers.filter_map(|id| office.key(id, period)).collect();
-        order.ticket = ticket(operations, order.block_id, period, &keys).into();
+        order.ticket = ticket(operations, BlockId(order.block_id).whole().0, period, &keys).into();
     }
     Ok(())
 }
@@ -277,6 +284,7 @@ fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatRes
         match order {
             DataServerCommand::Delete(block) => command(Action::DeleteBlock, block, Vec::new()),
             DataServerCommand::Copy { block, from } => command(Action::CopyBlock, block, vec![from]),
+            DataServerCommand::Rebuild(block) => command(Action::CopyBlock, block, Vec::new()),
             DataServerCommand::Rewrite { path } => response.rewrite_path = path,
             DataServerCommand::List(from) => for_changes.list_from = Some(from),
             DataServerCommand::ComeBack => for_changes.has_more = true,

@@ -148,6 +148,10 @@ impl Leadership {
                     None => (metadata::USER, credential.user.as_str()),
                 };
                 headers.insert(key, MetadataValue::try_from(value).ok()?);
+                // Without certificates, only this makes the leader of the same `minfs server` heed the user.
+                if let Some(process) = call.process() {
+                    headers.insert(metadata::PROCESS, process);
+                }
             }
         }
         Some(request)

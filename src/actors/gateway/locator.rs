@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::refusals;
+use minfs_proto::{refusals, v1};
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
@@ -19,7 +19,7 @@ use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::Subject;
 use crate::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, Storage, UsedRun};
 use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::domain::upkeep::replica_map::{ReplicaMap, number_of};
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
 
@@ -29,11 +29,11 @@ const BLOCK_WORK: u64 = 6;
 /// The fewest bytes that a block takes in an answer.
 const BLOCK_BYTES: u64 = 20;
 
-/// The DataServers that a client is told for a patched block.
+/// The DataServers that a client is told for a patched or a coded block.
 const ASSEMBLERS: usize = 3;
 
-/// The ticket for a patched block is also signed for this id, which no DataServer has. So only a MetaServer can make one that shows
-/// the extents.
+/// The ticket for a patched or a coded block is also signed for this id, which no DataServer has. So only a MetaServer can make one
+/// that shows the extents or the shards.
 pub(super) const NO_DATA_SERVER: &str = "";
 
 /// Refuses at once to locate these blocks, or the `most` first of them, if they do not fit into the memory or the work is
@@ -159,13 +159,31 @@ impl<'v, 'e> Locator<'v, 'e> {
     fn sources(&mut self, used: &UsedRun, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
         match used.storage() {
             Storage::Patched => self.assemblers(block),
-            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } => {
+            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. } => {
                 self.replicas(&used.run, block)
             }
         }
     }
 
-    /// One block of a run, with its replicas. A patched block has DataServers that assemble it, or none.
+    /// One block of a run, for readers that know shards.
+    pub(super) fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
+        let mut located = super::files::block(self.block(used, block)?, used.bytes_of(block));
+        if let Some(scheme) = used.run.scheme {
+            let mut locations = Vec::new();
+            for holder in replicas_of(self.view, &used.run, block)? {
+                locations.push(
+                    self.server(holder)?
+                        .map(|server| server.addr.clone())
+                        .unwrap_or_default(),
+                );
+            }
+            let scheme = scheme.number();
+            located.shards = Some(v1::Shards { scheme, locations });
+        }
+        Ok(located)
+    }
+
+    /// One block of a run, with its replicas. A patched or a coded block has DataServers that assemble it, or none.
     pub fn block(&mut self, used: &UsedRun, block: BlockId) -> Result<BlockLocations, StorageError> {
         let sources = self.sources(used, block)?;
         self.located(&used.run, block, sources)
@@ -202,6 +220,9 @@ impl<'v, 'e> Locator<'v, 'e> {
                 }
             }
         }
+        if run.scheme.is_some() {
+            locations.truncate(ASSEMBLERS);
+        }
         Ok(BlockLocations {
             block_id: block.0,
             locations,
@@ -229,8 +250,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             }
         }
         let keys = replicas.iter().filter_map(|replica| tickets.keys.get(replica));
-        let own = block
-            .is_patched()
+        let own = (block.is_patched() || run.scheme.is_some())
             .then(|| tickets.office.key(NO_DATA_SERVER, tickets.period));
         let keys = keys.chain(own.iter().flatten());
         let made = match tickets.write {
@@ -248,11 +268,13 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// has reported come first, then those on healthy DataServers. Equal ones stay in the order of their placement.
     fn replicas(&mut self, run: &BlockRun, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
         let mut found = Vec::new();
-        for replica in replicas_of(self.view, run, block)? {
+        for (index, replica) in replicas_of(self.view, run, block)?.into_iter().enumerate() {
             let server = self
                 .replica_map
                 .and_then(|replica_map| replica_map.server(replica));
-            let reported = server.is_some_and(|server| server.alive && server.blocks.contains(block.0));
+            let reported = server.is_some_and(|server| {
+                server.alive && server.blocks.contains(number_of(block, run.scheme, index).0)
+            });
             if let Some(server) = self.server(replica)? {
                 let healthy = server.status == ServerStatus::Healthy;
                 found.push(((reported, healthy), replica));
@@ -319,7 +341,7 @@ pub(super) fn check_served(
     match used.storage() {
         Storage::Inline => Err(ScanError::Undelivered),
         Storage::Patched if locations.is_empty() => Err(refusals::nobody_assembles(file).into()),
-        Storage::Allocated | Storage::Replicated { .. } | Storage::Patched => Ok(()),
+        Storage::Allocated | Storage::Replicated { .. } | Storage::Coded { .. } | Storage::Patched => Ok(()),
     }
 }
 

@@ -64,7 +64,7 @@ pub(super) async fn prepare(
                 continue;
             };
             lowers = true;
-            if !used.storage().is_stored() {
+            if !used.storage().is_stored() || used.run.scheme.is_some() {
                 continue;
             }
             let moved = view.moved_in(first, count)?;

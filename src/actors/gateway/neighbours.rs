@@ -88,7 +88,10 @@ impl RaftNodeClient {
     pub(super) async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
         let op = op.into();
         // It only prepares the command that the id stands for, and a repeat plans it anew.
-        let has_id = !matches!(op, Op::Upkeep(UpkeepOp::PlaceBlocks { .. }));
+        let has_id = !matches!(
+            op,
+            Op::Upkeep(UpkeepOp::PlaceBlocks { .. } | UpkeepOp::SetStorage { .. })
+        );
         let proposal = Propose {
             op,
             request_id: call.request_id()?.filter(|_| has_id),

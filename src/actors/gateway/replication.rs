@@ -3,7 +3,8 @@
 //! The records say where replicas should be. The reports, which only the leader has, say where they are. A report counts
 //! while its DataServer is alive; a damaged replica never counts. The status counts only recorded replicas.
 //!
-//! A patched block is described with the DataServers that assemble it. The status of its file follows the extents.
+//! A patched block is described with the DataServers that assemble it. The status of its file follows the extents. For a coded
+//! block, shards stand for replicas.
 //!
 //! Blocks of a write that is not finalized are left out: they are not the file's content yet.
 //!
@@ -136,12 +137,18 @@ impl Inspector<'_, '_> {
 
     /// The status of a file, without its blocks.
     fn file(&self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
-        let (mut worst, mut least) = (Health::Healthy, None);
+        let (mut worst, mut least, mut widest) = (Health::Healthy, None, 0);
         let expected_replicas = judge_file(self.view, self.replica_map, entry, |block, _, _| {
             worst = worst.max(block.health);
-            least = Some(least.unwrap_or(u32::MAX).min(block.view.good.len() as u32));
+            least = Some(
+                least
+                    .unwrap_or(u32::MAX)
+                    .min(block.view.servers_with(true).count() as u32),
+            );
+            widest = widest.max(block.view.scheme.map_or(0, |scheme| scheme.width() as u32));
             self.view.spend(1)
         })?;
+        let expected_replicas = expected_replicas.max(widest);
         let status = match worst {
             Health::Healthy | Health::Unreported => HEALTHY,
             Health::OverReplicated => OVER,
@@ -177,9 +184,10 @@ impl Inspector<'_, '_> {
                     .is_patched()
                     .then(|| self.locator.assemblers(view.block));
                 let assemblers = assemblers.transpose()?;
+                let good = Vec::from_iter(view.servers_with(true));
                 let (good, expected) = assemblers
                     .as_deref()
-                    .map_or((view.good, view.expected), |all| (all, all));
+                    .map_or((&*good, view.expected), |all| (all, all));
                 let block = BlockReplicationInfo {
                     block_id: view.block.0,
                     replica_count: good.len() as u32,

@@ -72,6 +72,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::CheckFiles
         | Rpc::GetUpkeep
         | Rpc::GetFaultTolerance
+        | Rpc::GetErasureCoding
         | Rpc::CheckStop
         | Rpc::LocateBlocks
         | Rpc::ListBackups
@@ -81,6 +82,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::ReadState
         | Rpc::PlaceLostBlocks
         | Rpc::AllowMassDelete
+        | Rpc::SetErasureCoding
         | Rpc::AdmitDataServer
         | Rpc::ChangeMembers
         | Rpc::ChangeDataServer => Rule::Command,

@@ -13,17 +13,19 @@ use minfs_proto::ids::{BlockId, ServerId};
 use super::SchedulerActor;
 use super::messages::{FsckDue, FsckSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SHORT_PASS, SliceReader, has_rested};
-use super::proposals::{abandon_writes, move_replicas};
+use super::proposals::{abandon_writes, move_replicas, switch_forms};
 use crate::actors::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
+use crate::domain::state::Erasure;
 use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::balance::{Relocations, ServerUse};
-use crate::domain::upkeep::fsck::{Checked, FsckCounts, FsckPlan, FsckSettings, Ledger};
+use crate::domain::upkeep::fsck::{Checked, FsckCounts, FsckPlan, FsckSettings, Ledger, Policy};
 use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::domain::upkeep::slices::read_runs;
 use crate::storage::StateReader;
 
 /// The bounds of one plan. The next pass finds the rest again.
 const SETTINGS: FsckSettings = FsckSettings {
+    policy: Policy::OFF,
     max_copies: 10_000,
     max_moves: 65_536,
     max_surplus: 100_000,
@@ -52,6 +54,8 @@ pub(super) struct FsckState {
     pub summary: Option<FsckSummary>,
     /// What the last pass without outdated regions found on each DataServer.
     pub servers: BTreeMap<ServerId, ServerUse>,
+    /// The setting of erasure coding that this pass had.
+    pub erasure: Option<Erasure>,
     /// The replicas that it moves to other DataServers.
     pub relocations: Relocations,
     /// When the last search for such replicas ended, and how long it took.
@@ -93,6 +97,13 @@ impl FsckState {
             && (self.has_rested(pause) || is_urgent())
     }
 
+    /// Makes a pass due if the last one had another setting.
+    pub fn notice_erasure(&mut self, erasure: Option<Erasure>) {
+        if !self.ledger.knows_erasure(erasure) {
+            self.checked = None;
+        }
+    }
+
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
@@ -101,6 +112,7 @@ impl FsckState {
 /// What a pass begins with.
 struct PassInput {
     write_lease: Duration,
+    erasure_delay: Duration,
     relocations: Relocations,
     /// Whether to look for more replicas to move.
     balances: bool,
@@ -113,6 +125,7 @@ struct FsckResult {
     /// When it had read everything, and how long the next one will take, as far as this one can tell.
     ended: (Instant, Duration),
     plan: FsckPlan,
+    erasure: Option<Erasure>,
     /// `None` while regions are outdated.
     servers: Option<BTreeMap<ServerId, ServerUse>>,
     balanced: Option<(Instant, Duration)>,
@@ -152,8 +165,14 @@ fn compare(
     cancel: &Cancel,
 ) -> Result<FsckResult, PassError> {
     let (begun, records) = (Instant::now(), state.changed_blocks(ledger.seen_records()));
+    let counters = state.read(|view| view.counters())?;
     let settings = FsckSettings {
-        epoch_from: BlockId(state.read(|view| view.counters())?.epoch_from),
+        epoch_from: BlockId(counters.epoch_from),
+        policy: Policy {
+            erasure: counters.erasure,
+            now_ms: crate::actors::unix_ms(),
+            delay_ms: input.erasure_delay.as_millis() as u64,
+        },
         ..SETTINGS
     };
     let mut reader = SliceReader::new(state, cancel);
@@ -187,6 +206,7 @@ fn compare(
             counts,
             bytes,
         }),
+        erasure: counters.erasure,
         ended: (finished, if was_current { took } else { Duration::ZERO }),
         servers: is_current.then(|| numbers.zip(plan.servers.iter().copied()).collect()),
         plan,
@@ -206,6 +226,7 @@ impl SchedulerActor {
         let ledger = std::mem::take(&mut self.fsck.ledger);
         let input = PassInput {
             write_lease: self.settings.write_lease,
+            erasure_delay: self.settings.erasure_delay,
             relocations: self.fsck.relocations.clone(),
             balances: self.settings.balances && has_rested(self.fsck.balanced, Duration::ZERO, REST),
         };
@@ -242,12 +263,18 @@ impl SchedulerActor {
         };
         // The corrections that did not fit into the plan must not wait for `scheduler.fsck_interval`.
         let is_current = found.servers.is_some();
-        self.fsck.checked =
-            (is_current && found.plan.moves.len() < SETTINGS.max_moves).then_some((generation, complete));
-        (self.fsck.ended, self.fsck.is_repairing) = (Some(found.ended), !found.plan.copies.is_empty());
+        // Nor must the former form of a block.
+        let is_done =
+            is_current && found.plan.moves.len() < SETTINGS.max_moves && found.plan.switches.is_empty();
+        self.fsck.checked = is_done.then_some((generation, complete));
+        self.fsck.is_repairing = !found.plan.copies.is_empty() || !found.plan.conversions.is_empty();
+        self.fsck.ended = Some(found.ended);
         if !complete {
             let proposer = self.proposer.clone();
-            let moved = async move { move_replicas(&proposer, &cancel, found.plan.moves).await };
+            let moved = async move {
+                move_replicas(&proposer, &cancel, found.plan.moves).await;
+                switch_forms(&proposer, &cancel, &found.plan.switches).await;
+            };
             let moved = moved.into_actor(self);
             ctx.spawn(moved.map(move |_, actor, ctx| actor.end_fsck(is_current, ctx)));
             return;
@@ -273,13 +300,15 @@ impl SchedulerActor {
         let term = self.leadership.term;
         let is_current = found.servers.is_some();
         if let Some(servers) = found.servers {
-            self.fsck.servers = servers;
+            (self.fsck.servers, self.fsck.erasure) = (servers, found.erasure);
         }
         self.fsck.relocations.clone_from(&found.plan.relocations);
         let (repair, proposer) = (self.neighbours.repair.clone(), self.proposer.clone());
         let carried_out = async move {
             let FsckPlan {
                 copies,
+                conversions,
+                switches,
                 moves,
                 surplus,
                 keepers,
@@ -287,15 +316,17 @@ impl SchedulerActor {
                 servers: _,
                 counts: _,
             } = found.plan;
-            let repairs = copies.into_iter().map(|copy| Repair {
+            let conversions = conversions.into_values().flatten().map(|copy| (copy, true));
+            let copies = copies.into_iter().map(|copy| (copy, false)).chain(conversions);
+            let repairs = copies.map(|(copy, is_relocation)| Repair {
                 block: copy.block,
                 to: copy.to,
                 from: copy.from,
                 bytes: copy.bytes,
-                is_relocation: false,
+                is_relocation,
             });
-            let relocations = relocations.into_iter().map(|(block, relocation)| Repair {
-                block,
+            let relocations = relocations.into_values().map(|relocation| Repair {
+                block: relocation.fragment,
                 to: relocation.to,
                 from: relocation.holders,
                 bytes: relocation.bytes,
@@ -314,6 +345,7 @@ impl SchedulerActor {
             };
             super::send_orders(repair, orders).await;
             let moved = move_replicas(&proposer, &cancel, moves).await;
+            switch_forms(&proposer, &cancel, &switches).await;
             let abandoned = abandon_writes(&proposer, &cancel, &found.abandoned).await;
             (moved, abandoned)
         };
@@ -351,6 +383,7 @@ impl SchedulerActor {
             unreported,
             unplaceable,
             open_writes,
+            coding: _,
         } = found.plan.counts;
         let (copies, moves) = (found.plan.copies.len(), found.plan.moves.len());
         let surplus = found.plan.surplus.len();
@@ -414,6 +447,7 @@ mod tests {
         };
         let input = PassInput {
             write_lease: Duration::MAX,
+            erasure_delay: Duration::MAX,
             relocations: Relocations::new(),
             balances: false,
         };

@@ -219,7 +219,7 @@ impl SchedulerActor {
             .servers
             .iter()
             .flat_map(|report| [&report.blocks, &report.corrupt]);
-        let last_below = |end| lists.clone().filter_map(|list| list.last_below(end)).max();
+        let last_below = |end| lists.clone().filter_map(|list| list.last_whole_below(end)).max();
         epoch::skip_past(&counters, last_below, rand::random())
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use actix::Message;
 use minfs_proto::ids::ServerId;
 
-use crate::domain::state::{SessionId, Stamp};
+use crate::domain::state::{Erasure, SessionId, Stamp};
 use crate::domain::upkeep::balance::ServerUse;
 use crate::domain::upkeep::fsck::FsckCounts;
 use crate::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
@@ -53,6 +53,8 @@ pub struct UpkeepStatus {
     pub fsck: Option<FsckSummary>,
     /// What it found on each DataServer.
     pub servers: BTreeMap<ServerId, ServerUse>,
+    /// The setting of erasure coding that it had.
+    pub erasure: Option<Erasure>,
     /// How many replicas wait for their copies on other DataServers.
     pub relocations: usize,
     /// The last complete pass of garbage collection in this leadership.

@@ -55,6 +55,7 @@ use super::data_servers::messages::{CheckHealth, GetDataServerReports, RemoveGar
 use super::notify_every;
 use super::proposer::Proposer;
 use super::raft_node::messages::{GetReadIndex, LeadershipChanged, Propose};
+use crate::domain::tables::ReadTables;
 use crate::space::SpaceWatch;
 use crate::storage::StateReader;
 
@@ -87,6 +88,8 @@ pub struct SchedulerSettings {
     pub mass_delete_share: f64,
     /// Whether replicas move to less full DataServers, and to better failure domains.
     pub balances: bool,
+    /// `scheduler.erasure_delay`: how old a block is before it is coded.
+    pub erasure_delay: Duration,
     /// `history.keep`: for how long past entries are kept.
     pub keep_past: Duration,
     /// `history.min_free`: with a smaller share of the DataServers' space free, the oldest past entries expire early.
@@ -168,6 +171,9 @@ impl SchedulerActor {
     fn begin_fsck_if_reports_changed(&mut self, ctx: &mut Context<Self>) {
         if self.checking_reports || self.fsck.is_running() {
             return;
+        }
+        if let Ok(counters) = self.state.read(|view| view.counters()) {
+            self.fsck.notice_erasure(counters.erasure);
         }
         self.checking_reports = true;
         let reports = passes::reports(self.neighbours.reports.clone());
@@ -279,6 +285,7 @@ impl Handler<GetUpkeepStatus> for SchedulerActor {
         MessageResult(UpkeepStatus {
             fsck: self.fsck.summary,
             servers: self.fsck.servers.clone(),
+            erasure: self.fsck.erasure,
             relocations: self.fsck.relocations.len(),
             gc: self.gc.summary.clone(),
             silences: self.leases.silences(),

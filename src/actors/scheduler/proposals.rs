@@ -9,12 +9,13 @@ use minfs_proto::ids::BlockId;
 use super::passes::Cancel;
 use crate::actors::proposer::Proposer;
 use crate::domain::command::{Orphan, Outcome, UpkeepOp};
+use crate::domain::state::BlockRun;
 use crate::domain::upkeep::fsck::Move;
 
 /// The most moves under way. They share log entries.
 const MAX_MOVES_UNDER_WAY: usize = 64;
 
-/// How many writes one command frees.
+/// How many writes one command frees, and how many runs one switches.
 const WRITES_PER_COMMAND: usize = 256;
 
 /// How many garbage entries one command releases, and how many orphans one makes garbage.
@@ -51,6 +52,12 @@ pub(super) async fn move_replicas(proposer: &Proposer, cancel: &Cancel, moves: V
         }
     }
     moved
+}
+
+/// Gives records the other form of their blocks.
+pub(super) async fn switch_forms(proposer: &Proposer, cancel: &Cancel, runs: &[BlockRun]) {
+    let op = |runs: &[BlockRun]| UpkeepOp::SetStorage { runs: runs.to_vec() };
+    propose_all(proposer, cancel, runs.chunks(WRITES_PER_COMMAND).map(op), drop).await;
 }
 
 /// Frees the blocks of abandoned writes. Returns how many writes.

@@ -55,6 +55,8 @@ pub struct SurveyorNeighbours {
     pub ping: Box<Ping>,
     /// The schedule of backups.
     pub backup: Box<dyn Fn() -> Backup>,
+    /// Whether this MetaServer is a part of `minfs server`.
+    pub is_standalone: bool,
 }
 
 /// The actor.
@@ -159,6 +161,7 @@ impl SurveyorNeighbours {
             obstacle: obstacle_of(report),
         };
         Some(Site {
+            recovers: self.is_standalone,
             data_servers: reports.listed().map(disk).collect(),
             voters: join_all(
                 raft.members

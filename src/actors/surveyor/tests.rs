@@ -58,6 +58,7 @@ async fn each_answer_is_about_the_servers_that_run_now() {
     let registry = Probe::new(move |_: &GetDataServerReports| reported.borrow().clone());
     let raft_node = Probe::new(|_: &GetStatus| -> NodeStatus { node_status((1..=3).map(member).collect()) });
     let surveyor = SurveyorActor::new(SurveyorNeighbours {
+        is_standalone: false,
         state: state.reader(),
         reports: registry.recipient(),
         status: raft_node.recipient(),
@@ -99,6 +100,7 @@ fn pages_without_time_count_each_file_once() {
         next = read.1;
     }
     let site = Site {
+        recovers: false,
         data_servers: Vec::new(),
         voters: Vec::new(),
         replication: 3,

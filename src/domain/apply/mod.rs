@@ -25,7 +25,7 @@ use self::lease_guard::guarded;
 use self::work::{MAX_WORK, Metered, Stop, allowance};
 use crate::domain::access::rights::Access;
 use crate::domain::access::users;
-use crate::domain::blocks::{data_servers, epoch, replicas, replication};
+use crate::domain::blocks::{coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{
     Applied, ClientOp, Command, Condition, Expected, Group, MountOp, Op, Outcome, Refusal, UpkeepOp,
 };
@@ -562,7 +562,12 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
         UpkeepOp::RecordDelivery { delivered, dropped } => {
             inline::record_delivery(tables, now, delivered, dropped)
         }
-        UpkeepOp::MoveReplica { block, from, to } => replicas::move_replica(tables, *block, *from, *to),
+        UpkeepOp::MoveReplica { block, from, to } => match block.shard() {
+            Some(shard) => coding::move_shard(tables, shard, *from, *to),
+            None => replicas::move_replica(tables, *block, *from, *to),
+        },
+        UpkeepOp::SetErasure(erasure) => coding::set_erasure(tables, *erasure),
+        UpkeepOp::SetStorage { runs } => coding::set_storage(tables, runs),
         UpkeepOp::AddReplica { block, to } => replicas::add_replica(tables, *block, *to),
         UpkeepOp::SetReplication { runs, replicas } => replication::set_of_pieces(tables, runs, *replicas),
         UpkeepOp::PlaceBlocks { runs } => replicas::place_blocks(tables, runs),

@@ -52,7 +52,7 @@ pub fn next_with_bytes<T: ReadTables>(
     match used.storage() {
         _ if blocks.is_empty() => Ok(None),
         Storage::Patched => tables.next_extents(blocks.clone()),
-        Storage::Allocated | Storage::Inline | Storage::Replicated { .. } => {
+        Storage::Allocated | Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. } => {
             Ok(Some((block, vec![Extent::whole(block, used.bytes_of(block))])))
         }
     }

@@ -9,6 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_proto::address::HostPort;
 use minfs_proto::ids::ServerId;
+use minfs_proto::shards::Scheme;
+
+/// `minfs server` puts its DataServers into zones whose names begin so, if some of them share a disk. Each zone is one disk.
+pub const DISK_ZONE: &str = "disk:";
 
 /// Where a DataServer is. The numbers mean something only among the results of one call of [`places`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +24,7 @@ pub struct FailureDomains {
 }
 
 /// How many domains some replicas lie in. More is better; zones count before hosts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Spread {
     /// Different zones.
     pub zones: usize,
@@ -65,6 +69,39 @@ pub fn spread(places: impl Iterator<Item = FailureDomains> + Clone) -> Spread {
         zones: distinct(|place| place.zone),
         hosts: distinct(|place| place.host),
     }
+}
+
+/// The same for a block that is stored as `scheme` says. The more evenly shards are divided among the domains, the better.
+pub fn spread_of(scheme: Option<Scheme>, places: impl Iterator<Item = FailureDomains> + Clone) -> Spread {
+    if scheme.is_none() {
+        return spread(places);
+    }
+    let pairs_apart = |key: fn(FailureDomains) -> u32| {
+        let others = |own| places.clone().filter(|other| key(*other) != key(own)).count();
+        places.clone().map(others).sum()
+    };
+    Spread {
+        zones: pairs_apart(|place| place.zone),
+        hosts: pairs_apart(|place| place.host),
+    }
+}
+
+/// How many replicas or shards each of these domains has.
+pub fn counts_of(domains: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
+    let mut counts = BTreeMap::new();
+    domains.for_each(|domain| *counts.entry(domain).or_default() += 1);
+    counts
+}
+
+/// How many domains may be lost, whichever they are, while `needed` replicas or shards are left.
+pub fn bearable(counts: &BTreeMap<u32, usize>, needed: usize) -> usize {
+    let mut counts = Vec::from_iter(counts.values().copied());
+    counts.sort_unstable();
+    let sums = counts.iter().scan(0, |sum, count| {
+        *sum += count;
+        Some(*sum)
+    });
+    sums.filter(|sum| *sum >= needed).count().saturating_sub(1)
 }
 
 /// The order in which the blocks of a file use `servers`: `replicas` DataServers in a row, also across the end, have the

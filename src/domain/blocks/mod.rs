@@ -7,8 +7,10 @@
 //! - [`extents`]: the extents of patched blocks.
 //! - [`pieces`]: the references of files to blocks.
 //! - [`replication`]: changes of the replication factor.
+//! - [`coding`]: changes between replicas and shards.
 //! - [`epoch`]: the jump of all numbers after a recovery.
 
+pub mod coding;
 pub(super) mod data_servers;
 pub mod epoch;
 pub mod extents;

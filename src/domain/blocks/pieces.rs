@@ -167,7 +167,10 @@ pub(crate) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piec
                     tables.put_run(&used)?;
                 }
                 (Storage::Patched, _) => extents::discard(tables, &used)?,
-                (Storage::Allocated | Storage::Inline | Storage::Replicated { .. }, _) => {
+                (
+                    Storage::Allocated | Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. },
+                    _,
+                ) => {
                     discard_run(tables, now, used.run.first, GarbageReason::Expired)?;
                 }
             }

@@ -12,6 +12,7 @@
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::refusals;
+use minfs_proto::shards::Scheme;
 
 use super::failure_domains::{FailureDomains, arrange};
 use crate::domain::command::{AllocationPlan, Refusal};
@@ -89,12 +90,17 @@ impl BlockRun {
         block >= self.first && block.0 - self.first.0 < self.count
     }
 
+    /// How many replicas or shards each block should have.
+    pub fn width(&self) -> usize {
+        self.scheme.map_or(self.replication as usize, Scheme::width)
+    }
+
     /// The DataServers on which `block` was placed. `block` must be in the run. If the run has fewer DataServers than
     /// `replication`, all of them.
     pub fn placed(&self, block: BlockId) -> impl Iterator<Item = ServerId> + '_ {
         let len = self.servers.len() as u64;
         let index = block.0 - self.first.0;
-        (0..len.min(self.replication.into())).map(move |j| self.servers[((index + j) % len) as usize])
+        (0..len.min(self.width() as u64)).map(move |j| self.servers[((index + j) % len) as usize])
     }
 
     /// Cuts the run after `kept` blocks (fewer than `count`). Returns the others as a new run; their placement does not
@@ -138,6 +144,7 @@ mod tests {
 
     fn run(plan: &AllocationPlan, first: u64, count: u64) -> BlockRun {
         BlockRun {
+            scheme: None,
             first: BlockId(first),
             count,
             block_size: plan.block_size,

@@ -13,7 +13,7 @@ use crate::domain::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason, S
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::release;
 
-/// The DataServers that should have the replicas of a block of `run`.
+/// The DataServers that should have the replicas of a block of `run`, or its shards in their order.
 ///
 /// # Errors
 /// Those of the tables.
@@ -39,7 +39,7 @@ fn check_new_replica<T: Tables>(
 ) -> Result<Result<Replicas, Refusal>, T::Error> {
     let Some(used) = tables
         .run_of(block)?
-        .filter(|used| used.storage() != Storage::Patched)
+        .filter(|used| used.storage() != Storage::Patched && used.run.scheme.is_none())
     else {
         return Ok(Err(Refusal::not_found(format!("no file has block {block}"))));
     };
@@ -101,10 +101,9 @@ pub(crate) fn move_replica<T: Tables>(
 pub(crate) fn place_blocks<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
     for new in runs {
         let last = BlockId(new.first.0 + new.count - 1);
-        let Some(mut used) = tables
-            .run_of(new.first)?
-            .filter(|used| used.storage().is_stored() && used.run.contains(last))
-        else {
+        let Some(mut used) = tables.run_of(new.first)?.filter(|used| {
+            used.storage().is_stored() && used.run.scheme.is_none() && used.run.contains(last)
+        }) else {
             continue;
         };
         if used.run.count == new.count {
@@ -190,6 +189,7 @@ pub(crate) fn discard_orphans<T: Tables>(
         let holders: BTreeSet<ServerId> = holders.iter().copied().collect();
         tables.put_garbage(&Garbage {
             run: BlockRun {
+                scheme: None,
                 first: *block,
                 count: 1,
                 block_size: 1,

@@ -100,7 +100,7 @@ pub(crate) fn set<T: Tables>(tables: &mut T, runs: Vec<UsedRun>, replicas: u32) 
         used.run.replication = replicas;
         tables.put_run(&used)?;
         for (block, mut servers) in tables.moved_in(used.run.first, used.run.count)? {
-            if servers.len() > replicas as usize {
+            if used.run.scheme.is_none() && servers.len() > replicas as usize {
                 servers.truncate(replicas as usize);
                 tables.put_moved(block, &servers)?;
             }

@@ -4,7 +4,7 @@ use minfs_leases::Need;
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, ServerId};
 
-use crate::domain::state::{BlockRun, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
+use crate::domain::state::{BlockRun, Erasure, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
 
 /// A change that keeps the cluster in order.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,9 +41,9 @@ pub enum UpkeepOp {
         /// The MetaServers do not keep the content of these any longer.
         dropped: Vec<BlockId>,
     },
-    /// Replaces one replica of a block in its record.
+    /// Replaces one replica or shard of a block in its record.
     MoveReplica {
-        /// The block.
+        /// The block, or the shard.
         block: BlockId,
         /// The DataServer that no longer has the replica.
         from: ServerId,
@@ -68,6 +68,13 @@ pub enum UpkeepOp {
         runs: Vec<Piece>,
         /// The new factor.
         replicas: u32,
+    },
+    /// Sets the scheme of erasure coding, or turns it off.
+    SetErasure(Option<Erasure>),
+    /// Records that blocks have shards in the place of replicas, or the other way round.
+    SetStorage {
+        /// The blocks, their scheme and their DataServers. Each is a written run, or a part of one.
+        runs: Vec<BlockRun>,
     },
     /// Registers a DataServer, or its new address. It is healthy from then on.
     RegisterDataServer {
@@ -189,7 +196,9 @@ impl UpkeepOp {
             | UpkeepOp::AbandonWrites { runs }
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
             UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
-            UpkeepOp::PlaceBlocks { runs } => runs.iter().map(|run| 32 + 5 * run.servers.len()).sum(),
+            UpkeepOp::PlaceBlocks { runs } | UpkeepOp::SetStorage { runs } => {
+                runs.iter().map(|run| 32 + 5 * run.servers.len()).sum()
+            }
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
@@ -198,6 +207,7 @@ impl UpkeepOp {
             }
             UpkeepOp::RecallLeases { directories, .. } => 10 * directories.len(),
             UpkeepOp::RevokeLeases(_)
+            | UpkeepOp::SetErasure(_)
             | UpkeepOp::MoveReplica { .. }
             | UpkeepOp::AddReplica { .. }
             | UpkeepOp::SetDataServerStatus { .. }

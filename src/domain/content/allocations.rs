@@ -163,6 +163,7 @@ pub(crate) fn next_run<T: ReadTables>(
         return Ok(Err(refusals::no_block_numbers().into()));
     }
     Ok(Ok(BlockRun {
+        scheme: None,
         first: BlockId(counters.next_block),
         count,
         block_size: plan.block_size,

@@ -98,6 +98,7 @@ pub(crate) fn store<T: Tables>(
     tables.put_counters(counters)?;
     tables.put_content(first, content)?;
     let run = BlockRun {
+        scheme: None,
         first,
         count: 1,
         block_size: plan.block_size,

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::shards::Scheme;
 
 use super::Reservation;
 
@@ -22,6 +23,18 @@ pub struct BlockRun {
     pub replication: u32,
     /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
     pub servers: Vec<ServerId>,
+    /// With a scheme, a block has shards in the place of replicas, and shard `j` is placed like replica `j`. `replication` is then
+    /// what the block gets back.
+    pub scheme: Option<Scheme>,
+}
+
+/// Which blocks are erasure-coded, and how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Erasure {
+    /// How.
+    pub scheme: Scheme,
+    /// Those with this replication factor: the default when the scheme was set. So a change of the settings converts nothing.
+    pub replication: u32,
 }
 
 /// A [`BlockRun`] that has a use. Its key is the run's first block.

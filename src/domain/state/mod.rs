@@ -17,7 +17,7 @@ mod tests;
 mod user;
 mod version;
 
-pub use blocks::{BlockRun, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
+pub use blocks::{BlockRun, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_BOOKINGS,
@@ -26,7 +26,7 @@ pub use mounts::{
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
 };
-pub use storage::Storage;
+pub use storage::{Storage, WITH_SHARDS};
 pub use user::{Key, Right, User};
 pub use version::{Adoption, Origin, Role, WITH_SAFE_UNDO, WITH_VERSIONS};
 
@@ -490,7 +490,7 @@ pub struct DataServer {
     pub mode: ServerMode,
     /// It gives patched blocks to clients that do not read extents.
     pub assembles: bool,
-    /// Also those with more extents than the release 0.4.0 takes.
+    /// Also those with more extents than the release 0.4.0 takes. Such a DataServer takes shards, too.
     pub assembles_wide: bool,
 }
 
@@ -576,12 +576,18 @@ pub struct Counters {
     pub patched_blocks: u64,
     /// `None`: no bucket has ever had object lock.
     pub lock_clock: Option<LockClock>,
+    /// `None`: erasure coding is off.
+    pub erasure: Option<Erasure>,
+    /// No block from this number on has been coded.
+    pub coded_below: u64,
 }
 
 impl Default for Counters {
     /// The counters of a state that contains only the root.
     fn default() -> Self {
         Counters {
+            erasure: None,
+            coded_below: 0,
             next_inode: 2,
             next_block: 1,
             next_server: 1,

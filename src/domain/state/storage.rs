@@ -6,6 +6,9 @@ use minfs_proto::admin::StoredBlocks;
 
 use super::{BlockRun, Piece, UsedRun, WriteState};
 
+/// The first format with erasure coding.
+pub const WITH_SHARDS: u32 = 15;
+
 /// How the blocks of a run are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
@@ -18,6 +21,11 @@ pub enum Storage {
         /// When they got them, Unix milliseconds by the leader's clock.
         since_ms: i64,
     },
+    /// DataServers have shards, by the scheme of the run.
+    Coded {
+        /// When DataServers first got the blocks.
+        since_ms: i64,
+    },
     /// On no disk: the bytes are extents of other blocks, and zeros.
     Patched,
 }
@@ -26,7 +34,7 @@ impl Storage {
     /// Whether the blocks are written, and have bytes of their own.
     pub fn is_stored(self) -> bool {
         match self {
-            Storage::Inline | Storage::Replicated { .. } => true,
+            Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. } => true,
             Storage::Allocated | Storage::Patched => false,
         }
     }
@@ -39,6 +47,9 @@ impl UsedRun {
             WriteState::Open(_) => Storage::Allocated,
             WriteState::Written { .. } if self.run.servers.is_empty() => Storage::Patched,
             WriteState::Written { at_ms, .. } if StoredBlocks::is_inline(at_ms) => Storage::Inline,
+            WriteState::Written { at_ms, .. } if self.run.scheme.is_some() => {
+                Storage::Coded { since_ms: at_ms }
+            }
             WriteState::Written { at_ms, .. } => Storage::Replicated { since_ms: at_ms },
         }
     }
@@ -51,6 +62,7 @@ impl UsedRun {
     /// A new [`Storage::Patched`] run of `size` bytes.
     pub fn patched(blocks: Piece, block_size: u64, replication: u32, size: u64, now_ms: i64) -> UsedRun {
         let run = BlockRun {
+            scheme: None,
             first: blocks.first,
             count: blocks.count,
             block_size,

@@ -2,11 +2,16 @@
 //!
 //! It has a shared array of 16-bit offsets for each [`Region`]. A change copies the arrays of its regions, and no others.
 //!
+//! A report has the numbers of shards, too. Those of one scheme and index are in a *lane*, in the order of their blocks.
+//!
 //! Invariant: each array is ascending, and none is empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+
+use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_proto::shards::CODED_BELOW;
 
 use super::regions::{REGION_BLOCKS, Region};
 
@@ -86,6 +91,53 @@ impl BlockSet {
         let regions = self.regions.range(..=Region::of(end));
         let mut blocks = regions.flat_map(|(region, offsets)| numbers(*region, offsets));
         blocks.rfind(|block| *block < end)
+    }
+
+    /// The highest block below `end` of which it has a replica or a shard.
+    pub fn last_whole_below(&self, end: u64) -> Option<u64> {
+        let last = |(lane, numbers): (u64, Range<u64>)| self.last_below(numbers.end)?.checked_sub(lane);
+        self.lanes(0..end).filter_map(last).max()
+    }
+
+    /// Where it may have `blocks`, as replicas and as shards: what a lane adds to the number of a block, and the numbers there.
+    pub fn lanes(&self, blocks: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
+        let next = |lane: &u64| {
+            let from = lane.checked_add(CODED_BELOW)?.max(ID_LIMIT);
+            let first = self.regions(Region::of(from)..).next()?.blocks().start;
+            BlockId(first).shard().map(|_| first - first % CODED_BELOW)
+        };
+        std::iter::successors(Some(0), next).map(move |lane| {
+            let limit = if lane == 0 { ID_LIMIT } else { CODED_BELOW };
+            (lane, lane + blocks.start.min(limit)..lane + blocks.end.min(limit))
+        })
+    }
+
+    /// How many replicas and shards of `blocks` it has.
+    pub fn count_of(&self, blocks: Range<u64>) -> usize {
+        self.lanes(blocks)
+            .map(|(_, numbers)| self.count_in(numbers))
+            .sum()
+    }
+
+    /// For each lane, the regions of those `blocks` of which it has a replica or a shard.
+    pub fn whole_regions(&self, blocks: Range<u64>) -> impl Iterator<Item = impl Iterator<Item = Region>> {
+        let lanes = self.lanes(blocks).filter(|(_, numbers)| !numbers.is_empty());
+        lanes.map(|(_, it)| {
+            self.regions(Region::of(it.start)..=Region::of(it.end - 1))
+                .map(Region::whole)
+        })
+    }
+
+    /// Without the shards of the blocks below `end`.
+    pub fn without_shards_below(mut self, end: u64) -> BlockSet {
+        let lanes = self
+            .lanes(0..end)
+            .skip(1)
+            .filter(|(_, numbers)| !numbers.is_empty());
+        for (_, numbers) in Vec::from_iter(lanes) {
+            self.edit(Some(numbers.start..=numbers.end - 1), &[], &[], |_, _| ());
+        }
+        self
     }
 
     /// From the lowest block to the highest.

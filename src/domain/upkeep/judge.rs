@@ -5,12 +5,17 @@
 //! Invariants:
 //! - Readers ask only the DataServers of the record. So a replica counts only if the record names it and its DataServer runs.
 //! - A replica may be removed only while the record names enough others, and each of them is reported good.
+//! - Another form of a coded block may be removed only while all recorded shards are reported good, and are spread.
+//! - Any replica, or enough shards of any scheme, can bring a block back, whatever its record says.
+//!
+//! Of a coded block, "replica" means "shard" here.
 
 use std::cmp::Reverse;
 
 use minfs_proto::ids::ServerId;
+use minfs_proto::shards::Scheme;
 
-use super::replica_map::{BlockView, ReplicaMap, ReportedServer};
+use super::replica_map::{BlockView, Fragment, ReplicaMap, ReportedServer};
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::failure_domains::spread;
 use crate::domain::blocks::pieces::runs_of;
@@ -73,7 +78,7 @@ pub struct Judgement<'j> {
 /// Judges a block that is stored as `storage` says.
 pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: Storage) -> Judgement<'j> {
     let (written_ms, is_pending) = match storage {
-        Storage::Replicated { since_ms } => (Some(since_ms), false),
+        Storage::Replicated { since_ms } | Storage::Coded { since_ms } => (Some(since_ms), false),
         Storage::Allocated | Storage::Inline => (None, true),
         // The blocks of its extents are judged instead.
         Storage::Patched => {
@@ -95,10 +100,11 @@ pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: 
         sources += usize::from(state.is_source());
     }
     block.health = match sources {
-        0 if block.needs_replica && written_ms.is_some() => Health::Missing,
+        _ if sources < view.needed() && block.needs_replica && written_ms.is_some() => Health::Missing,
         _ if sources < view.wanted => Health::UnderReplicated,
         _ if block.is_pending => Health::Unreported,
-        _ if view.good.len() > view.wanted => Health::OverReplicated,
+        _ if view.scheme.is_none() && view.good.len() > view.wanted => Health::OverReplicated,
+        _ if view.scheme.is_some() && view.unrecorded().any(|it| it.is_good) => Health::OverReplicated,
         _ => Health::Healthy,
     };
     block
@@ -118,16 +124,21 @@ impl<'j> Judgement<'j> {
     }
 
     fn state(&self, index: usize, server: ServerId) -> ReplicaState {
-        // It registered after the map was made.
         let Some(reported) = self.replica_map.server(server) else {
-            return ReplicaState::Unreported;
+            return match server {
+                ServerId::NONE => ReplicaState::Lost,
+                // It registered after the map was made.
+                _ => ReplicaState::Unreported,
+            };
         };
         match (reported.reported_ms, self.written_ms) {
             _ if !reported.alive && reported.status == ServerStatus::Down => ReplicaState::Down,
             _ if !reported.runs() => ReplicaState::Silent,
-            _ if self.view.good.contains(&server) => ReplicaState::Good,
-            _ if self.view.corrupt.contains(&server) => ReplicaState::Damaged,
+            _ if self.view.reports(server, index, true) => ReplicaState::Good,
+            _ if self.view.reports(server, index, false) => ReplicaState::Damaged,
             (None, _) | (_, None) => ReplicaState::Unreported,
+            // It was reported before the record named it.
+            _ if self.view.scheme.is_some() => ReplicaState::Lost,
             // The replication was raised after the write, so no client has sent this one.
             _ if self
                 .replica_map
@@ -157,17 +168,73 @@ impl<'j> Judgement<'j> {
             .filter_map(|(server, state)| (state != ReplicaState::Good).then_some(server))
     }
 
-    /// The DataServers at which readers find the block. It bears the loss of all but one of them.
+    /// The DataServers at which readers find the block. They need [`BlockView::needed`] of them.
     pub fn sources(self) -> impl Iterator<Item = ServerId> + Clone + 'j {
         self.recorded()
             .filter_map(|(server, state)| state.is_source().then_some(server))
     }
 
-    /// The running DataServers that report a good replica. Without any, the cluster cannot repair the block.
+    /// What running DataServers report as good, in any form.
+    fn usable(self) -> impl Iterator<Item = Fragment> + Clone + 'j {
+        let runs = move |server| self.replica_map.server(server).is_some_and(ReportedServer::runs);
+        self.view
+            .fragments()
+            .filter(move |it| it.is_good && runs(it.server))
+    }
+
+    /// The running DataServers that report a good replica.
     pub fn holders(self) -> impl Iterator<Item = ServerId> + Clone + 'j {
-        let runs =
-            move |server: &ServerId| self.replica_map.server(*server).is_some_and(ReportedServer::runs);
-        self.view.good.iter().copied().filter(runs)
+        self.usable()
+            .filter(move |it| it.scheme == self.view.scheme)
+            .map(|it| it.server)
+    }
+
+    /// The running DataServers that have the shard `index` of the recorded scheme.
+    pub fn holders_of(self, index: usize) -> impl Iterator<Item = ServerId> + Clone + 'j {
+        let wanted = (self.view.scheme, index);
+        self.usable()
+            .filter(move |it| (it.scheme, it.index) == wanted)
+            .map(|it| it.server)
+    }
+
+    /// The running DataServers that have the block in a form, as far as `accepts` takes them, and `preferred` ones first. With a
+    /// scheme there is one for each shard, or [`ServerId::NONE`].
+    pub fn find(
+        self,
+        scheme: Option<Scheme>,
+        preferred: &[ServerId],
+        accepts: impl Fn(&ReportedServer) -> bool,
+    ) -> Vec<ServerId> {
+        let is_taken = |it: &Fragment| self.replica_map.server(it.server).is_some_and(&accepts);
+        let all = Vec::from_iter(self.usable().filter(|it| it.scheme == scheme).filter(is_taken));
+        let Some(scheme) = scheme else {
+            let mut found = Vec::from_iter(all.iter().map(|it| it.server));
+            found.sort_by_key(|server| !preferred.contains(server));
+            return found;
+        };
+        let mut found = Vec::new();
+        for index in 0..scheme.width() {
+            let holders = all.iter().filter(|it| it.index == index).map(|it| it.server);
+            let rank = |server: &ServerId| (preferred.get(index) != Some(server), found.contains(server));
+            found.push(holders.min_by_key(rank).unwrap_or(ServerId::NONE));
+        }
+        found
+    }
+
+    /// A form in which running DataServers can deliver the block, the recorded one first, and these DataServers. `None`: the cluster
+    /// cannot repair the block.
+    pub fn readable_form(self) -> Option<(Option<Scheme>, Vec<ServerId>)> {
+        let mut forms = Vec::from_iter(
+            [self.view.scheme]
+                .into_iter()
+                .chain(self.usable().map(|it| it.scheme)),
+        );
+        forms.dedup();
+        forms.into_iter().find_map(|scheme| {
+            let found = self.find(scheme, &[], |_| true);
+            let count = found.iter().filter(|server| **server != ServerId::NONE).count();
+            (count >= scheme.map_or(1, Scheme::data)).then_some((scheme, found))
+        })
     }
 
     /// The holders that the record does not name, and may name. One that is drained will do only if nothing else can be read.
@@ -178,7 +245,8 @@ impl<'j> Judgement<'j> {
         })
     }
 
-    /// How many replicas are left when these DataServers stop. `None`: the block does not depend on them.
+    /// How many replicas are left when these DataServers stop; the shards that a reader needs count as one.
+    /// `None`: the block does not depend on them.
     pub fn left_without(self, stops: impl Fn(ServerId) -> bool) -> Option<usize> {
         let count = |servers: &mut dyn Iterator<Item = ServerId>| {
             servers.fold((0, 0), |(all, left), server| {
@@ -191,8 +259,8 @@ impl<'j> Judgement<'j> {
             count(&mut self.sources()),
             count(&mut self.holders()),
         ];
-        let (all, left) = counts.into_iter().find(|(all, _)| *all > 0)?;
-        (self.needs_replica && left < all).then_some(left)
+        let (all, left) = counts.into_iter().find(|(all, _)| *all >= self.view.needed())?;
+        (self.needs_replica && left < all).then_some((left + 1).saturating_sub(self.view.needed()))
     }
 
     /// The order that the record needs before it is cut to so many replicas: sources first, in different zones and hosts, and
@@ -231,12 +299,23 @@ impl<'j> Judgement<'j> {
     /// Whether the record has enough good replicas, and all of them stay where they are.
     pub fn is_settled(self) -> bool {
         let is_drained = |server: &ServerId| self.replica_map.is_draining(*server);
-        self.health <= Health::OverReplicated && !self.view.expected.iter().any(is_drained)
+        let has_twice =
+            self.view.scheme.is_some() && (0..self.view.expected.len()).any(|index| self.is_second(index));
+        self.health <= Health::OverReplicated && !self.view.expected.iter().any(is_drained) && !has_twice
+    }
+
+    /// Whether the DataServer of the shard `index` has an earlier shard, too.
+    pub fn is_second(self, index: usize) -> bool {
+        self.view.expected[..index].contains(&self.view.expected[index])
     }
 
     /// The replicas that may be removed. Even a damaged one stays until the block is settled: it may be the last to rescue.
-    pub fn removable(self) -> impl Iterator<Item = ServerId> + 'j {
-        self.view.surplus().filter(move |_| self.is_settled())
+    pub fn removable(self) -> impl Iterator<Item = Fragment> + 'j {
+        let BlockView { scheme, expected, .. } = self.view;
+        let is_spread = move || scheme.is_none_or(|scheme| self.replica_map.is_spread(scheme, expected));
+        self.view
+            .unrecorded()
+            .filter(move |it| self.is_settled() && (it.scheme == scheme || is_spread()))
     }
 }
 

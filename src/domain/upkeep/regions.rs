@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use minfs_proto::ids::BlockId;
+
 /// The blocks of a region. A check of so many takes some milliseconds, and what is kept of a region costs under a byte for
 /// each replica.
 pub const REGION_BLOCKS: u64 = 1 << 14;
@@ -23,6 +25,11 @@ impl Region {
     /// The region of a block.
     pub fn of(block: u64) -> Region {
         Region(block / REGION_BLOCKS)
+    }
+
+    /// The region of the blocks whose shards have their numbers in this one. Of any other region, the region itself.
+    pub fn whole(self) -> Region {
+        Region::of(BlockId(self.blocks().start).whole().0)
     }
 
     /// The regions of some blocks.

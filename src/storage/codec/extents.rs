@@ -59,6 +59,7 @@ pub(super) fn patched_run(run: &pb::BlockRun) -> Result<BlockRun, StorageError> 
         return Err(StorageError::Corrupt(why));
     }
     Ok(BlockRun {
+        scheme: None,
         first,
         count,
         block_size: run.block_size,

@@ -3,7 +3,7 @@
 use super::golden::BUMP;
 use super::*;
 use crate::domain::command::{Credential, Limit, Orphan, Part, Refusal, Subject, UserChange, UserOp};
-use crate::domain::state::{ALL_OWN, BlockRun, Quota, Right, ServerMode, ServerStatus};
+use crate::domain::state::{ALL_OWN, BlockRun, Erasure, Quota, Right, ServerMode, ServerStatus};
 use crate::domain::tables::RequestRecord;
 use crate::storage::codec;
 
@@ -20,6 +20,7 @@ pub fn nested(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 
 pub fn run() -> BlockRun {
     BlockRun {
+        scheme: None,
         first: BlockId(300),
         count: 5,
         block_size: 4,
@@ -504,6 +505,35 @@ fn upkeep() -> Vec<(UpkeepOp, Vec<u8>)> {
         (UpkeepOp::AddServedTime { ms: 300 }, b"\x70\xac\x02".to_vec()),
         // 18 begin_epoch
         (UpkeepOp::BeginEpoch { skip: 300 }, b"\x90\x01\xac\x02".to_vec()),
+        (
+            UpkeepOp::SetErasure("4+2".parse().ok().map(|scheme| Erasure {
+                scheme,
+                replication: 3,
+            })),
+            // 71 set_erasure { 1 scheme, 2 replication }
+            b"\xba\x04\x04\x08\x42\x10\x03".to_vec(),
+        ),
+        (
+            UpkeepOp::SetStorage {
+                runs: vec![BlockRun {
+                    scheme: "2+1".parse().ok(),
+                    servers: [9, 8, 7].map(ServerId).to_vec(),
+                    ..run()
+                }],
+            },
+            // 72 set_storage { 1 runs { 1 first, 2 count, 3 block_size, 4 replication, 5 servers, 6 scheme } }
+            joined(&[
+                b"\xc2\x04\x12",
+                &nested(
+                    0x0a,
+                    &[
+                        b"\x08\xac\x02\x10\x05\x18\x04\x20\x02",
+                        b"\x2a\x03\x09\x08\x07",
+                        b"\x30\x21",
+                    ],
+                ),
+            ]),
+        ),
         // 19 raise_format
         (UpkeepOp::RaiseFormat { format: 6 }, b"\x98\x01\x06".to_vec()),
         (
@@ -580,6 +610,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             Op::Client(
                 ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. },
             ) => 11,
+            Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => 15,
             _ => 5,
         };
         let command = Command {

@@ -8,6 +8,7 @@ use crate::domain::state::BlockRun;
 
 fn place(first: u64, count: u64, servers: &[u32]) -> Op {
     let run = BlockRun {
+        scheme: None,
         first: BlockId(first),
         count,
         block_size: 4,

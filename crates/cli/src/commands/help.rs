@@ -39,7 +39,8 @@ Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication
   leader       show the leader            ready        health check of a server
-  mounts       list mounts, or end one
+  mounts       list mounts, or end one    erasure      files in half the space
+  replace-disk a new disk for a server
 Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,11 +18,14 @@ use minfs_proto::address::HostPort;
 use minfs_security::{Authority, Identity, Role};
 use serde_json::json;
 
+use self::grow::Former;
 use crate::shared::door::ADMINISTRATOR;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::options::duration;
 use crate::shared::output::{Output, printable};
 use crate::shared::profiles::Profile;
+
+mod grow;
 
 const INSTALL: &str = include_str!("../../../../ops/install-host.sh");
 const META_SERVER: &str = include_str!("../../../../ops/metaserver.service");
@@ -49,6 +53,10 @@ pub(crate) struct InitCluster {
     /// /var/lib/minfs]
     #[arg(long = "disk", value_name = "DIR")]
     disks: Vec<PathBuf>,
+    /// The directory of a `minfs server` on this machine, which becomes the first HOST with all its files, users and keys. Repeat it
+    /// for each disk. As root, the command also installs this host
+    #[arg(long, value_name = "DIR")]
+    grow: Vec<PathBuf>,
     /// Where the S3 gateway of each host listens [default: port 9000 on all networks]
     #[arg(long, value_name = "ADDRESS")]
     s3_listen: Option<String>,
@@ -113,6 +121,7 @@ struct Plan<'a> {
     s3_listen: Option<String>,
     authority: Authority,
     valid: Duration,
+    former: Option<Former>,
 }
 
 impl InitCluster {
@@ -125,6 +134,8 @@ impl InitCluster {
         let s3_listen = s3_listen
             .transpose()
             .map_err(|why| Failure::Usage(format!("--s3-listen: {why}")))?;
+        let grown = super::server::directories_of(&self.grow, "--grow").map_err(Failure::Usage)?;
+        let former = (!grown.is_empty()).then(|| Former::read(&grown)).transpose()?;
         let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
         if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let message = format!(
@@ -149,11 +160,30 @@ impl InitCluster {
             s3_listen,
             authority: Authority::create(&new.path().join(CA))?,
             valid: self.valid,
+            former,
         };
+        if let Some(Former { secret, .. }) = &plan.former {
+            fs::copy(secret, new.path().join(CA).join("secrets.key"))
+                .map_err(|error| local_failure(secret, error))?;
+        }
         (0..plan.hosts.len()).try_for_each(|number| plan.write_host(number))?;
         plan.write_administrator()?;
         fs::rename(new.path(), dir).map_err(failed)?;
-        print(out, dir, &plan.hosts);
+        let installs = plan.former.is_some()
+            && rustix::process::geteuid().is_root()
+            && Path::new("/run/systemd/system").exists();
+        print(out, dir, &plan.hosts, installs);
+        if installs {
+            let script = whole.join(&plan.hosts[0].id).join("install.sh");
+            let ended = Command::new(&script).stdout(io::stderr()).status();
+            if !ended.map_err(|error| local_failure(&script, error))?.success() {
+                let why = format!(
+                    "this host is not installed: remove the cause, and run {}",
+                    script.display()
+                );
+                return Err(Error::FailedPrecondition(why).into());
+            }
+        }
         Ok(Exit::Ok)
     }
 
@@ -219,19 +249,25 @@ impl Plan<'_> {
     }
 
     fn config(&self) -> String {
-        let peer = |(number, host): (usize, &Host)| {
-            let (id, host) = (host.name(number, ""), &host.address);
-            let (raft, grpc) = (addresses::RAFT, addresses::META_SERVER);
+        let peer = |id: &str, Host { address: host, .. }: &Host, offset: u16| {
+            let (raft, grpc) = (addresses::RAFT + offset, addresses::META_SERVER + offset);
             format!("    - {{ id: \"{id}\", raft_addr: \"{host}:{raft}\", grpc_addr: \"{host}:{grpc}\" }}\n")
         };
-        let peers: String = self.hosts[..self.metaservers]
+        let former = self.former.iter().flat_map(Former::running);
+        let mut peers: String = former
+            .map(|(id, _, offset)| peer(id, &self.hosts[0], offset))
+            .collect();
+        for (number, host) in self.hosts[..self.metaservers]
             .iter()
             .enumerate()
-            .map(peer)
-            .collect();
+            .skip(self.former.iter().len())
+        {
+            peers += &peer(&host.name(number, ""), host, 0);
+        }
+        let own = self.former.as_ref().map(Former::settings).unwrap_or_default();
         format!(
             "# The same on all MetaServers. `metaserver --check-config` prints all settings.\n\
-             raft:\n  peers:\n{peers}etcd:\n  endpoints: []\nsecurity:\n  tls: required\n  dir: \"${{config_dir}}/security\"\n"
+             raft:\n  peers:\n{peers}etcd:\n  endpoints: []\nsecurity:\n  tls: required\n  dir: \"${{config_dir}}/security\"\n{own}"
         )
     }
 
@@ -251,9 +287,13 @@ impl Plan<'_> {
             issue(role, suffix).map(|name| format!("MINFS_SECURITY_DIR=/etc/minfs/security/{name}\n"))
         };
         unit("minfs-servers.target", SERVERS)?;
-        let mut units = Vec::new();
+        let (former, mut units) = (self.former.as_ref().filter(|_| number == 0), Vec::new());
         if number < self.metaservers {
             setting("config.yaml", self.config())?;
+        }
+        if let Some(former) = former {
+            units = former.write_servers(self, &dir)?;
+        } else if number < self.metaservers {
             setting(
                 "metaserver.env",
                 format!("NODE_ID={}\n", issue(Role::MetaServer, "")?),
@@ -262,13 +302,13 @@ impl Plan<'_> {
             units.push("metaserver.service".to_owned());
         }
         let mut common = format!("METASERVERS={servers}\nHOST={address}\n");
-        if self.disks.is_empty() {
+        if self.disks.is_empty() && former.is_none() {
             common += &certificate(Role::DataServer, "-data")?;
             unit("dataserver.service", DATA_SERVER)?;
             units.push("dataserver.service".to_owned());
         }
         setting("dataserver.env", common)?;
-        for (disk, instance) in (1..).zip(&self.disks) {
+        for (disk, instance) in (1..).zip(&self.disks).filter(|_| former.is_none()) {
             let (port, own) = (
                 addresses::DATA_SERVER + disk - 1,
                 certificate(Role::DataServer, &format!("-disk{disk}"))?,
@@ -281,9 +321,11 @@ impl Plan<'_> {
             units.push(format!("dataserver@{instance}.service"));
         }
         let (listen, own) = (self.s3_listen_of(host), certificate(Role::Gateway, "-s3")?);
+        let key = self.former.as_ref().map(|former| former.write_key(&dir));
+        let key = key.transpose()?.unwrap_or_default();
         setting(
             "s3.env",
-            format!("MINFS_SERVER={servers}\nLISTEN={listen}\n{own}"),
+            format!("MINFS_SERVER={servers}\nLISTEN={listen}\n{own}{key}"),
         )?;
         unit("minfs-s3.service", GATEWAY)?;
         units.push("minfs-s3.service".to_owned());
@@ -335,7 +377,8 @@ fn with_parents(path: &Path, make: impl FnOnce() -> io::Result<()>) -> Result<()
     made.map_err(|error| local_failure(path, error))
 }
 
-fn print(out: &mut Output, dir: &Path, hosts: &[Host]) {
+/// `has_first`: the first host needs no command.
+fn print(out: &mut Output, dir: &Path, hosts: &[Host], has_first: bool) {
     let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
     let profile = path(&format!("{ADMINISTRATOR}/profile.yaml"));
     if out.json() {
@@ -353,7 +396,7 @@ fn print(out: &mut Output, dir: &Path, hosts: &[Host]) {
         false => printable(&format!("'{}'", path.replace('\'', r"'\''"))),
     };
     out.summary("Install the package on each host. Then:\n");
-    for Host { address, id } in hosts {
+    for Host { address, id } in &hosts[has_first.into()..] {
         let (dir, host) = (quoted(path(id)), address.trim_matches(['[', ']']));
         out.summary(format!(
             "  scp -rp {dir} root@{address}: && ssh root@{host} ./{id}/install.sh"

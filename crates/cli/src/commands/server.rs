@@ -1,20 +1,42 @@
-//! `server`: its options. The program `minfs` runs it, because this crate knows no servers.
+//! `server`: its options. The program `minfs` runs it, because this crate knows no servers. And `replace-disk`.
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
+use minfs_client::Error;
+use serde_json::json;
 
 use crate::shared::door::{Buckets, Proxies};
 use crate::shared::endpoint::Endpoint;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::output::{Output, printable};
+
+/// The file that tells `minfs server` that an empty directory is a new disk, and no mount point that lacks its disk.
+pub const NEW_DISK: &str = "new-disk";
+
+/// The file that tells it that a directory has become a part of a cluster.
+pub const GROWN: &str = "grown";
+
+/// How long `replace-disk` waits for a running server.
+const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// The most directories of one server.
+const MAX_DISKS: usize = 64;
 
 /// Run all servers in this process, with S3: for a laptop, a test or a small site
 ///
 /// DIR has everything that belongs to it, and is created if it is missing. The first start makes a key for S3 and keeps
 /// it there. If MINFS_ACCESS_KEY and MINFS_SECRET_KEY are set, they are the key; else MINIO_ROOT_USER and
 /// MINIO_ROOT_PASSWORD. With _FILE at its end, each of these variables names a file with the value.
+///
+/// With a DIR on each of several disks, the files survive the loss of any one. A server that began with one DIR takes more.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArguments {
-    /// The directory for all data
+    /// The directory for all data; one for each disk, if it is repeated, or as /d1,/d2 or /d{1...4}
     #[arg(
         long,
         value_name = "DIR",
@@ -22,9 +44,12 @@ pub struct ServerArguments {
         hide_env_values = true,
         required_unless_present = "dir"
     )]
-    data: Option<PathBuf>,
+    data: Vec<PathBuf>,
     /// The same as --data
-    dir: Option<PathBuf>,
+    dir: Vec<PathBuf>,
+    /// Run the servers of one disk for the parent process
+    #[arg(long, hide = true)]
+    pub as_disk: bool,
     /// Where S3 listens. 9000: only on this machine; :9000: on all networks
     #[arg(
         long,
@@ -73,14 +98,28 @@ impl ServerArguments {
     /// # Errors
     /// The command line names two.
     pub fn data(&self) -> Result<PathBuf, String> {
-        let inherited = std::env::var_os("MINFS_DATA").map(minfs_proto::home::expand);
-        match (&self.dir, &self.data) {
-            (Some(dir), Some(data)) if dir != data && self.data != inherited => Err(format!(
-                "two data directories: {} and {}",
-                dir.display(),
-                data.display()
-            )),
-            (dir, data) => Ok(dir.clone().or(data.clone()).unwrap_or_default()),
+        match &*self.directories()? {
+            [one, other, ..] => Err(two_directories(one, other)),
+            all => Ok(all.first().cloned().unwrap_or_default()),
+        }
+    }
+
+    /// The directories for the data, as absolute paths: one for each disk.
+    ///
+    /// # Errors
+    /// Some are named with --data and others without, or one is there twice.
+    pub fn directories(&self) -> Result<Vec<PathBuf>, String> {
+        let inherited = Vec::from_iter(std::env::var_os("MINFS_DATA").map(minfs_proto::home::expand));
+        let typed = match (&*self.dir, &*self.data) {
+            ([], data) => data,
+            ([dir, ..], [data, ..]) if self.dir != self.data && self.data != inherited => {
+                return Err(two_directories(dir, data) + ". For several disks, give --data before each");
+            }
+            (dirs, _) => dirs,
+        };
+        match self.as_disk {
+            true => Ok(typed.to_vec()),
+            false => directories_of(typed, "--data"),
         }
     }
 
@@ -95,5 +134,138 @@ impl ServerArguments {
     /// The buckets to make at the start.
     pub fn buckets(&self) -> Vec<&str> {
         self.buckets.names()
+    }
+}
+
+/// The absolute paths of the directories that were typed after `option`.
+pub(super) fn directories_of(typed: &[PathBuf], option: &str) -> Result<Vec<PathBuf>, String> {
+    let mut all = Vec::<PathBuf>::new();
+    for path in typed.iter().flat_map(|path| expanded(path)) {
+        let path =
+            std::path::absolute(&path).map_err(|error| format!("{option} {}: {error}", path.display()))?;
+        let real = |path: &PathBuf| path.canonicalize().unwrap_or_else(|_| path.clone());
+        let overlaps =
+            |other: &&PathBuf| real(other).starts_with(real(&path)) || real(&path).starts_with(real(other));
+        if let Some(other) = all.iter().find(overlaps) {
+            let (other, path) = (other.display(), path.display());
+            return Err(format!(
+                "{other} and {path} are the same directory, or inside each other ({option})"
+            ));
+        }
+        all.push(path);
+        if all.len() > MAX_DISKS {
+            return Err(format!("a server can have {MAX_DISKS} directories ({option})"));
+        }
+    }
+    Ok(all)
+}
+
+fn two_directories(one: &Path, other: &Path) -> String {
+    format!("two data directories: {} and {}", one.display(), other.display())
+}
+
+/// The directories of `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}`. A path that exists stands for itself.
+fn expanded(path: &Path) -> Vec<PathBuf> {
+    let parts = path.as_os_str().as_bytes().split(|byte| b", :\n".contains(byte));
+    let parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes);
+    let parts = Vec::from_iter(parts.map(minfs_proto::home::expand));
+    let numbered = |path: &PathBuf| {
+        let (before, rest) = path.to_str()?.split_once('{')?;
+        let (range, behind) = rest.split_once('}')?;
+        let (first, last) = range.split_once("...").or_else(|| range.split_once(".."))?;
+        let (numbers, width) = (first.parse::<usize>().ok()?..=last.parse().ok()?, first.len());
+        let paths = numbers
+            .take(MAX_DISKS + 1)
+            .map(|number| PathBuf::from(format!("{before}{number:0width$}{behind}")));
+        Some(Vec::from_iter(paths)).filter(|paths| !paths.is_empty())
+    };
+    let parts = match parts.len() > 1 && parts.iter().all(|part| part.is_absolute()) {
+        _ if path.exists() => return vec![path.to_owned()],
+        true => parts,
+        false => vec![path.to_owned()],
+    };
+    parts
+        .into_iter()
+        .flat_map(|path| numbered(&path).unwrap_or_else(|| vec![path]))
+        .collect()
+}
+
+/// Let `minfs server` use a new disk in the place of a lost one
+///
+/// Mount the new disk where the lost one was, and run this command there, as the account of the server. The server fills the disk
+/// at once, or at its next start. It never does so by itself, because the directory may be a mount point without its disk.
+#[derive(Debug, Args)]
+pub(crate) struct ReplaceDisk {
+    /// The empty directory, as the server has it in --data
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+}
+
+impl ReplaceDisk {
+    pub(crate) fn run(&self, out: &mut Output) -> Result<Exit, Failure> {
+        let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
+        minfs_daemon::durable::create_dir_all(dir).map_err(failed)?;
+        for entry in fs::read_dir(dir).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name();
+            if !["lost+found", "lock", NEW_DISK]
+                .iter()
+                .any(|known| name == *known)
+            {
+                let why = format!(
+                    "{} is not empty: it has {name:?}. A disk that comes back needs no command",
+                    dir.display()
+                );
+                return Err(Error::AlreadyExists(why).into());
+            }
+        }
+        minfs_daemon::durable::replace_file(&dir.join(NEW_DISK), b"").map_err(failed)?;
+        // The server removes the mark when it takes the disk.
+        let is_taken = (0..TAKEN_WITHIN.as_millis() / 100).any(|_| {
+            std::thread::sleep(Duration::from_millis(100));
+            !dir.join(NEW_DISK).exists()
+        });
+        let shown = dir.to_string_lossy();
+        let line = match is_taken {
+            true => "is used now. `minfs fsck` shows when the server has filled it.",
+            false => {
+                "is marked as new, but no server has taken it. If one runs: is this its --data, and may its account write there?"
+            }
+        };
+        out.result(
+            &json!({"dir": shown, "taken": is_taken}),
+            format!("{} {line}", printable(&shown)),
+        );
+        Ok(Exit::Ok)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_directories_are_read_as_people_write_them() {
+        let of = |text: &str| {
+            Vec::from_iter(
+                expanded(Path::new(text))
+                    .iter()
+                    .map(|it| it.display().to_string()),
+            )
+            .join("|")
+        };
+        for text in [
+            "/d1,/d2",
+            "/d1, /d2,",
+            "/d1 /d2",
+            "/d1:/d2",
+            "/d{1...2}",
+            "/d{1..2}",
+        ] {
+            assert_eq!(of(text), "/d1|/d2", "{text}");
+        }
+        assert_eq!(of("/m/{09...10}/x,/y"), "/m/09/x|/m/10/x|/y");
+        for text in ["/my files", "/a,b", "data", "/d{2...1}", "/d{a}"] {
+            assert_eq!(of(text), text);
+        }
     }
 }

@@ -248,7 +248,7 @@ mod tests {
     fn commands_and_options_are_completed() {
         assert_eq!(
             complete("re", "/"),
-            (0, texts(&["ready ", "replicas ", "restore "]))
+            (0, texts(&["ready ", "replace-disk ", "replicas ", "restore "]))
         );
         assert_eq!(
             complete("  c", "/"),

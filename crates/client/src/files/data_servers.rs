@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::channel;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::old_servers::OldServers;
@@ -59,6 +60,11 @@ pub(super) enum ReadFailure {
 impl ReadFailure {
     pub(super) fn unavailable(error: impl ToString) -> Self {
         ReadFailure::Unavailable(error.to_string())
+    }
+
+    /// Whether another attempt would fail, too.
+    pub(super) fn is_loss(&self) -> bool {
+        matches!(self, ReadFailure::NotFound | ReadFailure::Corrupt(_))
     }
 }
 
@@ -115,6 +121,10 @@ impl DataServers {
         })
     }
 
+    pub(super) fn blocks(&self, addr: &str) -> Result<BlocksClient<Channel>, InvalidAddress> {
+        self.with_connection(addr, |connection| BlocksClient::new(connection.channel.clone()))
+    }
+
     /// The calls with several small blocks. `None`: `addr` does not know them.
     pub(super) fn small_blocks(&self, addr: &str) -> Result<Option<SmallBlocks>, InvalidAddress> {
         if self.old.contains(addr) {
@@ -168,18 +178,21 @@ impl DataServers {
     pub(super) async fn replicas_to_read(self: &Arc<Self>, block: &Block) -> Vec<String> {
         let mut order = block.locations.clone();
         self.nearest.sort(&mut order).await;
-        self.failed_last(&mut order);
-        for addr in &order {
-            let mut connections = self.connections();
-            let failed = connections
-                .get_mut(addr)
-                .and_then(|connection| connection.failed.as_mut());
-            if let Some(at) = failed.filter(|at| at.elapsed() >= CHECK_FAILED) {
-                *at = Instant::now();
-                tokio::spawn(self.clone().check_failed(addr.clone()));
-            }
+        let (failed, working): (Vec<_>, _) = order.into_iter().partition(|addr| self.has_failed(addr));
+        [working, failed].concat()
+    }
+
+    /// Whether a reader should avoid `addr`. From time to time, this checks in the background whether it is back.
+    pub(super) fn has_failed(self: &Arc<Self>, addr: &str) -> bool {
+        let mut connections = self.connections();
+        let Some(at) = connections.get_mut(addr).and_then(|it| it.failed.as_mut()) else {
+            return false;
+        };
+        if at.elapsed() >= CHECK_FAILED {
+            *at = Instant::now();
+            tokio::spawn(self.clone().check_failed(addr.to_owned()));
         }
-        order
+        true
     }
 
     /// Returns when a DataServer fails its health check while nothing comes from it. The nearest replica may be one that the leader

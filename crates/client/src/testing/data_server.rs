@@ -370,6 +370,13 @@ impl DataServerService for DataHandler {
 
 #[tonic::async_trait]
 impl Blocks for DataHandler {
+    async fn get_checksums(
+        &self,
+        _: Request<minfs_proto::blocks::GetChecksumsRequest>,
+    ) -> Answer<minfs_proto::blocks::GetChecksumsResponse> {
+        Err(Status::unimplemented("as in the release 0.4.0"))
+    }
+
     async fn write(&self, request: Request<Streaming<WriteRequest>>) -> Answer<WriteResponse> {
         let blocks = request.into_inner().message().await?.unwrap().blocks;
         let from_client = blocks.iter().any(|block| !block.replicas.is_empty());

@@ -265,8 +265,12 @@ impl Disk {
         (inventory, state.failure.clone())
     }
 
-    /// The same as changes since the last call, with a page from `list_from` on.
-    pub fn take_changes(&self, list_from: Option<u64>) -> (BlockChanges, Option<DiskFailure>) {
+    /// The same as changes since the last call, with a page from `list_from` on. The `doomed` blocks count as gone.
+    pub fn take_changes(
+        &self,
+        list_from: Option<u64>,
+        doomed: &BTreeSet<u64>,
+    ) -> (BlockChanges, Option<DiskFailure>) {
         let (failure, hidden) = {
             let state = self.state();
             let hidden = state.failure.as_ref().map(|_| state.given_up.clone());
@@ -277,7 +281,13 @@ impl Disk {
                 page: Some(0..=u64::MAX),
                 ..BlockChanges::default()
             },
-            Some(_) | None => self.blocks.index().take_changes(list_from, &hidden),
+            Some(_) | None => {
+                let mut index = self.blocks.index();
+                let changes = index.take_changes(list_from, &(&hidden | doomed));
+                // Their deletes may fail.
+                index.report_again(doomed.iter().copied());
+                changes
+            }
         };
         (changes, failure)
     }

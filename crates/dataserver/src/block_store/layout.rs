@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable;
-use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_proto::ids::BlockId;
 
 /// The kind of a block file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,15 +127,14 @@ fn parse(name: &str) -> Option<(BlockId, Kind)> {
         "corrupt" => Kind::Corrupt,
         _ => return None,
     };
-    let id = digits
-        .parse::<u64>()
-        .ok()
-        .filter(|id| (1..ID_LIMIT).contains(id))?;
+    let id = digits.parse::<u64>().ok().filter(|id| BlockId(*id).is_valid())?;
     (id.to_string() == digits).then_some((BlockId(id), kind))
 }
 
 #[cfg(test)]
 mod tests {
+    use minfs_proto::ids::ID_LIMIT;
+
     use super::*;
 
     #[test]

@@ -142,6 +142,14 @@ impl BlockReader {
         }
     }
 
+    /// The checksums of all its chunks. It was opened whole, and nothing was read yet.
+    pub fn into_checksums(self) -> Vec<u32> {
+        match self.source {
+            Source::Memory(pieces) => pieces.iter().map(|piece| crc32c::crc32c(piece)).collect(),
+            Source::File(reader, _) => reader.footer.checksums,
+        }
+    }
+
     /// Whether the rest of the block is in memory, so that [`next`](Self::next) does not block.
     pub fn is_in_memory(&self) -> bool {
         matches!(self.source, Source::Memory(_))

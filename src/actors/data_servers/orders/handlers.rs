@@ -21,9 +21,9 @@ impl DataServersActor {
             let ([blocks, corrupt], _) = view.reported(known.server)?;
             let alive = timeouts.alive(known.status, view.last_heartbeat(known.server), now);
             let live = || LiveServer {
-                addr: known.addr,
-                blocks: own_part(blocks, known.own_from),
-                corrupt: own_part(corrupt, known.own_from),
+                addr: known.addr.clone(),
+                blocks: own_part(blocks, &known),
+                corrupt: own_part(corrupt, &known),
             };
             alive.then(|| (known.server, live()))
         };

@@ -11,12 +11,12 @@
 //! - A copy is under way until its target reports the block, until it expires, or until it cannot arrive: its source or its
 //!   target has stopped or lost its disk, or its source has lost the block. It is not ordered again meanwhile.
 //!   If a new plan names another target, it waits for the copy under way.
-//! - Relocations go out after all other copies, and at the rate of `pace`.
+//! - Relocations and conversions go out after all other copies, and at the rates of `pace`.
 //! - A removal goes out only if the last plan for this replica says so, and the last report of the DataServer shows the
 //!   block. If one plan wants a block copied to a DataServer and another one wants it removed there, the later plan
 //!   counts. Within one plan, the copy counts.
 //! - Surplus replicas are removed only if no replica was lost since they were found, and only after the DataServers of the
-//!   replicas that stay have reported again.
+//!   replicas or shards that stay have reported them again. Such a report leaves out what an earlier order is about to delete.
 
 mod handlers;
 mod pace;
@@ -81,7 +81,8 @@ pub type LiveServers = BTreeMap<ServerId, LiveServer>;
 /// A copy under way.
 #[derive(Clone, Copy, Debug)]
 struct Copying {
-    from: ServerId,
+    /// `None`: it is rebuilt.
+    from: Option<ServerId>,
     /// What it counts for.
     bytes: u64,
     expires: Instant,
@@ -99,9 +100,10 @@ pub struct Orders {
     /// The copies under way, by target and block.
     copying: BTreeMap<(ServerId, BlockId), Copying>,
     relocations: Pace,
+    conversions: Pace,
     surplus: Removals,
-    /// For each surplus replica, the DataServers whose replicas stay, and since when.
-    keepers: BTreeMap<Removal, (Vec<ServerId>, Instant)>,
+    /// For each surplus replica, the replicas or shards that stay, and since when.
+    keepers: BTreeMap<Removal, (Vec<(ServerId, BlockId)>, Instant)>,
     /// When the last report of each DataServer arrived.
     heard: BTreeMap<ServerId, Instant>,
     garbage: Removals,
@@ -116,11 +118,18 @@ impl Orders {
             waiting: Vec::new(),
             copying: BTreeMap::new(),
             relocations: Pace::new(relocation_rate),
+            conversions: Pace::new(0),
             surplus: Removals::default(),
             keepers: BTreeMap::new(),
             heard: BTreeMap::new(),
             garbage: Removals::default(),
         }
+    }
+
+    /// The same, and each DataServer reads blocks at `rate` to give them another form.
+    pub fn converting_at(self, rate: u64) -> Self {
+        let conversions = Pace::new(rate);
+        Orders { conversions, ..self }
     }
 
     /// Replaces the orders of the last pass of FSCK.
@@ -157,8 +166,15 @@ impl Orders {
         now: Instant,
     ) {
         let mut last = std::mem::take(&mut self.keepers);
+        let mut of_blocks = HashMap::<_, Vec<_>>::new();
+        for (&kept, servers) in keepers {
+            of_blocks
+                .entry(kept.whole())
+                .or_default()
+                .extend(servers.iter().map(|server| (*server, kept)));
+        }
         for removal in surplus {
-            if let Some(servers) = keepers.get(&removal.block) {
+            if let Some(servers) = of_blocks.get(&removal.block.whole()) {
                 let same = last.remove(removal).filter(|(known, _)| known == servers);
                 self.keepers
                     .insert(*removal, same.unwrap_or_else(|| (servers.clone(), now)));
@@ -214,8 +230,8 @@ impl Orders {
         self.copying.retain(|(to, block), copying| {
             let is_there = || blocks.contains(block.0);
             let has_arrived = *to == server && is_there();
-            arrived += usize::from(has_arrived && !copying.is_relocation);
-            !has_arrived && (copying.from != server || is_there())
+            arrived += usize::from(has_arrived && (!copying.is_relocation || copying.from.is_none()));
+            !has_arrived && (copying.from != Some(server) || is_there())
         });
         arrived
     }
@@ -229,7 +245,7 @@ impl Orders {
     /// The copies to a DataServer and from it will not arrive. The next plan need not wait until they expire.
     pub fn interrupted(&mut self, server: ServerId) {
         self.copying
-            .retain(|(to, _), copying| *to != server && copying.from != server);
+            .retain(|(to, _), copying| *to != server && copying.from != Some(server));
     }
 
     /// Whether a DataServer was ordered to delete a block.
@@ -254,7 +270,10 @@ impl Orders {
     /// Whether copies that are no relocations wait for a DataServer.
     pub fn repairs_wait_for(&self, server: ServerId) -> bool {
         let mut waiting = self.waiting.iter();
-        waiting.any(|repair| repair.to == server && !repair.is_relocation)
+        waiting.any(|repair| {
+            repair.to == server
+                && (!repair.is_relocation || repair.from.is_empty() && self.conversions.is_on())
+        })
     }
 
     /// The orders for the answer to a heartbeat of `server`.
@@ -267,9 +286,10 @@ impl Orders {
             self.keepers
                 .get(&Removal { server, block })
                 .is_some_and(|(keepers, since)| {
-                    keepers
-                        .iter()
-                        .any(|keeper| self.heard.get(keeper).is_none_or(|at| at <= since))
+                    keepers.iter().any(|(keeper, kept)| {
+                        self.heard.get(keeper).is_none_or(|at| at <= since)
+                            || live.get(keeper).is_none_or(|it| !it.has(*kept))
+                    })
                 })
         };
         let mut removals = self
@@ -288,13 +308,17 @@ impl Orders {
         let mut room = self.max_copying;
         for ((target, _), copying) in &self.copying {
             to.add(*target, copying.bytes);
-            from.add(copying.from, copying.bytes);
+            copying
+                .from
+                .into_iter()
+                .for_each(|source| from.add(source, copying.bytes));
             room = room.saturating_sub(copying.bytes);
         }
         // A block that is larger than the bounds counts for as much as they allow, or it would never be copied.
         let most = MAX_BYTES_PER_SERVER.min(self.max_copying);
         let (mut copies, mut of_others) = (Vec::new(), 0);
-        let (copying, relocations) = (&mut self.copying, &mut self.relocations);
+        let (copying, relocations, conversions) =
+            (&mut self.copying, &mut self.relocations, &mut self.conversions);
         self.waiting.retain(|repair| {
             let Repair {
                 block,
@@ -302,7 +326,12 @@ impl Orders {
                 is_relocation,
                 ..
             } = *repair;
-            let in_pace = |server| !is_relocation || relocations.has_room(server, now);
+            let pace = if repair.from.is_empty() {
+                &mut *conversions
+            } else {
+                &mut *relocations
+            };
+            let in_pace = |server| !is_relocation || pace.has_room(server, now);
             // The rest of a long queue costs nothing.
             of_others += usize::from(target != server);
             if room == 0 || target != server && of_others > KEPT_PLACES {
@@ -326,19 +355,19 @@ impl Orders {
             let has_room = |source: &&ServerId| from.has_room(**source, bytes) && in_pace(**source);
             let sources = repair.from.iter().filter(has_room);
             let mut holders = sources.filter_map(|source| Some((*source, live.get(source)?)));
-            let Some((source, holder)) = holders.find(|(_, holder)| holder.has(block)) else {
+            let (source, holder) = holders.find(|(_, holder)| holder.has(block)).unzip();
+            if source.is_none() && !repair.from.is_empty() {
                 return true;
-            };
+            }
             // This also reserves the room of copies that go out with the heartbeats of other targets.
             room -= bytes;
             to.add(target, bytes);
-            from.add(source, bytes);
+            source.into_iter().for_each(|source| from.add(source, bytes));
             if target != server {
                 return true;
             }
-            if is_relocation {
-                relocations.add(target, bytes, now);
-                relocations.add(source, bytes, now);
+            for paced in source.into_iter().chain([target]).filter(|_| is_relocation) {
+                pace.add(paced, bytes, now);
             }
             let expires = now + COPY_TIMEOUT;
             copying.insert(
@@ -350,10 +379,12 @@ impl Orders {
                     is_relocation,
                 },
             );
-            copies.push(DataServerCommand::Copy {
-                block,
-                from: holder.addr.clone(),
-            });
+            copies.push(holder.map_or(DataServerCommand::Rebuild(block), |holder| {
+                DataServerCommand::Copy {
+                    block,
+                    from: holder.addr.clone(),
+                }
+            }));
             false
         });
         copies

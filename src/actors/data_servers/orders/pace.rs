@@ -1,4 +1,4 @@
-//! Limits the copies that only give a block a better place, so that clients do not notice them.
+//! Limits the copies that only give a block a better place or another form, so that clients do not notice them.
 //!
 //! Each DataServer sends and receives them at a mean rate. Orders go out with heartbeats, so a DataServer gets those for the
 //! next moments at once.
@@ -29,9 +29,14 @@ impl Pace {
         }
     }
 
+    /// Whether any copies go out.
+    pub fn is_on(&self) -> bool {
+        self.rate > 0
+    }
+
     /// Whether a DataServer may take part in one more copy.
     pub fn has_room(&self, server: ServerId, now: Instant) -> bool {
-        self.rate > 0 && self.done.get(&server).is_none_or(|done| *done < now + AHEAD)
+        self.is_on() && self.done.get(&server).is_none_or(|done| *done < now + AHEAD)
     }
 
     /// Counts a copy of `bytes` from or to a DataServer.

@@ -222,7 +222,10 @@ fn is_worth_rewriting(
                 let (_, used) = stored?;
                 (runs, *work) = (runs + usize::from(is_patched), *work + usize::from(is_patched));
                 let blocks = used.run.first.0..used.run.first.0 + used.run.count;
-                if runs > MAX_RUNS || stock.replicas_of(&blocks) < used.run.count {
+                if runs > MAX_RUNS
+                    || stock.replicas_of(&blocks)
+                        < used.run.count * used.run.scheme.map_or(1, |it| it.data() as u64)
+                {
                     return Ok(false);
                 }
                 bytes = bytes.saturating_add(used.bytes_in(blocks));

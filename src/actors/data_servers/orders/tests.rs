@@ -265,7 +265,7 @@ fn a_source_is_alive_and_has_the_block() {
     harness.live_servers.extend([live(1, &[8], &[])]);
     assert_eq!(harness.heartbeat(4), [copy(8, 1)]);
     harness.repair(vec![repair(9, 4, &[])], vec![]);
-    assert_eq!(harness.heartbeat(4), []);
+    assert_eq!(harness.heartbeat(4), [DataServerCommand::Rebuild(BlockId(9))]);
 }
 
 #[test]

@@ -74,6 +74,7 @@ async fn successive_allocations_start_at_successive_servers() {
     for _ in 0..4 {
         let plan = harness.plan(1).unwrap();
         let run = BlockRun {
+            scheme: None,
             first: BlockId(1),
             count: 1,
             block_size: plan.block_size,

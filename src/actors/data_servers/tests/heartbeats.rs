@@ -40,6 +40,7 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
     let reported_ms = reports[0].reported_ms.unwrap();
     assert!((before..=unix_ms()).contains(&reported_ms), "{reported_ms}");
     let expected = DataServerReport {
+        takes_shards: false,
         server: ServerId(1),
         id: "ds-1".to_owned(),
         addr: "host-1:8001".to_owned(),

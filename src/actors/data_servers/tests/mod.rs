@@ -19,6 +19,7 @@ use crate::domain::command::{AllocationPlan, Op, Refusal, RefusalKind, UpkeepOp}
 use crate::domain::state::{ALL_OWN, BlockRun, ServerStatus};
 
 mod admission;
+mod coding;
 mod decisions;
 mod health;
 mod heartbeats;
@@ -34,6 +35,7 @@ const BLOCK: u64 = 4 << 20;
 
 fn settings() -> DataServersSettings {
     DataServersSettings {
+        erasure_rate: 1 << 20,
         heartbeat_timeout: TIMEOUT,
         permanent_down_threshold: THRESHOLD,
         block_size: BLOCK,

@@ -17,7 +17,7 @@ use crate::actors::testing::{allocate, delete, expire_all, finalize, register_da
 use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::Outcome;
 use crate::domain::upkeep::balance::Relocations;
-use crate::domain::upkeep::fsck::{Fsck, FsckPlan, FsckSettings, Ledger};
+use crate::domain::upkeep::fsck::{Fsck, FsckPlan, FsckSettings, Ledger, Policy};
 use crate::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now};
 use crate::domain::upkeep::regions::{ChangedRecords, REGION_BLOCKS};
 use crate::domain::upkeep::replica_map::testing::holds;
@@ -29,6 +29,7 @@ const PAGE: usize = 8;
 
 /// Few copies, so that a plan must choose.
 const FSCK: FsckSettings = FsckSettings {
+    policy: Policy::OFF,
     max_copies: 4,
     max_moves: 1000,
     max_surplus: 1000,

@@ -1,7 +1,7 @@
 //! The part of the resolver for readers that know more than replicas.
 //!
 //! Blocks as they get them: with tickets, with contents, and patched ones with their extents or with DataServers that assemble
-//! them. LocatePatched tells such a DataServer the extents.
+//! them. LocatePatched tells such a DataServer the extents, or the replicas or shards of a stored block.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ impl<'v, 'e> Readable<'v, 'e> {
         let block = match used.storage() {
             Storage::Patched if self.reader.extents => return self.with_extents(used, id),
             Storage::Patched => block(self.locator.block(used, id)?, used.bytes_of(id)),
-            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } => {
+            Storage::Allocated | Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. } => {
                 return self.stored(used, id, false);
             }
         };
@@ -128,7 +128,7 @@ impl<'v, 'e> Readable<'v, 'e> {
     /// so there is always room for what an extent needs.
     fn stored(&mut self, used: &UsedRun, id: BlockId, is_of_extent: bool) -> Result<v1::Block, ScanError> {
         let size = used.bytes_of(id);
-        let mut block = block(self.locator.block(used, id)?, size);
+        let mut block = self.locator.with_shards(used, id)?;
         let is_needed = is_of_extent && self.reader.contents && used.storage() == Storage::Inline;
         let reserved = if is_of_extent {
             MAX_CONTENTS - MAX_CONTENTS_OF_EXTENTS
@@ -149,7 +149,7 @@ impl<'v, 'e> Readable<'v, 'e> {
     }
 }
 
-/// The extents of a patched block, for a DataServer that shows the ticket of its reader.
+/// Where the bytes of a block are, for a DataServer that shows the ticket of its reader or of an order.
 pub(super) async fn locate_patched(
     backend: &Backend,
     call: &Call,
@@ -166,11 +166,14 @@ pub(super) async fn locate_patched(
     check_position(backend, call).await?;
     let office = settings.tickets.clone();
     let scan = backend.scanner.scan(call, move |view| {
-        let Some(used) = view.run_of(id)?.filter(|used| used.storage() == Storage::Patched) else {
-            return Err(Refusal::not_found(format!("no file has the patched block {id}")).into());
+        let Some(used) = view
+            .run_of(id)?
+            .filter(|used| used.storage() != Storage::Allocated)
+        else {
+            return Err(Refusal::not_found(format!("no file has the block {id}")).into());
         };
         let (contents, extents) = (true, true);
-        Readable::new(view, &office, Abilities { contents, extents }).with_extents(&used, id)
+        Readable::new(view, &office, Abilities { contents, extents }).block(&used, id, &id)
     });
     scan.await
 }

@@ -116,7 +116,7 @@ fn renewed(
     block: &v1::Block,
     file: Option<&Target>,
 ) -> Result<Option<BlockLocations>, ScanError> {
-    let id = BlockId(block.id);
+    let id = BlockId(block.id).whole();
     let Some(used) = view.run_of(id)? else {
         return Ok(None);
     };
@@ -126,7 +126,7 @@ fn renewed(
     }
     let own = id.is_patched().then_some(NO_DATA_SERVER);
     let ids = holders.iter().map(String::as_str).chain(own);
-    let Some(operations) = office.recognize(&block.ticket, block.id, ids) else {
+    let Some(operations) = office.recognize(&block.ticket, id.0, ids) else {
         return Ok(None);
     };
     let look = reader.look(view)?;

@@ -11,7 +11,6 @@ use tokio::time::timeout_at;
 
 use crate::actors::gateway::backend::Backend;
 use crate::actors::gateway::call::Call;
-use crate::actors::gateway::files::block;
 use crate::actors::gateway::locator::Locator;
 use crate::actors::gateway::scanner::ScanError;
 use crate::actors::gateway::status::Failure;
@@ -66,7 +65,7 @@ fn located(
             });
         };
         locator.set_allocated(size);
-        let mut block = block(locator.block(used, BlockId(id))?, used.bytes_of(BlockId(id)));
+        let mut block = locator.with_shards(used, BlockId(id))?;
         let wants_content = request.with_content || used.storage() == Storage::Inline && !request.to_write;
         if wants_content
             && content_bytes < CONTENT_BYTES

@@ -49,7 +49,9 @@ async fn read(backend: &Backend, blocks: &[u64]) -> Result<Vec<BlockSize>, Stora
 fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
     let counters = view.counters()?;
     let size_of = |&block: &u64| {
-        let (state, bytes) = match view.run_of(BlockId(block))? {
+        let used = view.run_of(BlockId(block))?;
+        let is_coded = used.as_ref().is_some_and(|used| used.run.scheme.is_some());
+        let (state, bytes) = match used {
             Some(used) if used.storage().is_stored() => (State::Written, used.bytes_of(BlockId(block))),
             None if block < counters.next_block => (State::Unused, 0),
             Some(_) | None => (State::Open, 0),
@@ -57,6 +59,7 @@ fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, Stor
         Ok(BlockSize {
             state: state.into(),
             bytes,
+            is_coded,
             is_immutable: state == State::Written && counters.lock_clock.is_some(),
         })
     };

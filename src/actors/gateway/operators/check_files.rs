@@ -222,9 +222,10 @@ impl Page {
         let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
             worst = worst.max(block.health);
             blocks += alike;
-            corrupt |= !block.view.corrupt.is_empty();
+            let is_damaged = block.view.servers_with(false).next().is_some();
+            corrupt |= is_damaged;
             // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
-            if block.health >= Health::UnderReplicated || !block.view.corrupt.is_empty() {
+            if block.health >= Health::UnderReplicated || is_damaged {
                 bad_blocks += alike;
                 if described.len() < BLOCKS_DESCRIBED {
                     described.push(self.describe(block, index));
@@ -266,7 +267,7 @@ impl Page {
             index,
             live: self.named(block.holders()),
             missing: self.named(block.missing()),
-            corrupt: self.named(block.view.corrupt.iter().copied()),
+            corrupt: self.named(block.view.servers_with(false)),
             surplus: self.named(block.view.surplus()),
         }
     }

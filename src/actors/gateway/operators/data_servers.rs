@@ -4,6 +4,8 @@
 
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{ChangeDataServerRequest, ChangeDataServerResponse};
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::CODED_BELOW;
 
 use crate::actors::data_servers::messages::{DataServerReport, DataServerReports, SetServerMode};
 use crate::actors::gateway::backend::Backend;
@@ -12,7 +14,8 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::UpkeepStatus;
 use crate::actors::unix_ms;
 use crate::domain::command::Refusal;
-use crate::domain::state::{ServerMode, ServerStatus};
+use crate::domain::state::{Erasure, ServerMode, ServerStatus};
+use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::space::mebibytes;
 
 /// The longest maintenance, in milliseconds: a day. An operator who forgets it has fewer replicas for no longer.
@@ -116,6 +119,23 @@ fn check_drain(
         return refuse(format!(
             "blocks have {replication} replicas, and {left} of the {all} other DataServers take blocks"
         ));
+    }
+    let has_shards = upkeep.fsck.is_some_and(|fsck| fsck.counts.coding.coded > 0);
+    if let Some(Erasure { scheme, .. }) = upkeep.erasure.filter(|_| has_shards) {
+        let mut rest = reports.clone();
+        rest.servers.retain(|other| other.server != server.server);
+        let newest = BlockId(CODED_BELOW - 1);
+        if ReplicaMap::from(&rest)
+            .choose(Some(scheme), replication, newest)
+            .is_none()
+        {
+            return refuse(format!(
+                "{scheme} needs {} other DataServers that take shards, and at most {} of them on a host or in a zone. Add a \
+                 DataServer beside it, or choose another scheme with `minfs erasure`",
+                scheme.width(),
+                scheme.parity()
+            ));
+        }
     }
     let placed = |report: &DataServerReport| Some(upkeep.servers.get(&report.server)?.placed_bytes);
     let Some(own) = placed(server) else {

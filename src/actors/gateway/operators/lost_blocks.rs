@@ -1,6 +1,6 @@
 //! PlaceLostBlocks: finds the blocks of a backup that the cluster has lost, and gives them DataServers that take them.
 //!
-//! Invariants: a block that has a good replica on a running DataServer is never placed anew. Nor is one that the backup lacks: its
+//! A coded block gets replicas again. Invariants: a block that running DataServers can deliver is never placed anew. Nor is one that the backup lacks: its
 //! record must go on naming the DataServers that may come back with it.
 
 use std::ops::Range;
@@ -59,7 +59,15 @@ pub(super) async fn place_lost_blocks(
         blocks.iter().try_for_each(|range| search.examine(view, range))?;
         Ok(search)
     });
-    let Search { lost, commands, .. } = search.await?;
+    let Search {
+        lost,
+        commands,
+        switches,
+        ..
+    } = search.await?;
+    for runs in switches.chunks(RECORDS as usize / 4).map(<[BlockRun]>::to_vec) {
+        backend.propose(call, UpkeepOp::SetStorage { runs }).await?;
+    }
     for (runs, _) in commands {
         backend.propose(call, UpkeepOp::PlaceBlocks { runs }).await?;
     }
@@ -72,6 +80,8 @@ struct Search {
     lost: Vec<u64>,
     /// The new places, and the records that they write.
     commands: Vec<(Vec<BlockRun>, u64)>,
+    /// The same for coded blocks.
+    switches: Vec<BlockRun>,
 }
 
 impl Search {
@@ -80,6 +90,7 @@ impl Search {
             replica_map: ReplicaMap::from(reports),
             lost: Vec::new(),
             commands: Vec::new(),
+            switches: Vec::new(),
         }
     }
 
@@ -94,8 +105,8 @@ impl Search {
             next = blocks.end;
             // A copy of the cluster may have given the same number to other content.
             let since_ms = range.written_ms;
-            let is_same =
-                StoredBlocks::is_inline(since_ms) || used.storage() == Storage::Replicated { since_ms };
+            let forms = [Storage::Replicated { since_ms }, Storage::Coded { since_ms }];
+            let is_same = StoredBlocks::is_inline(since_ms) || forms.contains(&used.storage());
             if is_same && used.storage().is_stored() {
                 self.examine_run(view, &used, blocks)?;
             }
@@ -119,7 +130,7 @@ impl Search {
         let mut views = self.replica_map.views(&part, &moved);
         while let Some(found) = views.next() {
             let judged = judge(&self.replica_map, found, used.storage());
-            if judged.holders().next().is_some() {
+            if judged.readable_form().is_some() {
                 continue;
             }
             let block = found.block;
@@ -129,7 +140,7 @@ impl Search {
                 reported.is_some_and(|reported| takes(reported, block))
             };
             match homeless.last_mut() {
-                _ if found.expected.iter().all(takes_it) => {}
+                _ if found.scheme.is_none() && found.expected.iter().all(takes_it) => {}
                 Some(last) if last.end == block.0 => last.end += 1,
                 Some(_) | None => homeless.push(block.0..block.0 + 1),
             }
@@ -165,8 +176,13 @@ impl Search {
             first,
             count,
             servers: plan.servers,
-            ..run.clone()
+            scheme: None,
+            ..*run
         };
+        if run.scheme.is_some() {
+            self.switches.push(placed);
+            return Ok(());
+        }
         match self.commands.last_mut() {
             Some((runs, written)) if *written < RECORDS => {
                 runs.push(placed);

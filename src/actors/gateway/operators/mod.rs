@@ -34,6 +34,7 @@ mod block_sizes;
 mod check_files;
 mod check_stop;
 mod data_servers;
+mod erasure;
 mod lost_blocks;
 mod mounts;
 mod past_replicas;
@@ -169,6 +170,20 @@ impl AdminService for OperatorService {
         // It needs a right only at its path, but goes into the audit log as commands do.
         call.asker.rule = Rule::Command;
         self.0.respond(&call, answer)
+    }
+
+    async fn get_erasure_coding(
+        &self,
+        request: Request<admin::GetErasureCodingRequest>,
+    ) -> Result<Response<admin::GetErasureCodingResponse>, Status> {
+        self.0.dispatch(request, erasure::get).await
+    }
+
+    async fn set_erasure_coding(
+        &self,
+        request: Request<admin::SetErasureCodingRequest>,
+    ) -> Result<Response<admin::SetErasureCodingResponse>, Status> {
+        self.0.dispatch(request, erasure::set).await
     }
 
     async fn list_mounts(

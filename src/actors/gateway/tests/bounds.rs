@@ -68,6 +68,7 @@ async fn an_allocation_without_known_addresses_has_an_unknown_outcome() {
     let rig = with_timeout_of_a_second().await;
     rig.with(|neighbour, _| {
         let blocks = BlockRun {
+            scheme: None,
             first: BlockId(9),
             count: 1,
             block_size: BLOCK,

@@ -739,6 +739,7 @@ fn registrations(numbers: impl Iterator<Item = u32>) -> Vec<Op> {
 /// What a DataServer reported after everything that was written.
 fn report(server: u32, blocks: &[u64]) -> DataServerReport {
     DataServerReport {
+        takes_shards: true,
         server: ServerId(server),
         id: format!("ds-{server}"),
         addr: format!("ds-{server}:8000"),

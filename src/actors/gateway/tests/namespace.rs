@@ -193,6 +193,7 @@ async fn a_follower_waits_for_the_addresses_of_new_data_servers() {
     // This node has not applied the registration of the DataServers that the leader chose.
     rig.with(|neighbour, _| {
         let blocks = BlockRun {
+            scheme: None,
             first: BlockId(7),
             count: 1,
             block_size: BLOCK,

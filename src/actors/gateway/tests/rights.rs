@@ -290,6 +290,12 @@ impl Secured {
             Rpc::GetFaultTolerance => {
                 ask!(admin.get_fault_tolerance(minfs_proto::admin::GetFaultToleranceRequest {}))
             }
+            Rpc::GetErasureCoding => {
+                ask!(admin.get_erasure_coding(minfs_proto::admin::GetErasureCodingRequest {}))
+            }
+            Rpc::SetErasureCoding => {
+                ask!(admin.set_erasure_coding(minfs_proto::admin::SetErasureCodingRequest::default()))
+            }
             Rpc::SetPastReplicas => ask!(admin.set_past_replicas(
                 minfs_proto::admin::SetPastReplicasRequest {
                     path,

@@ -59,6 +59,7 @@ async fn get_upkeep_returns_the_numbers_of_all_actors() {
             ..ServerUse::default()
         };
         neighbour.upkeep = UpkeepStatus {
+            erasure: None,
             silences: Default::default(),
             fsck: Some(FsckSummary {
                 finished: Instant::now() - minute,

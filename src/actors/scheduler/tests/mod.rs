@@ -33,6 +33,7 @@ mod slices;
 fn settings() -> SchedulerSettings {
     let slow = Duration::from_secs(3600);
     SchedulerSettings {
+        erasure_delay: Duration::ZERO,
         heartbeat_timeout: slow,
         permanent_down_threshold: slow,
         poll_interval: slow,

@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use minfs_proto::ids::{BlockId, ServerId};
 
 use super::judge::judge;
-use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views};
+use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views, fragment_bytes};
 use super::slices::RunSlice;
-use crate::domain::blocks::failure_domains::{Spread, spread};
+use crate::domain::blocks::failure_domains::{FailureDomains, Spread, spread, spread_of};
 use crate::domain::state::ServerStatus;
 
 #[cfg(test)]
@@ -68,7 +68,9 @@ pub struct Relocation {
     pub from: ServerId,
     /// The DataServer that gets it.
     pub to: ServerId,
-    /// The size of the block.
+    /// The number of the block, or of the shard that moves.
+    pub fragment: BlockId,
+    /// Its size.
     pub bytes: u64,
     /// The DataServers that have a good replica; the copy can be made from each of them.
     pub holders: Vec<ServerId>,
@@ -172,7 +174,7 @@ impl<'c> Balance<'c> {
             while let Some(view) = views.next() {
                 let block = judge(self.replica_map, view, part.used.storage());
                 if block.is_settled() && block.removable().next().is_none() {
-                    self.consider(&view, part.used.bytes_of(view.block));
+                    self.consider(&view, fragment_bytes(view.scheme, part.used.bytes_of(view.block)));
                 }
             }
             self.sweep = sweep;
@@ -190,20 +192,26 @@ impl<'c> Balance<'c> {
         if self.planned.len() >= self.limit || self.planned.contains_key(&view.block) {
             return;
         }
-        let now = spread(self.replica_map.places(view.expected.iter().copied()));
-        let best = Spread {
-            zones: self.all.zones.min(view.wanted),
-            hosts: self.all.hosts.min(view.wanted),
-        };
+        let now = spread_of(
+            view.scheme,
+            self.replica_map.places(view.expected.iter().copied()),
+        );
+        let evenly = (0..view.wanted).map(|index| FailureDomains {
+            zone: (index % self.all.zones.max(1)) as u32,
+            host: (index % self.all.hosts.max(1)) as u32,
+        });
+        let best = spread_of(view.scheme, evenly);
         let better = if now < best {
             self.to_better_domain(view, now)
         } else {
             None
         };
         if let Some((from, to)) = better.or_else(|| self.to_emptier_server(view, now, bytes)) {
-            let mut holders = view.good.to_vec();
-            holders.rotate_left((view.block.0 % view.good.len() as u64) as usize);
+            let mut holders = view.scheme.map_or_else(|| view.good.to_vec(), |_| vec![from]);
+            let turns = view.block.0 % holders.len() as u64;
+            holders.rotate_left(turns as usize);
             let relocation = Relocation {
+                fragment: view.number(view.expected.iter().take_while(|server| **server != from).count()),
                 from,
                 to,
                 bytes,
@@ -254,14 +262,16 @@ impl<'c> Balance<'c> {
 
     fn can_take(&self, view: &BlockView<'_>, at: usize) -> bool {
         let target = &self.replica_map.servers()[at];
-        target.may_hold(view.block) && !view.expected.contains(&target.server)
+        target.may_hold(view.block)
+            && (view.scheme.is_none() || target.takes_shards)
+            && !view.expected.contains(&target.server)
     }
 
     /// The spread of a block whose replica has moved.
     fn spread_after(&self, view: &BlockView<'_>, from: ServerId, to: usize) -> Spread {
         let stay = view.expected.iter().copied().filter(|server| *server != from);
         let to = self.replica_map.servers()[to].place;
-        spread(self.replica_map.places(stay).chain([to]))
+        spread_of(view.scheme, self.replica_map.places(stay).chain([to]))
     }
 
     fn plan(&mut self, block: BlockId, relocation: Relocation) {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::domain::blocks::failure_domains::FailureDomains;
 use crate::domain::state::UsedRun;
-use crate::domain::upkeep::fsck::{Fsck, FsckSettings};
+use crate::domain::upkeep::fsck::{Fsck, FsckSettings, Policy};
 use crate::domain::upkeep::open_writes::OpenWrites;
 use crate::domain::upkeep::replica_map::ReportedServer;
 use crate::domain::upkeep::replica_map::testing::{holds, run};
@@ -17,6 +17,7 @@ use crate::domain::upkeep::slices::RunPart;
 const BLOCK: u64 = 4;
 
 const SETTINGS: FsckSettings = FsckSettings {
+    policy: Policy::OFF,
     max_copies: 1_000,
     max_moves: 1_000,
     max_surplus: 1_000,

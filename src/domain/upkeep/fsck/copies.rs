@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use minfs_proto::ids::ServerId;
 
 use super::Repair;
-use crate::domain::blocks::failure_domains::{FailureDomains, spread};
+use crate::domain::blocks::failure_domains::{FailureDomains, spread_of};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 
 /// Distributes the copies over the DataServers.
@@ -46,7 +46,7 @@ impl Copies<'_> {
                 ..
             } = servers[**at];
             let damaged = repair.corrupt.contains(&server);
-            let spread = spread(stay.clone().chain([place]));
+            let spread = spread_of(repair.scheme, stay.clone().chain([place]));
             (
                 Reverse(spread),
                 damaged,

@@ -17,8 +17,9 @@ use std::time::Instant;
 
 use minfs_proto::ids::{BlockId, ServerId};
 
+use super::conversion::MAX_CONVERSIONS;
 use super::{Fsck, FsckCounts, FsckPlan, FsckSettings, Unfinished};
-use crate::domain::state::WriteState;
+use crate::domain::state::{Erasure, WriteState};
 use crate::domain::upkeep::balance::{Balance, Relocations, ServerUse};
 use crate::domain::upkeep::open_writes::OpenWrites;
 use crate::domain::upkeep::regions::{ChangedRecords, Region, SWEPT};
@@ -41,14 +42,17 @@ pub struct Ledger {
     unbalanced: BTreeSet<Region>,
     /// The sums of `regions`.
     totals: Totals,
-    /// The reports, the first block of the epoch, and the number of the record changes that the last pass had.
-    seen: Option<(ReplicaMap, BlockId, u64)>,
+    /// The reports, the rules, and the number of the record changes that the last pass had.
+    seen: Option<(ReplicaMap, Rules, u64)>,
     /// The last region that had its turn.
     swept: Region,
     pass: u64,
     /// The open writes. Each pass observes all that are known.
     pub open_writes: OpenWrites,
 }
+
+/// The first block of the epoch, and the setting of erasure coding.
+type Rules = (BlockId, Option<Erasure>);
 
 /// What the last check of a region found.
 #[derive(Default)]
@@ -95,6 +99,11 @@ impl Totals {
         change(&mut sums.unreported, counts.unreported);
         change(&mut sums.unplaceable, counts.unplaceable);
         change(&mut sums.open_writes, counts.open_writes);
+        change(&mut sums.coding.coded, counts.coding.coded);
+        change(&mut sums.coding.shards, counts.coding.shards);
+        change(&mut sums.coding.replaced, counts.coding.replaced);
+        change(&mut sums.coding.waiting, counts.coding.waiting);
+        change(&mut sums.coding.blocked, counts.coding.blocked);
         change(&mut self.bytes, found.bytes);
         for (server, part) in &found.servers {
             let sums = self.servers.entry(*server).or_default();
@@ -110,7 +119,7 @@ impl Totals {
 impl Found {
     /// Whether it matters here which DataServers take copies.
     fn needs_targets(&self) -> bool {
-        self.unfinished.copy.is_some() || self.counts.unplaceable > 0
+        self.unfinished.copy.is_some() || self.counts.unplaceable > 0 || self.counts.coding.waiting > 0
     }
 }
 
@@ -122,6 +131,7 @@ fn state_of(server: &ReportedServer) -> impl PartialEq + use<> {
         server.reported_ms.is_some(),
         server.draining,
         server.own_from,
+        server.takes_shards,
     )
 }
 
@@ -151,6 +161,13 @@ impl Ledger {
         self.seen.as_ref().map(|(.., number)| *number)
     }
 
+    /// Whether the last pass had this setting.
+    pub fn knows_erasure(&self, erasure: Option<Erasure>) -> bool {
+        self.seen
+            .as_ref()
+            .is_none_or(|(_, (_, seen), _)| *seen == erasure)
+    }
+
     /// Whether the last pass had each of these DataServers in the same state.
     pub fn knows_states(&self, replica_map: &ReplicaMap) -> bool {
         let last = |server| self.seen.as_ref()?.0.server(server);
@@ -171,7 +188,12 @@ impl Ledger {
     ) -> Result<Checked, E> {
         self.pass += 1;
         self.open_writes.begin_pass();
-        let mut due = self.note_changes(replica_map, settings.epoch_from, records, read)?;
+        let mut due = self.note_changes(
+            replica_map,
+            (settings.epoch_from, settings.policy.erasure),
+            records,
+            read,
+        )?;
         let timed = self.regions.iter().filter(|(_, found)| found.unfinished.is_timed);
         due.extend(timed.map(|(region, _)| *region));
         due.extend(relocations.keys().map(|block| Region::of(block.0)));
@@ -243,15 +265,13 @@ impl Ledger {
     fn note_changes<E>(
         &mut self,
         replica_map: &ReplicaMap,
-        epoch_from: BlockId,
+        rules: Rules,
         records: ChangedRecords,
         read: Read<'_, E>,
     ) -> Result<BTreeSet<Region>, E> {
-        let last = self
-            .seen
-            .replace((replica_map.clone(), epoch_from, records.number));
-        let has_same_rules = |(last, epoch, _): &(ReplicaMap, BlockId, u64)| {
-            (last.written_replicas, *epoch) == (replica_map.written_replicas, epoch_from)
+        let last = self.seen.replace((replica_map.clone(), rules, records.number));
+        let has_same_rules = |(last, before, _): &(ReplicaMap, Rules, u64)| {
+            (last.written_replicas, *before) == (replica_map.written_replicas, rules)
         };
         let (Some((last, ..)), Some(records)) = (last.filter(has_same_rules), records.regions) else {
             return self.find_regions(read).map(|()| BTreeSet::new());
@@ -264,8 +284,8 @@ impl Ledger {
                 .filter(|last| state_of(last) == state_of(server))
             {
                 Some(last) => {
-                    has_other_targets |=
-                        (last.takes_blocks, last.place) != (server.takes_blocks, server.place);
+                    has_other_targets |= (last.takes_blocks, last.is_nearly_full, last.place)
+                        != (server.takes_blocks, server.is_nearly_full, server.place);
                     changed.extend(
                         server
                             .differing(last)
@@ -281,7 +301,7 @@ impl Ledger {
                     let named = found
                         .servers
                         .binary_search_by_key(&server.server, |(server, _)| *server);
-                    named.is_ok() || server.regions(region..=region).next().is_some()
+                    named.is_ok() || server.regions(region.blocks()).next().is_some()
                 };
                 if found.needs_targets() || others.iter().any(is_involved) {
                     self.outdated.insert(region);
@@ -343,7 +363,7 @@ impl Ledger {
     fn unfinished(&self) -> Vec<(Region, Unfinished)> {
         let unchecked = self.regions.iter().filter(|(_, found)| found.pass < self.pass);
         let mut all = Vec::from_iter(unchecked.map(|(region, found)| (*region, found.unfinished)));
-        all.retain(|(_, it)| it.copy.is_some() || it.has_moves || it.has_surplus);
+        all.retain(|(_, it)| it.copy.is_some() || it.conversion.is_some() || it.has_moves || it.has_surplus);
         all.sort_by_key(|(_, it)| it.copy);
         all
     }
@@ -391,9 +411,14 @@ impl Fsck<'_> {
     fn has_room_for(&self, work: Unfinished) -> bool {
         let least_urgent = self.repairs.keys().next_back();
         let least_urgent = least_urgent.filter(|_| self.repairs.len() >= self.settings.max_copies);
+        let last = self.plan.conversions.keys().next_back();
+        let last = last.filter(|_| self.plan.conversions.len() >= MAX_CONVERSIONS);
         work.copy
             .is_some_and(|copy| least_urgent.is_none_or(|least| copy < *least))
-            || work.has_moves && self.plan.moves.len() < self.settings.max_moves
+            || work
+                .conversion
+                .is_some_and(|block| last.is_none_or(|last| block < *last))
+            || work.has_moves && self.plan.moves.len().max(self.plan.switches.len()) < self.settings.max_moves
             || work.has_surplus && self.plan.surplus.len() < self.settings.max_surplus
     }
 }

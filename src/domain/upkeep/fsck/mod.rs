@@ -19,26 +19,33 @@
 //! A record from before the epoch is also corrected for a DataServer that is silent or has not reported, because a restored state
 //! lacks the moves since its backup. So is the record of a block that readers do not find.
 //!
-//! Invariant: the plan depends only on the replica map and the records.
+//! `shards` does the same for the shards of a coded block, and `conversion` changes the form of blocks.
+//!
+//! Invariant: the plan depends only on the replica map, the records and the settings.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Instant;
 
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::shards::Scheme;
 
 use super::balance::{Relocation, Relocations, ServerUse};
 use super::judge::{Health, Judgement, ReplicaState, judge};
 use super::open_writes::OpenWrites;
-use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views};
+use super::replica_map::{BlockView, ReplicaMap, ReportedServer, Sweep, Views, fragment_bytes, number_of};
 use super::slices::RunSlice;
 use crate::domain::state::{BlockRun, ServerStatus, Storage, UsedRun, WriteState};
 
+mod conversion;
 mod copies;
 mod ledger;
+mod shards;
 #[cfg(test)]
 mod tests;
 
+use self::conversion::{Choice, Conversion};
+pub use self::conversion::{CodingCounts, Policy};
 use self::copies::Copies;
 pub use self::ledger::{Checked, Ledger};
 
@@ -53,25 +60,27 @@ pub struct FsckSettings {
     pub max_surplus: usize,
     /// The first block of the present [`epoch`](crate::domain::blocks::epoch).
     pub epoch_from: BlockId,
+    /// Which blocks are erasure-coded.
+    pub policy: Policy,
 }
 
-/// A replica to create.
+/// A replica or a shard to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// The block.
+    /// The block, or the shard.
     pub block: BlockId,
     /// The DataServer that gets the replica.
     pub to: ServerId,
-    /// The DataServers that have a good replica, best source first; at least one.
+    /// The DataServers that have a good replica, best source first. None: it is made of the block's recorded form.
     pub from: Vec<ServerId>,
-    /// The size of the block in bytes.
+    /// The bytes that must be read for it.
     pub bytes: u64,
 }
 
 /// A record to correct: it names the wrong DataServer for a replica, or one replica too few.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// The block.
+    /// The block, or the shard.
     pub block: BlockId,
     /// The DataServer that the record names; `None`: the record names fewer replicas than the file should have.
     pub from: Option<ServerId>,
@@ -84,7 +93,7 @@ pub struct Move {
 pub struct Replica {
     /// The DataServer that has it.
     pub server: ServerId,
-    /// The block.
+    /// The block, or the shard.
     pub block: BlockId,
 }
 
@@ -105,6 +114,8 @@ pub struct FsckCounts {
     pub unplaceable: u64,
     /// Runs that are allocated and not finalized.
     pub open_writes: u64,
+    /// How far erasure coding is.
+    pub coding: CodingCounts,
 }
 
 /// What to do after a pass.
@@ -112,11 +123,15 @@ pub struct FsckCounts {
 pub struct FsckPlan {
     /// The replicas to create. Blocks with the fewest good replicas come first.
     pub copies: Vec<Copy>,
+    /// What gives each of these blocks its other form. It has time.
+    pub conversions: BTreeMap<BlockId, Vec<Copy>>,
+    /// The blocks whose records get another form.
+    pub switches: Vec<BlockRun>,
     /// The records to correct.
     pub moves: Vec<Move>,
     /// The replicas to remove. Every expected DataServer reports a good replica of their blocks.
     pub surplus: Vec<Replica>,
-    /// For each block of `surplus`, the DataServers whose replicas stay.
+    /// What stays of the blocks of `surplus`: the DataServers of each block or shard.
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
     /// The moves of replicas that still wait for their copies.
     pub relocations: Relocations,
@@ -134,6 +149,8 @@ type Urgency = (usize, BlockId);
 struct Unfinished {
     /// The most urgent copy.
     copy: Option<Urgency>,
+    /// The first block that lacks a part of its next form.
+    conversion: Option<BlockId>,
     has_moves: bool,
     has_surplus: bool,
     /// Their result depends on the time: a write is open, or a report is awaited.
@@ -159,6 +176,7 @@ pub struct Fsck<'c> {
     plan: FsckPlan,
     /// The DataServers that take new replicas, as positions in the replica map.
     candidates: Vec<usize>,
+    choice: Choice,
 }
 
 /// A block that needs copies.
@@ -172,12 +190,18 @@ struct Repair {
     in_place: Vec<ServerId>,
     /// How many other DataServers get the block.
     elsewhere: usize,
+    scheme: Option<Scheme>,
+    /// With a scheme: the shard for each of these DataServers, and those that have it.
+    shards: Vec<(BlockId, Vec<ServerId>)>,
 }
 
 impl Repair {
     fn can_go_to(&self, candidate: &ReportedServer) -> bool {
         let server = &candidate.server;
-        candidate.may_hold(self.block) && !self.expected.contains(server) && !self.good.contains(server)
+        candidate.may_hold(self.block)
+            && (self.scheme.is_none() || candidate.takes_shards)
+            && !self.expected.contains(server)
+            && !self.good.contains(server)
     }
 }
 
@@ -198,6 +222,7 @@ impl<'c> Fsck<'c> {
                 ..FsckPlan::default()
             },
             candidates: candidates.map(|(at, _)| at).collect(),
+            choice: Choice::default(),
         }
     }
 
@@ -214,7 +239,7 @@ impl<'c> Fsck<'c> {
                     self.sweep.pass_over(BlockId(blocks.start));
                     let mut replicas = 0;
                     while let Some(held) = self.sweep.next_below(BlockId(blocks.end)) {
-                        replicas += (held.good.len() + held.corrupt.len()) as u64;
+                        replicas += held.servers().count() as u64;
                     }
                     open.observe(run.first, replicas, now);
                     self.count_open(run, blocks);
@@ -232,12 +257,15 @@ impl<'c> Fsck<'c> {
                         relocations: self.relocations,
                         candidates: &self.candidates,
                         used: &part.used,
+                        conversion: Conversion::of(&part.used, self.settings.policy),
+                        choice: &mut self.choice,
                     };
                     let moved = slice.moved_from(blocks.start);
                     let mut views = Views::new(sweep, run, blocks, moved);
                     while let Some(view) = views.next() {
                         check.block(view);
                     }
+                    check.end_group();
                 }
             }
         }
@@ -285,12 +313,14 @@ impl<'c> Fsck<'c> {
                     None => plan.counts.unplaceable += 1,
                 }
             }
+            let mut shards = repair.shards.into_iter();
             for to in targets {
                 if plan.copies.len() >= settings.max_copies {
                     return plan;
                 }
-                let from = balance.sources(&repair.good, to);
-                let bytes = repair.bytes;
+                let (block, holders) = shards.next().unwrap_or_else(|| (block, repair.good.clone()));
+                let from = balance.sources(&holders, to);
+                let bytes = fragment_bytes(repair.scheme.filter(|_| !from.is_empty()), repair.bytes);
                 plan.copies.push(Copy {
                     block,
                     to,
@@ -313,6 +343,9 @@ struct RunCheck<'j> {
     relocations: &'j Relocations,
     candidates: &'j [usize],
     used: &'j UsedRun,
+    /// `None`: the run has the form that it should have.
+    conversion: Option<Conversion>,
+    choice: &'j mut Choice,
 }
 
 impl RunCheck<'_> {
@@ -325,32 +358,52 @@ impl RunCheck<'_> {
             Health::Healthy => {}
             Health::OverReplicated => counts.over_replicated += 1,
             Health::Unreported => counts.unreported += 1,
-            Health::Missing if block.holders().next().is_none() => {
+            Health::Missing if block.readable_form().is_none() => {
                 counts.unrepairable += 1;
                 self.count(view.expected, |server| server.missing += 1);
             }
             Health::Missing => {
                 counts.under_replicated += 1;
-                self.count(view.good, |server| server.missing += 1);
+                let holders = view.fragments().filter(|it| it.is_good).map(|it| it.server);
+                self.count(&Vec::from_iter(holders), |server| server.missing += 1);
             }
             Health::UnderReplicated => counts.under_replicated += 1,
         }
         if block.health != Health::Healthy {
             self.note_unfinished(block);
         }
-        if view.good.is_empty() || self.follow_replicas(block) {
+        self.convert(block);
+        if view.scheme.is_some() {
+            self.repair_shards(block);
+        } else if view.good.is_empty() || self.follow_replicas(block) {
             return;
-        }
-        let gaps = block.gaps();
-        if !gaps.is_empty() {
+        } else if let gaps @ [_, ..] = &*block.gaps() {
             self.fill_gaps(block, gaps);
-        } else if block.is_settled() && !self.relocate(&view) {
-            self.unfinished.has_surplus |= block.removable().next().is_some();
-            let room = self.settings.max_surplus - self.plan.surplus.len();
-            for server in block.removable().take(room) {
-                let block = view.block;
-                self.plan.surplus.push(Replica { server, block });
-                self.plan.keepers.insert(block, view.expected.to_vec());
+        }
+        if block.is_settled() && !self.relocate(&view) {
+            self.remove_surplus(block);
+        }
+    }
+
+    /// Plans to remove what the record does not name, except the parts of the block's next form.
+    fn remove_surplus(&mut self, judged: Judgement<'_>) {
+        let (view, next) = (
+            judged.view,
+            self.conversion.as_ref().map(|conversion| conversion.scheme),
+        );
+        for surplus in judged.removable().filter(|it| Some(it.scheme) != next) {
+            self.unfinished.has_surplus = true;
+            if self.plan.surplus.len() >= self.settings.max_surplus {
+                return;
+            }
+            let (server, block) = (
+                surplus.server,
+                number_of(view.block, surplus.scheme, surplus.index),
+            );
+            self.plan.surplus.push(Replica { server, block });
+            for (index, keeper) in view.expected.iter().enumerate() {
+                let keepers = self.plan.keepers.entry(view.number(index)).or_default();
+                keepers.extend(Some(keeper).filter(|keeper| !keepers.contains(keeper)));
             }
         }
     }
@@ -364,8 +417,9 @@ impl RunCheck<'_> {
         };
         let is_stored = matches!(self.used.storage(), Storage::Replicated { .. });
         self.unfinished.is_timed |= is_stored && judged.with(ReplicaState::Unreported).any(awaits);
-        if judged.health >= Health::UnderReplicated && !judged.view.good.is_empty() {
-            self.unfinished.fewest = lowest(self.unfinished.fewest, judged.view.good.len());
+        let left = (judged.view.servers_with(true).count() + 1).saturating_sub(judged.view.needed());
+        if judged.health >= Health::UnderReplicated && left > 0 {
+            self.unfinished.fewest = lowest(self.unfinished.fewest, left);
         }
     }
 
@@ -401,8 +455,13 @@ impl RunCheck<'_> {
         let bytes = self.used.bytes_of(view.block);
         self.count(view.good, |server| server.held_bytes += bytes);
         self.count(view.corrupt, |server| server.held_bytes += bytes);
+        for shard in view.shards {
+            self.count(&[shard.server], |server| {
+                server.held_bytes += fragment_bytes(shard.scheme, bytes)
+            });
+        }
         self.count(view.expected, |server| {
-            server.placed_bytes += bytes;
+            server.placed_bytes += fragment_bytes(view.scheme, bytes);
             server.placed_blocks += 1;
         });
     }
@@ -421,14 +480,23 @@ impl RunCheck<'_> {
         let Some(planned) = self.relocations.get(&view.block) else {
             return false;
         };
-        let &Relocation { from, to, bytes, .. } = planned;
-        let is_valid = view.expected.contains(&from) && !view.expected.contains(&to);
+        let &Relocation {
+            from,
+            to,
+            bytes,
+            fragment,
+            ..
+        } = planned;
+        let Some(index) = view.expected.iter().position(|server| *server == from) else {
+            return false;
+        };
+        let is_valid = view.number(index) == fragment && !view.expected.contains(&to);
         let target = self.replica_map.server(to);
         if !is_valid || !target.is_some_and(|target| target.runs() && target.takes_blocks) {
             return false;
         }
-        let arrived = view.good.contains(&to);
-        if arrived && self.add_move(view.block, Some(from), to) {
+        let arrived = view.reports(to, index, true);
+        if arrived && self.add_move(fragment, Some(from), to) {
             self.count(&[to], |server| server.placed_bytes += bytes);
             self.count(&[from], |server| server.placed_bytes -= bytes);
         } else {
@@ -438,13 +506,14 @@ impl RunCheck<'_> {
     }
 
     /// Plans one correction or one copy for each gap.
-    fn fill_gaps(&mut self, judged: Judgement<'_>, gaps: Vec<Option<ServerId>>) {
+    fn fill_gaps(&mut self, judged: Judgement<'_>, gaps: &[Option<ServerId>]) {
         let BlockView {
             block,
             wanted,
             expected,
             good,
             corrupt,
+            ..
         } = judged.view;
         let mut spare = judged.spares();
         let mut repair = Repair {
@@ -455,8 +524,10 @@ impl RunCheck<'_> {
             expected: expected.to_vec(),
             in_place: Vec::new(),
             elsewhere: 0,
+            scheme: None,
+            shards: Vec::new(),
         };
-        for from in gaps {
+        for &from in gaps {
             if let Some(to) = spare.next() {
                 self.add_move(block, from, to);
                 continue;
@@ -492,7 +563,12 @@ impl RunCheck<'_> {
         if repair.in_place.is_empty() && repair.elsewhere == 0 {
             return;
         }
-        let good = if has_enough { usize::MAX } else { repair.good.len() };
+        let needed = repair.scheme.map_or(1, Scheme::data);
+        let good = if has_enough {
+            usize::MAX
+        } else {
+            (repair.good.len() + 1).saturating_sub(needed)
+        };
         let urgency = (good, repair.block);
         self.unfinished.copy = lowest(self.unfinished.copy, urgency);
         if self.repairs.len() >= self.settings.max_copies {

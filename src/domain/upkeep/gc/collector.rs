@@ -6,7 +6,7 @@
 //! does not rest on notices of changes.
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 
@@ -57,7 +57,12 @@ impl Collector {
         let due = last.zip(records.regions).map(|((last, last_next, _), changed)| {
             self.due(replica_map, &last, last_next..next_block, changed)
         });
-        let reported = || replica_map.servers().iter().flat_map(|server| server.regions(..));
+        let reported = || {
+            replica_map
+                .servers()
+                .iter()
+                .flat_map(|server| server.regions(0..u64::MAX))
+        };
         let due = due.filter(|due| !reported().all(|region| due.contains(&region)));
         let mut gc = Gc::new(replica_map, settings, now, &mut self.orphans, allowed);
         let mut stretch = |mut blocks: Range<u64>, has_runs: bool| {
@@ -96,20 +101,19 @@ impl Collector {
         let mut due = self.orphans.regions.clone();
         due.extend(changed);
         let alive = || replica_map.servers().iter().filter(|server| server.alive);
-        let allocated = Region::of(allocated.start.min(allocated.end))..=Region::of(allocated.end);
+        let allocated = allocated.start.min(allocated.end)..allocated.end.saturating_add(1);
         for server in alive() {
             match last.server(server.server).filter(|last| last.alive) {
                 Some(last) => due.extend(server.differing(last).chain(server.regions(allocated.clone()))),
-                None => due.extend(server.regions(..)),
+                None => due.extend(server.regions(0..u64::MAX)),
             }
         }
         for _ in 0..SWEPT {
-            let first = |from| {
-                alive()
-                    .filter_map(|server| server.blocks.regions((from, Bound::Unbounded)).next())
-                    .min()
+            let first = |from: u64| {
+                let lanes = alive().flat_map(|server| server.blocks.whole_regions(from..u64::MAX));
+                lanes.filter_map(|mut regions| regions.next()).min()
             };
-            let next = first(Bound::Excluded(self.swept)).or_else(|| first(Bound::Unbounded));
+            let next = first(self.swept.blocks().end).or_else(|| first(0));
             self.swept = next.unwrap_or_default();
             due.extend(next);
         }

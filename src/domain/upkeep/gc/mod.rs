@@ -24,7 +24,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 use super::fsck::Replica;
 use super::judge::judge;
 use super::regions::Region;
-use super::replica_map::{BlockView, Held, ReplicaMap, Sweep};
+use super::replica_map::{Held, ReplicaMap, Sweep, number_of};
 use super::slices::{GarbagePart, Named, NamedSlice};
 use crate::domain::command::Orphan;
 use crate::domain::state::{Garbage, GarbageReason, Storage};
@@ -78,16 +78,12 @@ fn removable<'h>(
     garbage: &Garbage,
     held: Held<'h>,
 ) -> impl Iterator<Item = Replica> + use<'h> {
-    let (Held { block, good, corrupt }, since_ms) = (held, garbage.since_ms);
-    let unwanted = BlockView {
-        block,
-        wanted: 0,
-        expected: &[],
-        good,
-        corrupt,
-    };
-    let judged = judge(replica_map, unwanted, Storage::Replicated { since_ms });
-    judged.removable().map(move |server| Replica { server, block })
+    let since_ms = garbage.since_ms;
+    let judged = judge(replica_map, held.unwanted(), Storage::Replicated { since_ms });
+    judged.removable().map(move |it| Replica {
+        server: it.server,
+        block: number_of(held.block, it.scheme, it.index),
+    })
 }
 
 /// The present time on two clocks.
@@ -278,7 +274,7 @@ impl<'c> Gc<'c> {
     fn find_orphans(&mut self, end: BlockId) {
         self.sweep
             .pass_over(if self.stretch.1 { self.checked } else { end });
-        while let Some(Held { block, good, corrupt }) = self.sweep.next_below(end) {
+        while let Some(held @ Held { block, .. }) = self.sweep.next_below(end) {
             self.orphans.regions.insert(Region::of(block.0));
             let allowed = self.allowed.contains(&block);
             let expired = self
@@ -286,7 +282,7 @@ impl<'c> Gc<'c> {
                 .observe(block, self.settings.orphan_grace, self.now.instant);
             // The grace time is for writes under way. A block of an earlier epoch waits for an operator instead.
             let expired = expired || block < self.settings.epoch_from && self.orphans.contains(block);
-            for &server in good.iter().chain(corrupt) {
+            for server in held.servers() {
                 let Some(at) = self.replica_map.position(server) else {
                     continue;
                 };
@@ -306,7 +302,7 @@ impl<'c> Gc<'c> {
         if start == run.first.0 {
             self.plan.counts.garbage_runs += 1;
             // A short run has replicas only on the first DataServers of its list.
-            let used = run.count.saturating_add(u64::from(run.replication)) - 1;
+            let used = run.count.saturating_add(run.width() as u64) - 1;
             let used = usize::try_from(used).map_or(run.servers.len(), |n| n.min(run.servers.len()));
             let placed = &run.servers[..used];
             self.record = Some(PartialRecord {
@@ -316,21 +312,23 @@ impl<'c> Gc<'c> {
         }
         let moved = part.moved.iter().flat_map(|(_, servers)| servers);
         let mut in_use = !moved.copied().all(|server| self.has_reported(server, since_ms));
-        while let Some(held @ Held { block, good, corrupt }) = self.sweep.next_below(BlockId(end)) {
+        while let Some(held @ Held { block, .. }) = self.sweep.next_below(BlockId(end)) {
             in_use = true;
-            let holders = good.iter().chain(corrupt);
             if may_be_a_lost_file(&part.garbage, self.settings.epoch_from) {
                 // An operator's permission lasts while the block is tracked.
                 self.orphans.observe(block, Duration::ZERO, self.now.instant);
                 if !self.allowed.contains(&block) {
                     self.plan.held_back.insert(block);
-                    for at in holders.filter_map(|&server| self.replica_map.position(server)) {
+                    for at in held
+                        .servers()
+                        .filter_map(|server| self.replica_map.position(server))
+                    {
                         self.servers[at].unrecorded.held_back += 1;
                     }
                     continue;
                 }
             }
-            self.plan.counts.garbage_replicas += (good.len() + corrupt.len()) as u64;
+            self.plan.counts.garbage_replicas += held.servers().count() as u64;
             let room = self.settings.max_removals - self.plan.removals.len();
             let removals = removable(self.replica_map, &part.garbage, held);
             self.plan.removals.extend(removals.take(room));
@@ -355,6 +353,7 @@ impl<'c> Gc<'c> {
             Some(reported) if reported.alive => {
                 reported.reported_after(since_ms.saturating_add(ms(self.settings.report_margin)))
             }
+            None if server == ServerId::NONE => true,
             Some(_) | None => self.now.unix_ms.saturating_sub(since_ms) > ms(MAX_WAIT),
         }
     }
@@ -365,11 +364,7 @@ impl<'c> Gc<'c> {
                 continue;
             }
             let lists = [&reported.blocks, &reported.corrupt];
-            let foreign = lists.map(|list| {
-                list.count_in(next_block..u64::MAX)
-                    + usize::from(list.contains(0))
-                    + usize::from(list.contains(u64::MAX))
-            });
+            let foreign = lists.map(|list| list.len() - list.count_of(1..next_block));
             counts.unrecorded.foreign = (foreign[0] + foreign[1]) as u64;
         }
     }

@@ -5,15 +5,17 @@
 //!
 //! Invariant: a report counts only while its DataServer is alive.
 
-use std::ops::{Range, RangeBounds};
+use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::shards::Scheme;
 
 use super::block_set::BlockSet;
 use super::regions::Region;
-use crate::domain::blocks::failure_domains::FailureDomains;
+use crate::domain::blocks::failure_domains::{FailureDomains, Spread, counts_of};
 use crate::domain::state::{BlockRun, ServerStatus};
 
+mod shards;
 mod sweep;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -38,13 +40,17 @@ pub struct ReportedServer {
     pub reported_ms: Option<i64>,
     /// Whether it may get new replicas.
     pub takes_blocks: bool,
+    /// Whether its release knows shards.
+    pub takes_shards: bool,
+    /// Whether the rest of its space should be left to clients.
+    pub is_nearly_full: bool,
     /// Free space in bytes; `None`: it does not say how much it has.
     pub free_space: Option<u64>,
     /// Its failure domains.
     pub place: FailureDomains,
     /// Whether its replicas move to other DataServers.
     pub draining: bool,
-    /// The good blocks that it has.
+    /// The good blocks and shards that it has.
     pub blocks: BlockSet,
     /// The damaged blocks that it has. None of them is in `blocks`.
     pub corrupt: BlockSet,
@@ -63,17 +69,17 @@ impl ReportedServer {
         self.own_from.is_some_and(|from| from <= block)
     }
 
-    /// The regions in which it reports blocks, among these.
-    pub fn regions(&self, within: impl RangeBounds<Region> + Clone) -> impl Iterator<Item = Region> {
-        self.blocks
-            .regions(within.clone())
-            .chain(self.corrupt.regions(within))
+    /// The regions of those `blocks` of which it reports a replica or a shard. One may come several times.
+    pub fn regions(&self, blocks: Range<u64>) -> impl Iterator<Item = Region> {
+        let good = self.blocks.whole_regions(blocks.clone()).flatten();
+        good.chain(self.corrupt.whole_regions(blocks).flatten())
     }
 
     /// The regions in which an `earlier` report of it differs.
     pub fn differing<'s>(&'s self, earlier: &'s ReportedServer) -> impl Iterator<Item = Region> {
         let good = self.blocks.differing(&earlier.blocks);
         good.chain(self.corrupt.differing(&earlier.corrupt))
+            .map(Region::whole)
     }
 
     /// Whether its last block report came after `ms`, Unix milliseconds.
@@ -89,6 +95,8 @@ pub struct ReplicaMap {
     servers: Vec<ReportedServer>,
     /// Those whose replicas move to others. Usually none, so that the question costs nothing.
     draining: Vec<ServerId>,
+    /// How many zones and hosts have DataServers that are not down.
+    domains: Spread,
     /// How many replicas of a new block clients write. `None`: all that its record names.
     pub written_replicas: Option<usize>,
 }
@@ -99,9 +107,15 @@ impl ReplicaMap {
         servers.sort_unstable_by_key(|reported| reported.server);
         let draining = servers.iter().filter(|reported| reported.draining);
         let draining = draining.map(|reported| reported.server).collect();
+        let present = servers
+            .iter()
+            .filter(|reported| reported.status != ServerStatus::Down);
+        let count = |key: fn(&ReportedServer) -> u32| counts_of(present.clone().map(key)).len();
+        let (zones, hosts) = (count(|it| it.place.zone), count(|it| it.place.host));
         ReplicaMap {
             servers,
             draining,
+            domains: Spread { zones, hosts },
             written_replicas: None,
         }
     }
@@ -169,7 +183,9 @@ impl ReplicaMap {
 pub struct BlockView<'v> {
     /// Its number.
     pub block: BlockId,
-    /// The number of replicas that it should have.
+    /// The scheme of its record. `None`: it has replicas.
+    pub scheme: Option<Scheme>,
+    /// The number of replicas or shards that it should have.
     pub wanted: usize,
     /// The DataServers that the record names. Fewer than `wanted` if too few DataServers could take the block.
     pub expected: &'v [ServerId],
@@ -177,13 +193,95 @@ pub struct BlockView<'v> {
     pub good: &'v [ServerId],
     /// The live DataServers that report a damaged replica.
     pub corrupt: &'v [ServerId],
+    /// The shards that live DataServers report, of any scheme.
+    pub shards: &'v [Fragment],
+}
+
+/// A replica or a shard that a DataServer reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fragment {
+    /// Who has it.
+    pub server: ServerId,
+    /// `None`: it is a replica.
+    pub scheme: Option<Scheme>,
+    /// Of a shard. Otherwise 0.
+    pub index: usize,
+    /// Whether it is not known to be damaged.
+    pub is_good: bool,
+}
+
+/// The number under which DataServers store a replica of `block`, or its shard `index`.
+pub fn number_of(block: BlockId, scheme: Option<Scheme>, index: usize) -> BlockId {
+    scheme.map_or(block, |scheme| scheme.shard(block, index))
+}
+
+/// The size of each replica or shard of a block of `bytes`.
+pub fn fragment_bytes(scheme: Option<Scheme>, bytes: u64) -> u64 {
+    scheme.map_or(bytes, |scheme| scheme.shard_bytes(bytes))
 }
 
 impl<'v> BlockView<'v> {
-    /// The DataServers that report a replica, good or damaged, and should have none.
+    /// How many replicas or shards a reader needs.
+    pub fn needed(&self) -> usize {
+        self.scheme.map_or(1, Scheme::data)
+    }
+
+    /// The number of what the DataServer `index` of the record should have.
+    pub fn number(&self, index: usize) -> BlockId {
+        number_of(self.block, self.scheme, index)
+    }
+
+    /// Whether `server` reports what the DataServer `index` of the record should have: good, or else damaged.
+    pub fn reports(&self, server: ServerId, index: usize, is_good: bool) -> bool {
+        match (self.scheme, is_good) {
+            (None, true) => self.good.contains(&server),
+            (None, false) => self.corrupt.contains(&server),
+            (scheme, _) => self.shards.contains(&Fragment {
+                server,
+                scheme,
+                index,
+                is_good,
+            }),
+        }
+    }
+
+    /// All that DataServers report.
+    pub fn fragments(&self) -> impl Iterator<Item = Fragment> + Clone + use<'v> {
+        let replicas = |servers: &'v [ServerId], is_good| {
+            servers.iter().map(move |&server| Fragment {
+                server,
+                scheme: None,
+                index: 0,
+                is_good,
+            })
+        };
+        let shards = self.shards.iter().copied();
+        replicas(self.corrupt, false)
+            .chain(replicas(self.good, true))
+            .chain(shards)
+    }
+
+    /// The DataServers that report something of the recorded form: good, or else damaged.
+    pub fn servers_with(&self, is_good: bool) -> impl Iterator<Item = ServerId> + Clone + use<'v> {
+        let wanted = (self.scheme, is_good);
+        let found = self
+            .fragments()
+            .filter(move |it| (it.scheme, it.is_good) == wanted);
+        found.map(|it| it.server)
+    }
+
+    /// What DataServers report, good or damaged, and the record does not name.
+    pub fn unrecorded(&self) -> impl Iterator<Item = Fragment> + use<'v> {
+        let BlockView { scheme, expected, .. } = *self;
+        self.fragments().filter(move |it| match it.scheme {
+            other if other != scheme => true,
+            None => !expected.contains(&it.server),
+            Some(_) => expected.get(it.index) != Some(&it.server),
+        })
+    }
+
+    /// The DataServers that report a replica or a shard, good or damaged, which they should not have.
     pub fn surplus(&self) -> impl Iterator<Item = ServerId> + use<'v> {
-        let expected = self.expected;
-        let holders = self.corrupt.iter().chain(self.good).copied();
-        holders.filter(move |server| !expected.contains(server))
+        self.unrecorded().map(|it| it.server)
     }
 }

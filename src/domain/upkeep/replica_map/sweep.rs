@@ -13,15 +13,17 @@ use std::ops::Range;
 
 use minfs_proto::ids::{BlockId, ServerId};
 
-use super::{BlockView, ReplicaMap};
+use super::{BlockView, Fragment, ReplicaMap};
 use crate::domain::state::BlockRun;
 use crate::domain::upkeep::block_set::Blocks;
 
-/// The rest of one DataServer's report.
+/// The rest of one lane of a DataServer's report.
 struct Cursor<'c> {
     rest: Blocks<'c>,
-    server: ServerId,
-    corrupt: bool,
+    /// What its numbers are above those of their blocks.
+    lane: u64,
+    /// What it has of each of these blocks.
+    fragment: Fragment,
 }
 
 /// A reported block and the DataServers that report it.
@@ -33,6 +35,29 @@ pub struct Held<'s> {
     pub good: &'s [ServerId],
     /// The DataServers with a damaged replica.
     pub corrupt: &'s [ServerId],
+    /// Its shards.
+    pub shards: &'s [Fragment],
+}
+
+impl<'s> Held<'s> {
+    /// The view of a block that no DataServer should have.
+    pub fn unwanted(self) -> BlockView<'s> {
+        BlockView {
+            block: self.block,
+            scheme: None,
+            wanted: 0,
+            expected: &[],
+            good: self.good,
+            corrupt: self.corrupt,
+            shards: self.shards,
+        }
+    }
+
+    /// The DataServer of each replica and shard.
+    pub fn servers(self) -> impl Iterator<Item = ServerId> + 's {
+        let shards = self.shards.iter().map(|shard| &shard.server);
+        self.good.iter().chain(self.corrupt).chain(shards).copied()
+    }
 }
 
 /// Goes over all reported blocks, one after the other.
@@ -44,6 +69,7 @@ pub struct Sweep<'c> {
     next: BinaryHeap<Reverse<(u64, u32)>>,
     good: Vec<ServerId>,
     corrupt: Vec<ServerId>,
+    shards: Vec<Fragment>,
 }
 
 impl<'c> Sweep<'c> {
@@ -51,15 +77,19 @@ impl<'c> Sweep<'c> {
         let mut cursors = Vec::new();
         let mut next = Vec::new();
         for reported in replica_map.servers.iter().filter(|reported| reported.alive) {
-            for (list, corrupt) in [(&reported.blocks, false), (&reported.corrupt, true)] {
-                let mut rest = list.range(blocks.clone());
-                if let Some(block) = rest.next() {
-                    next.push(Reverse((block, cursors.len() as u32)));
-                    cursors.push(Cursor {
-                        rest,
+            for (list, is_good) in [(&reported.blocks, true), (&reported.corrupt, false)] {
+                for (lane, numbers) in list.lanes(blocks.clone()) {
+                    let mut rest = list.range(numbers);
+                    let Some(first) = rest.next() else { continue };
+                    let shard = BlockId(first).shard();
+                    let fragment = Fragment {
                         server: reported.server,
-                        corrupt,
-                    });
+                        scheme: shard.map(|shard| shard.scheme),
+                        index: shard.map_or(0, |shard| shard.index),
+                        is_good,
+                    };
+                    next.push(Reverse((first - lane, cursors.len() as u32)));
+                    cursors.push(Cursor { rest, lane, fragment });
                 }
             }
         }
@@ -68,6 +98,7 @@ impl<'c> Sweep<'c> {
             next: next.into(),
             good: Vec::new(),
             corrupt: Vec::new(),
+            shards: Vec::new(),
         }
     }
 
@@ -84,6 +115,7 @@ impl<'c> Sweep<'c> {
             block,
             good: &self.good,
             corrupt: &self.corrupt,
+            shards: &self.shards,
         })
     }
 
@@ -91,7 +123,7 @@ impl<'c> Sweep<'c> {
     pub fn pass_over(&mut self, end: BlockId) {
         while let Some(top) = self.next.peek_mut().filter(|top| top.0.0 < end.0) {
             let cursor = &mut self.cursors[top.0.1 as usize];
-            cursor.rest.skip_to(end.0);
+            cursor.rest.skip_to(end.0.saturating_add(cursor.lane));
             advance(cursor, top);
         }
     }
@@ -106,22 +138,22 @@ impl<'c> Sweep<'c> {
     fn collect_holders(&mut self, block: BlockId) {
         self.good.clear();
         self.corrupt.clear();
-        while self.peek() == Some(block) {
-            if let Some((server, corrupt)) = self.pop() {
-                let holders = if corrupt {
-                    &mut self.corrupt
-                } else {
-                    &mut self.good
-                };
-                holders.push(server);
+        self.shards.clear();
+        while self.peek() == Some(block)
+            && let Some(fragment) = self.pop()
+        {
+            match (fragment.scheme, fragment.is_good) {
+                (Some(_), _) => self.shards.push(fragment),
+                (None, true) => self.good.push(fragment.server),
+                (None, false) => self.corrupt.push(fragment.server),
             }
         }
     }
 
-    fn pop(&mut self) -> Option<(ServerId, bool)> {
+    fn pop(&mut self) -> Option<Fragment> {
         let top = self.next.peek_mut()?;
         let cursor = &mut self.cursors[top.0.1 as usize];
-        let holder = (cursor.server, cursor.corrupt);
+        let holder = cursor.fragment;
         advance(cursor, top);
         Some(holder)
     }
@@ -131,7 +163,7 @@ impl<'c> Sweep<'c> {
 fn advance(cursor: &mut Cursor<'_>, mut top: PeekMut<'_, Reverse<(u64, u32)>>) {
     match cursor.rest.next() {
         // A change in place restores the order of the heap once instead of twice.
-        Some(block) => top.0.0 = block,
+        Some(number) => top.0.0 = number - cursor.lane,
         None => drop(PeekMut::pop(top)),
     }
 }
@@ -217,7 +249,9 @@ impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
         sweep.seek(block);
         Some(BlockView {
             block,
-            wanted: self.run.replication as usize,
+            scheme: self.run.scheme,
+            shards: &sweep.shards,
+            wanted: self.run.width(),
             expected: &self.expected,
             good: &sweep.good,
             corrupt: &sweep.corrupt,

@@ -5,6 +5,8 @@ use super::*;
 /// A healthy DataServer with free space. Its last report came at 1,000,000 ms.
 pub fn holds(server: u32, good: &[u64], corrupt: &[u64]) -> ReportedServer {
     ReportedServer {
+        takes_shards: true,
+        is_nearly_full: false,
         server: ServerId(server),
         status: ServerStatus::Healthy,
         alive: true,
@@ -50,6 +52,7 @@ pub fn ids(servers: &[u32]) -> Vec<ServerId> {
 
 pub fn run(first: u64, count: u64, replication: u32, servers: &[u32]) -> BlockRun {
     BlockRun {
+        scheme: None,
         first: BlockId(first),
         count,
         block_size: 4,

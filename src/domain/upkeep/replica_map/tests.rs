@@ -17,6 +17,8 @@ impl ReplicaMap {
 
 fn view<'v>(expected: &'v [ServerId], good: &'v [ServerId], corrupt: &'v [ServerId]) -> BlockView<'v> {
     BlockView {
+        scheme: None,
+        shards: &[],
         block: BlockId(1),
         wanted: expected.len(),
         expected,
@@ -170,7 +172,7 @@ proptest! {
         let mut sweep = replica_map.sweep(from..from + len);
         for (block, (good, corrupt)) in &found {
             prop_assert_eq!(sweep.peek(), Some(BlockId(*block)));
-            let held = Held { block: BlockId(*block), good, corrupt };
+            let held = Held { shards: &[], block: BlockId(*block), good, corrupt };
             prop_assert_eq!(sweep.next_below(BlockId(u64::MAX)), Some(held));
         }
         prop_assert_eq!(sweep.next_below(BlockId(u64::MAX)), None);
@@ -182,7 +184,7 @@ proptest! {
         }
         let passed = from + len / 2 + 3;
         for (block, (good, corrupt)) in found.range(passed..) {
-            let held = Held { block: BlockId(*block), good, corrupt };
+            let held = Held { shards: &[], block: BlockId(*block), good, corrupt };
             prop_assert_eq!(sweep.next_below(BlockId(u64::MAX)), Some(held));
         }
         prop_assert_eq!(sweep.next_below(BlockId(u64::MAX)), None);

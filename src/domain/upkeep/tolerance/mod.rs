@@ -12,6 +12,7 @@ use minfs_proto::ids::ServerId;
 
 use super::judge::{Health, Judgement};
 use super::replica_map::ReplicaMap;
+use crate::domain::blocks::failure_domains::{DISK_ZONE, bearable, counts_of};
 
 /// A kind of failure domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +57,7 @@ struct Loss {
 /// How files depend on failure domains.
 #[derive(Clone, Debug, Default)]
 pub struct Exposure {
-    /// For each level, the fewest domains in which a readable block has its sources.
+    /// For each level, the fewest domains whose loss makes a readable block unreadable.
     fewest: [Option<usize>; 3],
     losses: BTreeMap<(Level, u32), Loss>,
     unreadable: u64,
@@ -70,25 +71,28 @@ impl Exposure {
         self.unreadable |= u64::from(block.health == Health::Missing);
         self.unreported |= u64::from(block.is_pending);
         let sources = Vec::from_iter(block.sources());
-        let Some(&server) = sources.first() else { return };
+        if sources.len() < block.view.needed() {
+            return;
+        }
         let cause = match block.view.wanted {
             _ if block.health == Health::UnderReplicated => Cause::MissingReplicas,
             1 => Cause::ReplicationOfOne,
             _ => Cause::Placement,
         };
         for (level, fewest) in LEVELS.into_iter().zip(&mut self.fewest) {
-            let domains =
-                BTreeSet::from_iter(sources.iter().filter_map(|server| level.of(replica_map, *server)));
-            *fewest = fewest.iter().copied().chain([domains.len()]).min();
-            if let (1, Some(&domain)) = (domains.len(), domains.first()) {
-                self.losses.insert(
-                    (level, domain),
-                    Loss {
-                        files: 1,
-                        server,
-                        cause,
-                    },
-                );
+            let domains = sources
+                .iter()
+                .filter_map(|server| Some((level.of(replica_map, *server)?, *server)));
+            let counts = counts_of(domains.clone().map(|(domain, _)| domain));
+            let bears = bearable(&counts, block.view.needed());
+            *fewest = fewest.iter().copied().chain([bears + 1]).min();
+            let left = |domain: &u32| counts.values().sum::<usize>() - counts[domain];
+            for (domain, server) in domains.filter(|(domain, _)| left(domain) < block.view.needed()) {
+                self.losses.entry((level, domain)).or_insert(Loss {
+                    files: 1,
+                    server,
+                    cause,
+                });
             }
         }
     }
@@ -118,6 +122,8 @@ pub struct Site {
     pub replication: usize,
     /// The newest scheduled backup with content.
     pub backup: Backup,
+    /// Whether it is a `minfs server`, which goes on with one of two MetaServers.
+    pub recovers: bool,
 }
 
 /// A DataServer.
@@ -190,7 +196,10 @@ impl Site {
     /// How many of the voters that answer a majority can do without.
     fn spare_voters(&self) -> usize {
         let answering = self.voters.iter().filter(|voter| voter.answers).count();
-        answering.saturating_sub(self.voters.len() / 2 + 1)
+        match self.voters.len() {
+            2 if self.recovers && self.has_one_host() => answering.saturating_sub(1),
+            all => answering.saturating_sub(all / 2 + 1),
+        }
     }
 
     /// The domains with their numbers of voters that answer, the largest first. A MetaServer is in the zones of the DataServers
@@ -264,6 +273,12 @@ impl Site {
         hosts.len() == 1
     }
 
+    /// Whether some DataServers share a disk, so that the zones stand for the disks.
+    fn has_disks_as_zones(&self) -> bool {
+        let zones = self.domains(Level::Zone, |disk| disk.runs);
+        !zones.is_empty() && zones.iter().all(|zone| zone.starts_with(DISK_ZONE))
+    }
+
     fn is_single_server(&self) -> bool {
         self.voters.len() == 1 && self.data_servers.len() == 1 && self.has_one_host()
     }
@@ -290,13 +305,20 @@ impl Tolerance {
     /// The tolerance of a site with these files.
     pub fn of(site: &Site, files: &Exposure) -> Tolerance {
         let [zones, hosts, disks] = LEVELS.map(|level| site.files_bear(files, level));
+        let (zones, disks) = if site.has_disks_as_zones() {
+            (0, zones)
+        } else {
+            (zones, disks)
+        };
         let meta_servers = site.spare_voters();
         let mut found = Tolerance {
             zones: zones.min(site.majority_bears(Level::Zone)),
             hosts: hosts.min(site.majority_bears(Level::Host)),
             disks: if meta_servers > 0 { disks } else { 0 },
             meta_servers,
-            at_risk: zones == 0 && site.domains(Level::Zone, |_| true).len() > 1,
+            at_risk: zones == 0
+                && !site.has_disks_as_zones()
+                && site.domains(Level::Zone, |_| true).len() > 1,
             summary: String::new(),
         };
         found.at_risk |= site.zone_of_majority().is_some();

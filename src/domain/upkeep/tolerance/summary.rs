@@ -1,6 +1,7 @@
 //! A [`Tolerance`] in words: what the cluster survives, what it does not, and what to do.
 
 use super::{Backup, Cause, Disk, Exposure, Level, Obstacle, Site, Tolerance};
+use crate::domain::blocks::failure_domains::DISK_ZONE;
 
 pub(super) fn line(tolerance: &Tolerance, site: &Site, files: &Exposure) -> String {
     let mut sentences = Vec::new();
@@ -82,6 +83,7 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
         (Level::Host, "host")
     };
     let (level, kind) = match site.files_bear(files, smallest.0) {
+        _ if site.has_disks_as_zones() => (Level::Zone, "disk"),
         1.. if site.domains(Level::Zone, |_| true).len() > 1 => (Level::Zone, "zone"),
         _ => smallest,
     };
@@ -109,6 +111,7 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
         .iter()
         .filter(|other| other.domain(level) != name);
     let advice = match (worst.cause, others.clone().next()) {
+        (_, None) if site.has_disks_as_zones() => "add a directory on another disk".to_owned(),
         (_, None) if level == Level::Disk => "add DataServers".to_owned(),
         (_, None) => "add DataServers on another host".to_owned(),
         (Cause::ReplicationOfOne, _) => {
@@ -127,7 +130,11 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
         0 => String::new(),
         more => format!(", and others with {}", count(more, &format!("more {kind}"))),
     };
-    let name = if name.is_empty() { "(unnamed)" } else { name };
+    let name = if name.is_empty() {
+        "(unnamed)"
+    } else {
+        name.trim_start_matches(DISK_ZONE)
+    };
     Some(format!(
         "{} would be lost with {kind} {name}{more}: {advice}",
         count(worst.files, "file")

@@ -9,7 +9,7 @@ use super::*;
 use crate::domain::blocks::failure_domains::{FailureDomains, spread};
 use crate::domain::state::{UsedRun, WriteState};
 use crate::domain::upkeep::balance::Relocations;
-use crate::domain::upkeep::fsck::{Fsck, FsckSettings};
+use crate::domain::upkeep::fsck::{Fsck, FsckSettings, Policy};
 use crate::domain::upkeep::judge::judge;
 use crate::domain::upkeep::replica_map::ReportedServer;
 use crate::domain::upkeep::replica_map::testing::{down, holds, run, silent};
@@ -77,6 +77,7 @@ impl World {
             answers,
         };
         let site = Site {
+            recovers: false,
             data_servers: self.servers.iter().map(disk).collect(),
             voters: self.voters.iter().zip(1..).map(voter).collect(),
             replication: 3,
@@ -89,6 +90,7 @@ impl World {
     fn repair(&mut self) {
         let (map, none) = (ReplicaMap::new(self.servers.clone()), Relocations::new());
         let settings = FsckSettings {
+            policy: Policy::OFF,
             max_copies: 99,
             max_moves: 99,
             max_surplus: 99,

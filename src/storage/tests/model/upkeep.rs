@@ -55,6 +55,8 @@ impl Model {
             | UpkeepOp::ExpireEarly { .. }
             | UpkeepOp::ResealKey { .. }
             | UpkeepOp::SetReplication { .. }
+            | UpkeepOp::SetErasure(_)
+            | UpkeepOp::SetStorage { .. }
             | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")
             }

@@ -19,6 +19,7 @@ struct Written {
 /// The blocks that a plan places.
 pub(super) fn run(first: u64, count: u64, plan: &AllocationPlan) -> BlockRun {
     BlockRun {
+        scheme: None,
         first: BlockId(first),
         count,
         block_size: plan.block_size,

@@ -2,12 +2,16 @@
 //!
 //! - `read`: chooses the transport of a read, and has the retry over replicas
 //! - `patched`: reads a patched block from its extents
+//! - `coded`: reads an erasure-coded block from its shards. `rebuild`: makes a shard. `codec`: the arithmetic of both
 //! - `write`: chooses the transport of a write, and has its quorum
 //! - `direct`: reads without gRPC
 
+mod codec;
+mod coded;
 mod direct;
 mod patched;
 mod read;
+mod rebuild;
 mod write;
 
 use std::ops::Range;
@@ -18,6 +22,8 @@ use futures::future::BoxFuture;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
+pub(super) use self::codec::{decode, encode};
+pub(super) use self::coded::Stripe;
 pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};

@@ -3,6 +3,7 @@
 //! | what is read | transport |
 //! |---|---|
 //! | a block whose content a MetaServer has sent | none |
+//! | an erasure-coded block | those below, for each of its shards |
 //! | what a DataServer in this process has in the page cache | none |
 //! | a whole small block, or a block of one chunk | a call that several blocks share |
 //! | anything else | a direct read, piece by piece |
@@ -17,10 +18,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
 use minfs_proto::dfs::ReadBlockRequest;
+use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use minfs_security::link::Movement;
 use tokio::time::timeout;
 
+use super::coded::{CodedRead, Stripe};
 use super::direct::{DirectRead, NotRead};
 use crate::files::data_servers::{ReadFailure, read_failure, time_limit, wrong_length};
 use crate::files::error::NO_REPLICA;
@@ -29,7 +32,7 @@ use crate::files::window::Turn;
 use crate::files::{Files, Permit, TransferError};
 
 /// The number of attempts with all replicas of a block.
-const ROUNDS: u32 = 3;
+pub(super) const ROUNDS: u32 = 3;
 
 /// Bytes of a block in memory.
 #[derive(Default)]
@@ -59,12 +62,15 @@ pub(in crate::files) struct StoredRead {
     /// 0: the replicas are not in order yet.
     round: u32,
     moved: Movement,
+    /// It takes the place of the replicas.
+    coded: Option<Box<CodedRead>>,
 }
 
 impl StoredRead {
     /// Sends nothing yet. `wanted` is inside the block, and not empty.
     pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
         Self {
+            coded: Stripe::of(&files, &block).map(|stripe| Box::new(CodedRead::new(stripe, &wanted))),
             replicas: VecDeque::new(),
             files,
             block,
@@ -107,6 +113,9 @@ impl StoredRead {
 
     /// Sends the request of a direct read, so that the DataServer reads its disk. That takes no memory here.
     pub(in crate::files) async fn request(&mut self) {
+        if let Some(coded) = &mut self.coded {
+            return coded.request().await;
+        }
         if self.block.content.is_empty()
             && let Ok(addr) = self.replica().await
             && self.read_locally(&addr, 1).is_none()
@@ -125,6 +134,9 @@ impl StoredRead {
             self.wanted.start = self.wanted.end;
             return Ok(self.piece(data));
         }
+        if self.coded.is_some() {
+            return self.next_coded(false).await;
+        }
         loop {
             let addr = self.replica().await?;
             match unless(self.hangs(&addr), self.next_from(&addr)).await {
@@ -142,7 +154,10 @@ impl StoredRead {
             false => None,
         };
         while self.left() > 0 {
-            let Piece { data, permit } = self.next().await?;
+            let Piece { data, permit } = match self.coded {
+                Some(_) => self.next_coded(true).await?,
+                None => self.next().await?,
+            };
             rest.data.append(data);
             rest.permit = permit;
         }
@@ -157,6 +172,47 @@ impl StoredRead {
             rest.append(self.next_from(addr).await?);
         }
         Ok(rest)
+    }
+
+    /// The next bytes of a coded block; with `takes_all`, all that are left.
+    fn next_coded(&mut self, takes_all: bool) -> BoxFuture<'_, Result<Piece, TransferError>> {
+        Box::pin(async move {
+            let mut data = None;
+            if let Some(coded) = &mut self.coded {
+                data = coded.next(takes_all).await;
+            }
+            if data.is_none() {
+                self.reserve().await?;
+            }
+            let data = match (data, &mut self.coded) {
+                (None, Some(coded)) => coded.stripe.decode(&coded.failed).await?.part(0, &self.wanted),
+                (data, _) => data.unwrap_or_default(),
+            };
+            self.wanted.start += data.length;
+            Ok(self.piece(data))
+        })
+    }
+
+    /// [`Self::request`] for a shard, which has one place.
+    pub(super) async fn request_shard(&mut self, addr: &str) -> Result<(), ReadFailure> {
+        if addr.is_empty() || std::mem::replace(&mut self.round, 1) == 1 {
+            return Ok(());
+        }
+        let begun = unless(self.hangs_with(addr, true), self.begin_directly(addr)).await;
+        begun.inspect_err(|failure| self.note(addr, failure))
+    }
+
+    /// One attempt to read the next bytes of a shard. With `has_others`, it does not wait for a DataServer that hangs.
+    pub(super) async fn next_of_shard(
+        &mut self,
+        addr: &str,
+        has_others: bool,
+    ) -> Result<BlockData, ReadFailure> {
+        if addr.is_empty() {
+            return Err(ReadFailure::NotFound);
+        }
+        let read = unless(self.hangs_with(addr, has_others), self.next_from(addr)).await;
+        read.inspect_err(|failure| self.note(addr, failure))
     }
 
     /// The last piece takes the permit with it.
@@ -188,9 +244,7 @@ impl StoredRead {
                 true => "no DataServer has it".to_owned(),
                 false => each.collect::<Vec<_>>().join("; "),
             };
-            let is_lost =
-                |(_, failure): &(_, _)| matches!(failure, ReadFailure::NotFound | ReadFailure::Corrupt(_));
-            let end = if self.failures.iter().all(is_lost) {
+            let end = if self.failures.iter().all(|(_, failure)| failure.is_loss()) {
                 NO_REPLICA
             } else {
                 ""
@@ -201,12 +255,15 @@ impl StoredRead {
 
     /// Returns when this replica hangs, if there are others. In later rounds each one is waited for.
     fn hangs(&self, addr: &str) -> impl Future<Output = ()> + use<> {
+        self.hangs_with(addr, self.round == 1 && self.block.locations.len() > 1)
+    }
+
+    fn hangs_with(&self, addr: &str, has_another: bool) -> impl Future<Output = ()> + use<> {
         let (servers, moved, addr) = (
             self.files.data_servers.clone(),
             self.moved.clone(),
             addr.to_owned(),
         );
-        let has_another = self.round == 1 && self.block.locations.len() > 1;
         async move {
             match has_another {
                 true => Box::pin(servers.until_hanging(&addr, &moved)).await,
@@ -217,11 +274,15 @@ impl StoredRead {
 
     fn replica_failed(&mut self, failure: ReadFailure) {
         let addr = self.replicas.pop_front().unwrap_or_default();
+        self.note(&addr, &failure);
+        self.failures.push((addr, failure));
+    }
+
+    fn note(&self, addr: &str, failure: &ReadFailure) {
         if let ReadFailure::Unavailable(_) = failure {
-            self.files.data_servers.mark_failed(&addr);
+            self.files.data_servers.mark_failed(addr);
         }
         log::debug!("block {} from {addr}: {failure}", self.block.id);
-        self.failures.push((addr, failure));
     }
 
     /// The next bytes from one replica. Renews a ticket that has expired.
@@ -292,7 +353,10 @@ impl StoredRead {
     /// Whether the whole block is read, in a call that it shares with others.
     fn is_small(&self) -> bool {
         let size = self.block.size;
-        size <= CHUNK as u64 || size <= self.most_shared as u64 && self.left() == size
+        // Readers of a shard leave out its trailer.
+        let is_whole =
+            self.left() == size || 2 * self.left() > size && BlockId(self.block.id).shard().is_some();
+        size <= CHUNK as u64 || size <= self.most_shared as u64 && is_whole
     }
 
     /// The next piece of a direct read. `None`: gRPC must be asked.

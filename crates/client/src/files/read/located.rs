@@ -182,6 +182,7 @@ fn is_elsewhere(block: &Block, now: &Block) -> bool {
         same.is_none_or(|now| is_elsewhere(stored, now))
     };
     now.id != block.id
+        || now.shards != block.shards
         || now.locations.iter().any(|addr| !block.locations.contains(addr))
         || stored_blocks(block).any(has_moved)
 }

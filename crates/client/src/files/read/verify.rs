@@ -1,7 +1,7 @@
 //! Reads all replicas of a file, and compares them with each other and with the file's checksums.
 //!
 //! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes. Of a patched block,
-//! the stored blocks are compared, each once.
+//! the stored blocks are compared, each once. Of an erasure-coded block, each shard must be what the block encodes to.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use minfs_proto::v1::{Block, Target};
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
 use crate::Moment;
-use crate::files::blocks::{BlockRead, StoredRead, stored_blocks};
+use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode, stored_blocks};
 use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
@@ -120,6 +120,10 @@ impl Verifier {
         block: &Block,
         found: &mut Verified,
     ) -> Result<(BlockData, u64), TransferError> {
+        if let Some(stripe) = Stripe::of(&self.files, block) {
+            // The shards together are less than two replicas.
+            return Ok((self.compare_shards(name, block, &stripe, found).await?, 2));
+        }
         let mut replicas = self.replicas(block, found).await;
         let count = replicas.len().max(1) as u64;
         if replicas
@@ -145,6 +149,60 @@ impl Verifier {
         }
     }
 
+    /// The bytes of a coded block. Notes the shards that cannot be read in `found`.
+    async fn compare_shards(
+        &self,
+        name: &str,
+        block: &Block,
+        stripe: &Stripe,
+        found: &mut Verified,
+    ) -> Result<BlockData, TransferError> {
+        let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
+            let is_unavailable = self.unavailable().contains(addr);
+            match is_unavailable {
+                true => Err(ReadFailure::NotFound),
+                false => stripe.shard(index, true).await,
+            }
+        });
+        let reads = stripe.locations.iter().zip(join_all(reads).await);
+        let shards = Vec::from_iter(reads.map(|(addr, read)| self.noted(block, addr, read, found)));
+        let data = match decode(stripe.scheme, block.size, &shards) {
+            Some(data) => data,
+            None => stripe.decode(&[]).await.map_err(|error| error.of_file(name))?,
+        };
+        for (index, shard) in shards.into_iter().enumerate() {
+            if shard.is_some() && shard != encode(stripe.scheme, index, data.chunks.concat()) {
+                let (id, addr) = (block.id, &stripe.locations[index]);
+                let why = format!(
+                    "{name}: damaged: shard {index} of block {id} on {addr} does not match the others"
+                );
+                return Err(TransferError::Damaged(why));
+            }
+        }
+        Ok(data)
+    }
+
+    /// What was read at `addr`. Notes a failure in `found`.
+    fn noted<T>(
+        &self,
+        block: &Block,
+        addr: &str,
+        read: Result<T, ReadFailure>,
+        found: &mut Verified,
+    ) -> Option<T> {
+        let list = match read {
+            Ok(data) => return Some(data),
+            Err(ReadFailure::Corrupt(_)) => &mut found.damaged_replicas,
+            Err(ReadFailure::NotFound | ReadFailure::Expired(_)) => &mut found.unread,
+            Err(ReadFailure::Unavailable(_)) => {
+                self.unavailable().insert(addr.to_owned());
+                &mut found.unread
+            }
+        };
+        list.push((block.id, addr.to_owned()));
+        None
+    }
+
     /// The replicas of a block that can be read, with their addresses. Notes the others in `found`.
     async fn replicas<'b>(&self, block: &'b Block, found: &mut Verified) -> Vec<(&'b String, BlockData)> {
         // The MetaServers have this content, and DataServers need not have it yet.
@@ -158,21 +216,10 @@ impl Verifier {
                 false => self.read(block).rest_from(addr).await,
             }
         });
-        let mut replicas = Vec::new();
-        for (addr, read) in block.locations.iter().zip(join_all(reads).await) {
-            match read {
-                Ok(data) => replicas.push((addr, data)),
-                Err(ReadFailure::Corrupt(_)) => found.damaged_replicas.push((block.id, addr.clone())),
-                Err(ReadFailure::NotFound | ReadFailure::Expired(_)) => {
-                    found.unread.push((block.id, addr.clone()))
-                }
-                Err(ReadFailure::Unavailable(_)) => {
-                    self.unavailable().insert(addr.clone());
-                    found.unread.push((block.id, addr.clone()));
-                }
-            }
-        }
-        replicas
+        let reads = block.locations.iter().zip(join_all(reads).await);
+        reads
+            .filter_map(|(addr, read)| Some((addr, self.noted(block, addr, read, found)?)))
+            .collect()
     }
 
     fn read(&self, block: &Block) -> StoredRead {

@@ -14,6 +14,7 @@ mod large;
 mod random;
 
 const SETTINGS: FsckSettings = FsckSettings {
+    policy: Policy::OFF,
     max_copies: 10_000,
     max_moves: 10_000,
     max_surplus: 10_000,
@@ -610,6 +611,7 @@ fn open_writes_on_a_drained_server_are_counted() {
 #[test]
 fn a_relocated_replica_replaces_the_old_one_when_it_exists() {
     let relocation = Relocation {
+        fragment: BlockId(5),
         from: ServerId(1),
         to: ServerId(4),
         bytes: 3,

@@ -1,0 +1,212 @@
+//! `erasure`: shows and sets the scheme of erasure coding.
+
+use std::io::{self, IsTerminal, Write};
+
+use clap::Args;
+use minfs_client::view::fault_tolerance;
+use minfs_client::{Client, Error};
+use minfs_proto::admin::{CodingProgress, GetErasureCodingResponse, Redundancy};
+use minfs_proto::shards::Scheme;
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, human, printable};
+
+/// Show or set erasure coding, which stores large files in about half the space
+///
+/// With 4+2, each block becomes 4 data shards and 2 parity shards on 6 DataServers, and survives the loss of any two. New files
+/// are written with replicas, and coded in the background. Without an argument it shows the progress, the space saved, and the
+/// schemes that this cluster can carry.
+#[derive(Debug, Args)]
+pub(crate) struct Erasure {
+    /// Data and parity shards, such as 4+2; or off, which brings the replicas back
+    #[arg(value_name = "SCHEME", value_parser = parse)]
+    scheme: Option<Wanted>,
+    /// Do not ask when the scheme survives less than the replicas, or when these do not fit
+    #[arg(short, long, requires = "scheme")]
+    yes: bool,
+}
+
+/// `None`: off.
+#[derive(Debug, Clone, Copy)]
+struct Wanted(Option<Scheme>);
+
+fn parse(text: &str) -> Result<Wanted, String> {
+    match text.trim().eq_ignore_ascii_case("off") {
+        true => Ok(Wanted(None)),
+        false => text.parse().map(|scheme| Wanted(Some(scheme))),
+    }
+}
+
+impl Erasure {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let status = client.erasure_coding().await.map_err(|error| match error {
+            Error::Server {
+                code: tonic::Code::Unimplemented,
+                ..
+            } => Error::FailedPrecondition("the MetaServers know no erasure coding: upgrade them".to_owned()),
+            other => other,
+        })?;
+        let Some(Wanted(scheme)) = self.scheme else {
+            return show(client, out, &status).await;
+        };
+        let name = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
+        if let Some(warning) = warning(&status, &name).filter(|_| !self.yes && name != status.scheme) {
+            confirm(warning).await?;
+        }
+        client.set_erasure_coding(scheme).await?;
+        let mut lines = vec![match status.schemes.iter().find(|known| known.scheme == name) {
+            Some(known) => format!(
+                "Erasure coding is {name}. Coded files survive {}.",
+                survives(known)
+            ),
+            None if scheme.is_some() => format!("Erasure coding is {name}."),
+            None => "Erasure coding is off.".to_owned(),
+        }];
+        if status
+            .schemes
+            .iter()
+            .any(|known| known.scheme == name && known.spare_disks == 0)
+        {
+            lines.push(
+                "No DataServer is spare: the shards of a lost one are rebuilt only when it is replaced."
+                    .to_owned(),
+            );
+        }
+        lines.extend(of_meta_servers(client).await.filter(|_| scheme.is_some()));
+        lines.push("Files follow in the background: `minfs erasure` shows how far they are.".to_owned());
+        out.result(&json!({"scheme": scheme.map(|_| name)}), lines.join("\n"));
+        Ok(Exit::Ok)
+    }
+}
+
+/// What speaks against the scheme `name`, or against replicas if it is empty.
+fn warning(status: &GetErasureCodingResponse, name: &str) -> Option<String> {
+    if name.is_empty() {
+        let progress = status.progress?;
+        let more = progress.replaced_bytes.saturating_sub(progress.shard_bytes);
+        return (more > status.free_bytes).then(|| {
+            let (more, free) = (human(more), human(status.free_bytes));
+            format!("the replicas need {more} more, and {free} are free: the disks would be nearly full, and some files stay coded")
+        });
+    }
+    let (replicas, new) = (
+        status.replicas.as_ref()?,
+        status.schemes.iter().find(|known| known.scheme == name)?,
+    );
+    let is_less = new.zones < replicas.zones || new.hosts < replicas.hosts || new.disks < replicas.disks;
+    is_less.then(|| {
+        format!(
+            "{name} survives less than the replicas: {}, instead of {}",
+            survives(new),
+            survives(replicas)
+        )
+    })
+}
+
+async fn confirm(warning: String) -> Result<(), Failure> {
+    let refusal = format!("{warning}. Nothing was changed; to accept that, add --yes");
+    let ask = move || {
+        write!(io::stderr(), "{warning}.\nGo on? Type yes: ").ok()?;
+        io::stdin()
+            .lines()
+            .next()?
+            .ok()
+            .filter(|answer| answer.trim().eq_ignore_ascii_case("yes"))
+    };
+    let is_confirmed =
+        io::stdin().is_terminal() && matches!(tokio::task::spawn_blocking(ask).await, Ok(Some(_)));
+    is_confirmed
+        .then_some(())
+        .ok_or_else(|| Error::FailedPrecondition(refusal).into())
+}
+
+fn count(number: u32, what: &str) -> String {
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+}
+
+fn survives(form: &Redundancy) -> String {
+    let losses = [(form.zones, "zone"), (form.hosts, "host"), (form.disks, "disk")];
+    let losses = losses.into_iter().filter(|(most, _)| *most > 0);
+    match Vec::from_iter(losses.map(|(most, what)| count(most, what))).join(" or ") {
+        none if none.is_empty() => "no loss".to_owned(),
+        losses => format!("the loss of {losses}"),
+    }
+}
+
+/// Shards are useless without the names.
+async fn of_meta_servers(client: &Client) -> Option<String> {
+    let tolerance = fault_tolerance(client).await.ok()?.filter(|it| it.known)?;
+    Some(format!(
+        "The names survive the loss of {}.",
+        count(tolerance.meta_servers, "MetaServer")
+    ))
+}
+
+async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingResponse) -> Result<Exit, Failure> {
+    if out.json() {
+        let mut document = json!(status);
+        document["scheme"] = json!(Some(&status.scheme).filter(|scheme| !scheme.is_empty()));
+        document["saved_bytes"] = json!(status.progress.as_ref().map(saved));
+        out.document(&document);
+        return Ok(Exit::Ok);
+    }
+    out.line(match &*status.scheme {
+        "" => "scheme    off".to_owned(),
+        scheme => format!(
+            "scheme    {}, for files with {}",
+            printable(scheme),
+            count(status.replication, "replica")
+        ),
+    });
+    match &status.progress {
+        None => out.line("progress  not known yet: the leader is checking the blocks"),
+        Some(progress) => print_progress(out, progress),
+    }
+    out.line("");
+    let mut rows = vec![["SCHEME", "SPACE", "SPARE", "SURVIVES"].map(str::to_owned)];
+    for form in status.replicas.iter().chain(&status.schemes) {
+        let (name, space) = match form.scheme.parse::<Scheme>() {
+            Ok(scheme) => (scheme.to_string(), scheme.width() as f64 / scheme.data() as f64),
+            Err(_) => ("off".to_owned(), status.replication.into()),
+        };
+        rows.push([
+            name,
+            format!("{space:.2}"),
+            form.spare_disks.to_string(),
+            survives(form),
+        ]);
+    }
+    out.table(&rows);
+    if status.schemes.is_empty() {
+        out.line("This cluster can carry no scheme now: the smallest needs 3 DataServers, and no host or zone with two of them.");
+    }
+    of_meta_servers(client)
+        .await
+        .into_iter()
+        .for_each(|line| out.line(line));
+    Ok(Exit::Ok)
+}
+
+fn saved(progress: &CodingProgress) -> u64 {
+    progress.replaced_bytes.saturating_sub(progress.shard_bytes)
+}
+
+fn print_progress(out: &mut Output, progress: &CodingProgress) {
+    let (coded, stored) = (human(progress.coded_bytes), human(progress.stored_bytes));
+    out.line(format!(
+        "coded     {coded} of {stored}, in {} of shards",
+        human(progress.shard_bytes)
+    ));
+    out.line(format!("saved     {}", human(saved(progress))));
+    let waiting = human(progress.waiting_bytes);
+    out.line(match (progress.waiting_bytes, progress.blocked_bytes, progress.surplus_blocks) {
+        (0, _, 0) => "progress  done".to_owned(),
+        (0, _, blocks) => format!("progress  {blocks} blocks still have a form to delete"),
+        (_, 0, _) => format!("progress  {waiting} to go"),
+        (_, blocked, _) => format!(
+            "progress  {waiting} to go, of which {} wait for DataServers, space or a repair: see `minfs cluster`",
+            human(blocked)
+        ),
+    });
+}

@@ -1,0 +1,282 @@
+//! `init-cluster --grow`: the directories of a `minfs server` become the first host.
+//!
+//! Its servers go on there with new addresses and with certificates. `ops/grow.sh` then adds the MetaServers of the other hosts, and
+//! removes those of further disks. Both are ordinary changes of the members, so nothing is copied by hand or recovered.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use config::{Config, File, FileFormat};
+use minfs_client::Error;
+use minfs_daemon::addresses;
+use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
+use minfs_security::Role;
+use serde_json::{Map, Value};
+
+use super::{DATA_SERVER, META_SERVER, Plan, write};
+use crate::shared::door::ADMINISTRATOR;
+use crate::shared::failure::{Failure, local_failure};
+
+const SCRIPT: &str = include_str!("../../../../../ops/grow.sh");
+
+const UNIT: &str = "\
+[Unit]
+Description=MinFS adds the new hosts to its cluster
+After=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+EnvironmentFile=/etc/minfs/grow.env
+ExecStart=/bin/sh /etc/minfs/grow.sh
+Restart=on-failure
+RestartSec=5s
+
+[Install]
+WantedBy=multi-user.target
+";
+
+/// The settings that a cluster has of its own.
+const REPLACED: [&str; 5] = ["server", "raft", "etcd", "security", "monitoring"];
+
+/// A server that becomes the first host.
+pub(super) struct Former {
+    /// Each directory, with the id of its DataServer.
+    disks: Vec<(PathBuf, String)>,
+    /// The name of each MetaServer, and its directory if that has its data. The first one stays.
+    meta_servers: Vec<(String, Option<PathBuf>)>,
+    /// It encrypts the keys of users.
+    pub secret: PathBuf,
+    settings: Map<String, Value>,
+    key: Option<AccessKey>,
+}
+
+/// `None`: there is no such file.
+fn text(path: &Path) -> Result<Option<String>, Failure> {
+    match minfs_proto::text_file::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(|error| local_failure(path, error)),
+    }
+}
+
+/// The value of a line `name=value`.
+fn value_of(text: &str, name: &str) -> Option<String> {
+    let value = text
+        .lines()
+        .rev()
+        .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='))?;
+    Some(value.trim_matches(['"', '\'']).to_owned())
+}
+
+fn unfit(dir: &Path, why: &str) -> Failure {
+    Error::FailedPrecondition(format!("--grow {}: {why}", dir.display())).into()
+}
+
+impl Former {
+    /// Reads the directories. The server may still run.
+    pub fn read(dirs: &[PathBuf]) -> Result<Former, Failure> {
+        let (mut disks, mut states, mut labels) = (Vec::new(), Vec::new(), Vec::new());
+        for dir in dirs {
+            let dir = dir.canonicalize().map_err(|error| local_failure(dir, error))?;
+            if dir
+                .to_str()
+                .is_none_or(|path| path.contains(|c: char| c.is_whitespace() || "%$\"'\\".contains(c)))
+            {
+                return Err(unfit(&dir, "systemd cannot take this path: move the directory"));
+            }
+            if dir.join(crate::GROWN).exists() {
+                return Err(unfit(&dir, "it belongs to a cluster already"));
+            }
+            let id = text(&dir.join("blocks/id"))?
+                .ok_or_else(|| unfit(&dir, "it is no directory of `minfs server`"))?;
+            let label =
+                text(&dir.join("disks.json"))?.and_then(|text| serde_json::from_str::<Value>(&text).ok());
+            labels.push(label.unwrap_or_default()["set"].take());
+            let identity = text(&dir.join("meta/raft/identity"))?.unwrap_or_default();
+            states.extend(value_of(&identity, "name").map(|name| (name, Some(dir.clone()))));
+            disks.push((dir, id.trim().to_owned()));
+        }
+        let (home, set) = (disks[0].0.clone(), &labels[0]);
+        let agrees = |other: &Value| {
+            ["id", "recoveries"]
+                .iter()
+                .all(|field| other[field] == set[field])
+        };
+        if states.is_empty() || dirs.len() > 1 && (set.is_null() || !labels.iter().all(agrees)) {
+            return Err(unfit(
+                &home,
+                "name all directories of one server, and start it with them once before",
+            ));
+        }
+        for disk in labels.iter().filter_map(|set| set["disks"].as_array()).flatten() {
+            let name = disk["meta_server"].as_str().unwrap_or_default();
+            if disk["is_used"] == true && !disks.iter().any(|(_, id)| disk["data_server"] == **id) {
+                return Err(unfit(
+                    &home,
+                    &format!(
+                        "the server has a further disk, which was at {}: name it, too",
+                        disk["path"]
+                    ),
+                ));
+            }
+            if !states.iter().any(|(known, _)| known == name) {
+                states.push((name.to_owned(), None));
+            }
+        }
+        Ok(Former {
+            disks,
+            meta_servers: states,
+            secret: home.join("security/secrets.key"),
+            settings: settings_of(&home)?,
+            key: key_of(&home)?,
+        })
+    }
+
+    /// The MetaServers that run on the first host at first: the name, the directory, and the distance from the usual ports.
+    pub fn running(&self) -> impl Iterator<Item = (&str, &Path, u16)> {
+        let running = self
+            .meta_servers
+            .iter()
+            .filter_map(|(name, dir)| Some((name, dir.as_ref()?)));
+        running
+            .zip(0..)
+            .map(|((name, dir), offset)| (&**name, &**dir, offset))
+    }
+
+    /// Its own settings, for `config.yaml`.
+    pub fn settings(&self) -> String {
+        self.settings
+            .iter()
+            .map(|(section, values)| format!("{section}: {values}\n"))
+            .collect()
+    }
+
+    /// Writes its first key for the gateway of the host in `dir`. Returns the variables that name it.
+    pub fn write_key(&self, dir: &Path) -> Result<String, Failure> {
+        let mut variables = String::new();
+        for (name, value) in self
+            .key
+            .iter()
+            .flat_map(|key| VARIABLES.iter().zip([&key.id, &key.secret]))
+        {
+            let file = format!("etc/minfs/security/{}", name.to_lowercase());
+            write(&dir.join(&file), value)?;
+            variables += &format!("{name}_FILE=/{file}\n");
+        }
+        Ok(variables)
+    }
+
+    /// Writes the units and certificates of its servers into `dir`, which is that of the first host. Returns the units.
+    pub fn write_servers(&self, plan: &Plan<'_>, dir: &Path) -> Result<Vec<String>, Failure> {
+        let (mut units, host) = (Vec::new(), plan.hosts[0].address.trim_matches(['[', ']']));
+        let issue = |role, name: &str| {
+            plan.issue(
+                role,
+                name,
+                &[host.to_owned()],
+                &dir.join("etc/minfs/security").join(name),
+            )
+        };
+        // The later lines of a unit count.
+        let mut unit = |name: String, template: &str, (disk, command): (&Path, String)| {
+            let (disk, name) = (disk.display(), format!("{name}.service"));
+            let own = format!(
+                "[Service]\nExecStart=\nExecStart=/usr/bin/{command}\nProtectHome=read-only\nReadWritePaths={disk}\n"
+            );
+            units.push(name.clone());
+            write(
+                &dir.join("systemd").join(name),
+                &format!("{template}\n[Unit]\nRequiresMountsFor={disk}\n\n{own}"),
+            )
+        };
+        for (name, disk, offset) in self.running() {
+            let (data, port) = (disk.join("meta"), addresses::META_SERVER + offset);
+            let options = format!("--node-id {name} --port {port} --data-dir {}", data.display());
+            issue(Role::MetaServer, name)?;
+            unit(
+                format!("metaserver-{name}"),
+                META_SERVER,
+                (
+                    disk,
+                    format!("metaserver --config /etc/minfs/config.yaml {options}"),
+                ),
+            )?;
+        }
+        for ((disk, id), port) in self.disks.iter().zip(addresses::DATA_SERVER..) {
+            let options = format!(
+                "--security-dir /etc/minfs/security/{id} --data-dir {}/blocks",
+                disk.display()
+            );
+            let command = format!(
+                "dataserver --advertise ${{HOST}}:{port} --metaserver ${{METASERVERS}} {options} $OPTIONS"
+            );
+            issue(Role::DataServer, id)?;
+            unit(format!("dataserver-{id}"), DATA_SERVER, (disk, command))?;
+        }
+        let words = |words: Vec<&str>| words.join(" ");
+        let variables = format!(
+            "MINFS_SERVER={}\nMINFS_SECURITY_DIR=/etc/minfs/security/grow\nADD=\"{}\"\nREMOVE=\"{}\"\nREPLICAS={}\nKEY_USER={:?}\n",
+            plan.servers(),
+            words(plan.servers().split(',').skip(1).collect()),
+            words(self.meta_servers[1..].iter().map(|(name, _)| &**name).collect()),
+            if self.disks.len() < 3 && self.settings["cluster"]["default_replication"].is_null() {
+                "3"
+            } else {
+                ""
+            },
+            self.key.as_ref().map_or("", |key| &key.id),
+        );
+        plan.issue(
+            Role::User,
+            ADMINISTRATOR,
+            &[],
+            &dir.join("etc/minfs/security/grow"),
+        )?;
+        write(&dir.join("etc/minfs/grow.env"), &variables)?;
+        write(&dir.join("etc/minfs/grow.sh"), SCRIPT)?;
+        write(&dir.join("systemd/minfs-grow.service"), UNIT)?;
+        write(
+            &dir.join("grown"),
+            &String::from_iter(self.disks.iter().map(|(dir, _)| format!("{}\n", dir.display()))),
+        )?;
+        units.push("minfs-grow.service".to_owned());
+        Ok(units)
+    }
+}
+
+fn settings_of(home: &Path) -> Result<Map<String, Value>, Failure> {
+    let yaml = text(&home.join("config.yaml"))?.unwrap_or_default();
+    let yaml = yaml.replace("${config_dir}", &home.to_string_lossy());
+    let parsed = Config::builder()
+        .add_source(File::from_str(&yaml, FileFormat::Yaml))
+        .build();
+    let parsed = parsed.and_then(Config::try_deserialize::<Map<String, Value>>);
+    let mut settings = parsed.map_err(|error| unfit(home, &format!("config.yaml: {error}")))?;
+    settings.retain(|section, _| !REPLACED.contains(&section.as_str()));
+    let factor = settings.entry("cluster").or_insert(Map::new().into())["default_replication"].as_u64();
+    let mut of_one_machine = vec![("database", "dir"), ("logging", "file"), ("logging", "record")];
+    of_one_machine.extend((factor == Some(1)).then_some(("cluster", "default_replication")));
+    for (section, key) in of_one_machine {
+        settings
+            .get_mut(section)
+            .and_then(|values| values.as_object_mut()?.remove(key));
+    }
+    Ok(settings)
+}
+
+/// The key that the server has: that of the environment, of its unit, or of its directory.
+fn key_of(home: &Path) -> Result<Option<AccessKey>, Failure> {
+    let of_unit = text(Path::new("/etc/minfs/server.env"))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    for names @ [id, secret] in [VARIABLES, MINIO_VARIABLES] {
+        let in_unit = value_of(&of_unit, id).zip(value_of(&of_unit, secret));
+        let key = AccessKey::from_variables(names).map_err(Failure::Usage)?;
+        if let Some(key) = key.or(in_unit.map(|(id, secret)| AccessKey { id, secret })) {
+            return Ok(Some(key));
+        }
+    }
+    let key = text(&home.join("credentials"))?.map(|text| AccessKey::from_text(&text));
+    key.transpose()
+        .map_err(|why| unfit(home, &format!("credentials: {why}")))
+}

@@ -1,0 +1,213 @@
+//! Reads a range of an erasure-coded block: straight from its data shards, or by decoding the whole block if one of them fails.
+//!
+//! Invariant: no read of a shard waits for a permit.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
+use minfs_proto::v1::Block;
+
+use super::codec;
+use super::read::{ROUNDS, StoredRead};
+use crate::files::data_servers::ReadFailure;
+use crate::files::error::NO_REPLICA;
+use crate::files::hash::BlockData;
+use crate::files::{Files, TransferError};
+
+/// A coded block whose description is sound.
+pub(in crate::files) struct Stripe {
+    files: Arc<Files>,
+    block: Block,
+    pub(in crate::files) scheme: Scheme,
+    /// By index. Empty: no DataServer has this shard.
+    pub(in crate::files) locations: Vec<String>,
+}
+
+impl Stripe {
+    /// `None`: the block has replicas, or its DataServers must assemble it, because this release does not know its scheme.
+    pub(in crate::files) fn of(files: &Arc<Files>, block: &Block) -> Option<Stripe> {
+        let shards = block.shards.as_ref().filter(|_| block.content.is_empty())?;
+        let scheme = Scheme::from_number(shards.scheme)?;
+        let is_sound = shards.locations.len() == scheme.width()
+            && block.id < CODED_BELOW
+            && (1..=MAX_CODED_BYTES).contains(&block.size);
+        is_sound.then(|| Stripe {
+            files: files.clone(),
+            block: block.clone(),
+            scheme,
+            locations: shards.locations.clone(),
+        })
+    }
+
+    fn read(&self, index: usize, wanted: Range<u64>) -> StoredRead {
+        let shard = Block {
+            id: self.scheme.shard(BlockId(self.block.id), index).0,
+            size: self.scheme.shard_bytes(self.block.size),
+            ticket: self.block.ticket.clone(),
+            // A new ticket needs the file.
+            file: self.block.file.clone(),
+            at: self.block.at,
+            inode: self.block.inode,
+            ..Block::default()
+        };
+        StoredRead::new(self.files.clone(), shard, wanted).within_memory()
+    }
+
+    /// A whole shard. With `has_others`, it does not wait for a DataServer that hangs.
+    pub(in crate::files) async fn shard(&self, index: usize, has_others: bool) -> Result<Bytes, ReadFailure> {
+        let size = self.scheme.shard_bytes(self.block.size);
+        let (mut read, mut shard) = (self.read(index, 0..size), Vec::with_capacity(size as usize));
+        while read.left() > 0 {
+            let data = read.next_of_shard(&self.locations[index], has_others).await?;
+            data.chunks
+                .iter()
+                .for_each(|chunk| shard.extend_from_slice(chunk));
+        }
+        Ok(shard.into())
+    }
+
+    /// The whole block, verified by the trailers of its shards. `suspects` are asked last.
+    pub(in crate::files) async fn decode(&self, suspects: &[usize]) -> Result<BlockData, TransferError> {
+        let (width, needed, servers) = (self.scheme.width(), self.scheme.data(), &self.files.data_servers);
+        let (mut shards, mut failures) = (vec![None; width], Vec::new());
+        for round in 0..ROUNDS {
+            if round > 0 {
+                tokio::time::sleep(self.files.options.pause * round).await;
+            }
+            let mut order = Vec::from_iter((0..width).filter(|index| shards[*index].is_none()));
+            order.sort_by_cached_key(|index| {
+                (
+                    suspects.contains(index),
+                    servers.has_failed(&self.locations[*index]),
+                )
+            });
+            let (mut order, mut reads) = (order.into_iter(), FuturesUnordered::new());
+            failures.clear();
+            loop {
+                // With enough shards that do not decode, one of them is wrong.
+                let lacking = needed.saturating_sub(shards.iter().flatten().count()).max(1);
+                for index in order.by_ref().take(lacking.saturating_sub(reads.len())) {
+                    reads.push(async move { (index, self.shard(index, round == 0).await) });
+                }
+                match reads.next().await {
+                    Some((index, Ok(shard))) => shards[index] = Some(shard),
+                    Some((index, Err(failure))) => failures.push((index, failure)),
+                    None => break,
+                }
+                if shards.iter().flatten().count() >= needed
+                    && let Some(block) = codec::decode(self.scheme, self.block.size, &shards)
+                {
+                    return Ok(block);
+                }
+            }
+            if !failures
+                .iter()
+                .any(|(_, failure)| matches!(failure, ReadFailure::Unavailable(_)))
+            {
+                break;
+            }
+        }
+        Err(self.unreadable(failures))
+    }
+
+    fn unreadable(&self, mut failures: Vec<(usize, ReadFailure)>) -> TransferError {
+        failures.sort_by_key(|(index, _)| *index);
+        let (id, scheme, read) = (self.block.id, self.scheme, self.scheme.width() - failures.len());
+        let lost = failures.iter().filter(|(_, failure)| failure.is_loss()).count();
+        let mut why = match read < scheme.data() {
+            true => format!(
+                "it needs {} of its {} shards, and has {read}",
+                scheme.data(),
+                scheme.width()
+            ),
+            false => "its shards do not agree".to_owned(),
+        };
+        for (index, failure) in &failures {
+            why += &format!("; shard {index} on {}: {failure}", self.locations[*index]);
+        }
+        let end = if lost > scheme.parity() || lost == failures.len() {
+            NO_REPLICA
+        } else {
+            ""
+        };
+        TransferError::DataServers(format!("block {id} cannot be read: {why}{end}"))
+    }
+}
+
+/// A range of a coded block that is being read.
+pub(super) struct CodedRead {
+    pub(super) stripe: Stripe,
+    /// The reads of the data shards that have the rest of the range, in order.
+    parts: VecDeque<(usize, StoredRead)>,
+    /// The shards that have failed. With any, the block is decoded.
+    pub(super) failed: Vec<usize>,
+}
+
+impl CodedRead {
+    pub(super) fn new(stripe: Stripe, wanted: &Range<u64>) -> CodedRead {
+        let part = stripe.scheme.part_bytes(stripe.block.size);
+        let parts = (wanted.start / part..wanted.end.div_ceil(part)).map(|index| {
+            let bytes = wanted.start.saturating_sub(index * part)..(wanted.end - index * part).min(part);
+            (index as usize, stripe.read(index as usize, bytes))
+        });
+        let parts: VecDeque<_> = parts.collect();
+        let has_failed = |index: &usize| stripe.files.data_servers.has_failed(&stripe.locations[*index]);
+        let failed = parts.iter().map(|(index, _)| *index).filter(has_failed).collect();
+        CodedRead {
+            stripe,
+            parts,
+            failed,
+        }
+    }
+
+    /// Lets all DataServers read their disks at once.
+    pub(super) fn request(&mut self) -> BoxFuture<'_, ()> {
+        let (locations, parts) = (&self.stripe.locations, self.parts.iter_mut());
+        let requests = parts
+            .filter(|_| self.failed.is_empty())
+            .map(|(index, read)| async move {
+                read.request_shard(&locations[*index]).await.err().map(|_| *index)
+            });
+        let (requests, failed) = (join_all(requests), &mut self.failed);
+        Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })
+    }
+
+    /// The next bytes; with `takes_all`, all that are left. `None`: the block must be decoded.
+    pub(super) fn next(&mut self, takes_all: bool) -> BoxFuture<'_, Option<BlockData>> {
+        Box::pin(async move {
+            if !takes_all && self.parts.len() > 1 {
+                self.request().await;
+            }
+            self.failed.is_empty().then_some(())?;
+            let (locations, count) = (&self.stripe.locations, if takes_all { usize::MAX } else { 1 });
+            let reads = self.parts.iter_mut().take(count).map(|(index, read)| async move {
+                let mut data = BlockData::default();
+                while read.left() > 0 && (takes_all || data.length == 0) {
+                    data.append(
+                        read.next_of_shard(&locations[*index], true)
+                            .await
+                            .map_err(|_| *index)?,
+                    );
+                }
+                Ok::<_, usize>(data)
+            });
+            let mut all = BlockData::default();
+            for part in join_all(reads).await {
+                match part {
+                    Ok(data) => all.append(data),
+                    Err(index) => self.failed.push(index),
+                }
+            }
+            self.parts
+                .retain(|(_, read)| read.left() > 0 && self.failed.is_empty());
+            self.failed.is_empty().then_some(all)
+        })
+    }
+}

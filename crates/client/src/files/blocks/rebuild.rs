@@ -1,0 +1,91 @@
+//! Makes a shard or a replica of a block from the form that the block has now. DataServers call it.
+//!
+//! Invariant: the source is a block that matches the trailers of its shards, or one whose replicas are all equal. So each shard is
+//! right by itself, whenever and wherever it was made.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use minfs_proto::blocks::{CHUNK, GetChecksumsRequest};
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::MAX_CODED_BYTES;
+use minfs_proto::v1::Block;
+use tokio::time::timeout;
+
+use super::{StoredRead, Stripe, codec};
+use crate::files::{Files, TransferError};
+
+impl Files {
+    /// The bytes that a DataServer stores as `number`: that of a located `block`, or of one of its shards. The caller limits the
+    /// memory, which is up to three times the block.
+    ///
+    /// # Errors
+    /// [`TransferError::DataServers`]: the block, or one of its replicas, cannot be read. [`TransferError::Damaged`]: its replicas
+    /// differ, or the codec has failed its check.
+    pub fn rebuild(
+        self: Arc<Self>,
+        mut block: Block,
+        number: BlockId,
+    ) -> BoxFuture<'static, Result<Bytes, TransferError>> {
+        Box::pin(async move {
+            let (id, size) = (block.id, block.size);
+            if !(1..=MAX_CODED_BYTES).contains(&size) || number.whole().0 != id {
+                return Err(TransferError::DataServers(format!(
+                    "{number} cannot be made of block {id}"
+                )));
+            }
+            block.content.clear();
+            let content = match Stripe::of(&self, &block) {
+                Some(stripe) => stripe.decode(&[]).await?.chunks.concat(),
+                None => self.agreed_content(&block).await?,
+            };
+            let Some(shard) = number.shard() else {
+                return Ok(content.into());
+            };
+            let made = tokio::task::spawn_blocking(move || codec::encode(shard.scheme, shard.index, content));
+            let failed = || {
+                TransferError::Damaged(format!(
+                    "block {id}: the parity is wrong: check this machine's memory"
+                ))
+            };
+            made.await.ok().flatten().ok_or_else(failed)
+        })
+    }
+
+    /// Reads one replica, and compares the checksums of all.
+    async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<Vec<u8>, TransferError> {
+        let read = || StoredRead::new(self.clone(), block.clone(), 0..block.size).within_memory();
+        let content = read().rest().await?.data.chunks.concat();
+        let (id, checksums) = (
+            block.id,
+            Vec::from_iter(content.chunks(CHUNK).map(crc32c::crc32c)),
+        );
+        for addr in &block.locations {
+            let is_same = match self.checksums_at(addr, block).await {
+                Some(stored) => stored == checksums,
+                // An old DataServer tells them only with the bytes.
+                None => match read().rest_from(addr).await {
+                    Ok(replica) => replica.crc32c == crc32c::crc32c(&content),
+                    Err(why) => {
+                        return Err(TransferError::DataServers(format!("block {id} on {addr}: {why}")));
+                    }
+                },
+            };
+            if !is_same {
+                return Err(TransferError::Damaged(format!(
+                    "the replicas of block {id} differ: run `minfs fsck --deep`"
+                )));
+            }
+        }
+        Ok(content)
+    }
+
+    async fn checksums_at(&self, addr: &str, block: &Block) -> Option<Vec<u32>> {
+        let (block_id, ticket) = (block.id, block.ticket.clone());
+        let mut server = self.data_servers.blocks(addr).ok()?;
+        let asked = server.get_checksums(GetChecksumsRequest { block_id, ticket });
+        let answer = timeout(self.options.stall, asked).await.ok()?.ok()?.into_inner();
+        (answer.length == block.size).then_some(answer.crc32c)
+    }
+}

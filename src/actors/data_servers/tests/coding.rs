@@ -1,0 +1,479 @@
+//! Runs the leader's passes and orders on a real state, beside simulated DataServers, while the scheme of erasure coding changes.
+//!
+//! Orders are carried out late, and in any order. Disks are wiped, the leader changes, and the state goes back to a backup. After
+//! each step every block must be readable, and a delete must leave it a whole form. At rest each has the wanted form and no other.
+
+use std::collections::BTreeMap;
+
+use minfs_proto::reports::{BlockChanges, digest_of};
+use minfs_proto::shards::Scheme;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::super::health::Space;
+use super::super::leader_view::{Heartbeat, Report};
+use super::super::orders::{LiveServer, LiveServers};
+use super::*;
+use crate::actors::testing::{allocate, finalize, register_data_server};
+use crate::domain::blocks::replicas::replicas_of;
+use crate::domain::command::Outcome;
+use crate::domain::state::Erasure;
+use crate::domain::upkeep::balance::Relocations;
+use crate::domain::upkeep::fsck::{FsckPlan, FsckSettings, Ledger, Policy, Replica};
+use crate::domain::upkeep::replica_map::testing::holds;
+use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
+use crate::domain::upkeep::slices::read_runs;
+
+const SERVERS: u32 = 7;
+const BLOCKS: u64 = 2;
+const SIZE: u64 = 1 << 20;
+
+/// What the simulation must find: one for each rule of `docs/decisions/0043-erasure-coding.md` that a plan or a report keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    /// Replicas go as soon as the record names shards.
+    TrustsTheRecord,
+    /// Shards on one host count as spread.
+    IgnoresHosts,
+    /// A record that names only deleted replicas stays so.
+    IgnoresOtherForms,
+    /// A report shows what is about to be deleted.
+    ReportsDoomed,
+}
+
+#[derive(Default)]
+struct Simulated {
+    disk: BTreeSet<u64>,
+    /// The last order for a number wins.
+    orders: BTreeMap<u64, DataServerCommand>,
+    /// Deletes that have begun, and that no order can stop.
+    deleting: BTreeSet<u64>,
+    sequence: u64,
+}
+
+struct World {
+    state: TestState,
+    /// All commands. A backup is a beginning of them.
+    log: Vec<Op>,
+    servers: BTreeMap<ServerId, Simulated>,
+    view: LeaderView,
+    ledger: Ledger,
+    /// A plan on its way, and whether something was lost since it was made.
+    planned: Option<(FsckPlan, bool)>,
+    /// Whether a disk was wiped, and its blocks may not have been repaired.
+    is_hurt: bool,
+    now: Instant,
+    now_ms: i64,
+    dice: StdRng,
+    bug: Option<Bug>,
+}
+
+/// The first three DataServers share a host, and the next two.
+fn host_of(server: ServerId) -> u32 {
+    [0, 1, 1, 1, 2, 2, 3, 4][server.0 as usize]
+}
+
+fn new_view() -> LeaderView {
+    let orders = Orders::new(u64::MAX, 0).converting_at(u64::MAX);
+    LeaderView::new(1, Instant::now(), orders, watch::Sender::default())
+}
+
+fn schemes() -> [Option<Scheme>; 4] {
+    ["off", "2+1", "2+2", "4+2"].map(|name| name.parse().ok())
+}
+
+impl World {
+    fn new(seed: u64, bug: Option<Bug>) -> World {
+        let mut world = World {
+            state: TestState::empty(),
+            log: Vec::new(),
+            servers: (1..=SERVERS)
+                .map(|n| (ServerId(n), Simulated::default()))
+                .collect(),
+            view: new_view(),
+            ledger: Ledger::default(),
+            planned: None,
+            is_hurt: false,
+            now: Instant::now(),
+            now_ms: 1_700_000_100_000,
+            dice: StdRng::seed_from_u64(seed),
+            bug,
+        };
+        (1..=SERVERS).for_each(|n| drop(world.apply(register_data_server(n))));
+        let plan = AllocationPlan {
+            block_size: SIZE,
+            replication: 3,
+            servers: [1, 4, 6, 7].map(ServerId).to_vec(),
+        };
+        let Some(Outcome::Allocated { inode, blocks }) =
+            world.apply(allocate("/f", BLOCKS * SIZE, Some(plan)))
+        else {
+            panic!("no blocks");
+        };
+        for block in blocks.blocks() {
+            blocks
+                .placed(block)
+                .for_each(|server| world.server(server).disk.extend([block.0]));
+        }
+        world.apply(finalize("/f", inode, BLOCKS * SIZE)).unwrap();
+        world
+    }
+
+    fn apply(&mut self, op: impl Into<Op>) -> Option<Outcome> {
+        self.log.push(op.into());
+        self.state.apply(self.log.last()?.clone()).ok()
+    }
+
+    fn server(&mut self, server: ServerId) -> &mut Simulated {
+        self.servers.get_mut(&server).unwrap()
+    }
+
+    fn wanted(&self) -> Option<Erasure> {
+        self.state.reader().read(|view| view.counters()).unwrap().erasure
+    }
+
+    /// The scheme in a block's record, and what the record says that each DataServer has.
+    fn recorded(&self, block: BlockId) -> (Option<Scheme>, Vec<(ServerId, u64)>) {
+        let read = self.state.reader().read(|view| {
+            let run = view.run_of(block)?.unwrap().run;
+            Ok((run.scheme, replicas_of(view, &run, block)?))
+        });
+        let (scheme, servers) = read.unwrap();
+        let number = |(index, server)| (server, number_of(block, scheme, index).0);
+        (scheme, servers.into_iter().enumerate().map(number).collect())
+    }
+
+    /// How many further disks a block may lose in its best form, without those that `is_lost` names. `None`: it is lost.
+    fn margin(&self, block: BlockId, is_lost: impl Fn(ServerId) -> bool) -> Option<usize> {
+        let holders = |number: BlockId| {
+            self.servers
+                .iter()
+                .filter(|(id, it)| !is_lost(**id) && it.disk.contains(&number.0))
+                .count()
+        };
+        let of = |form: Option<Scheme>| match form {
+            None => holders(block).checked_sub(1),
+            Some(scheme) => {
+                let shards = (0..scheme.width()).filter(|index| holders(scheme.shard(block, *index)) > 0);
+                shards.count().checked_sub(scheme.data())
+            }
+        };
+        schemes().into_iter().filter_map(of).max()
+    }
+
+    fn replica_map(&self) -> ReplicaMap {
+        let reported = |&server: &ServerId| {
+            let (reported, mut it) = (self.view.reported(server), holds(server.0, &[], &[]));
+            it.reported_ms = reported.map(|(_, at_ms)| at_ms);
+            it.blocks = reported
+                .map(|([blocks, _], _)| blocks.clone())
+                .unwrap_or_default();
+            it.place.host = if self.bug == Some(Bug::IgnoresHosts) {
+                server.0
+            } else {
+                host_of(server)
+            };
+            it
+        };
+        ReplicaMap::new(self.servers.keys().map(reported).collect())
+    }
+
+    fn live(&self) -> LiveServers {
+        let map = self.replica_map();
+        let live = |it: &ReportedServer| LiveServer {
+            addr: it.server.0.to_string(),
+            blocks: it.blocks.clone(),
+            corrupt: it.corrupt.clone(),
+        };
+        map.servers()
+            .iter()
+            .filter(|it| it.reported_ms.is_some())
+            .map(|it| (it.server, live(it)))
+            .collect()
+    }
+
+    fn beat(&mut self, server: ServerId) {
+        let hides = self.bug != Some(Bug::ReportsDoomed);
+        let it = self.server(server);
+        let is_doomed = |number: &u64| {
+            it.deleting.contains(number)
+                || matches!(it.orders.get(number), Some(DataServerCommand::Delete(_)))
+        };
+        let good = Vec::from_iter(
+            it.disk
+                .iter()
+                .copied()
+                .filter(|number| !(hides && is_doomed(number))),
+        );
+        it.sequence += 1;
+        let changes = BlockChanges {
+            sequence: it.sequence,
+            digest: good
+                .iter()
+                .map(|number| digest_of(*number, false))
+                .fold(0, u64::wrapping_add),
+            page: Some(0..=u64::MAX),
+            good,
+            ..BlockChanges::default()
+        };
+        (self.now, self.now_ms) = (self.now + Duration::from_secs(1), self.now_ms + 1000);
+        let (report, space) = (Report::Changes(1, changes), Space::default());
+        let heartbeat = Heartbeat {
+            at: self.now,
+            at_ms: self.now_ms,
+            report,
+            space,
+            connection: 1,
+            disk_failure: None,
+        };
+        if self.view.keep(server, heartbeat) {
+            self.planned.iter_mut().for_each(|(_, is_void)| *is_void = true);
+        }
+        let live = self.live();
+        for order in self.view.orders.hand_out(server, &live, self.now) {
+            let (DataServerCommand::Delete(block)
+            | DataServerCommand::Rebuild(block)
+            | DataServerCommand::Copy { block, .. }) = order
+            else {
+                panic!("{order:?}");
+            };
+            self.server(server).orders.insert(block.0, order);
+        }
+    }
+
+    /// A DataServer carries out the orders that wait. Deletes only begin.
+    fn work(&mut self, server: ServerId) {
+        for (number, order) in std::mem::take(&mut self.server(server).orders) {
+            let has = |(server, number): &(ServerId, u64)| {
+                self.servers
+                    .get(server)
+                    .is_some_and(|it| it.disk.contains(number))
+            };
+            let is_made = match &order {
+                _ if self.servers[&server].deleting.contains(&number) => {
+                    self.server(server).orders.insert(number, order);
+                    continue;
+                }
+                DataServerCommand::Copy { from, .. } => has(&(ServerId(from.parse().unwrap()), number)),
+                DataServerCommand::Rebuild(number) => {
+                    let (scheme, places) = self.recorded(number.whole());
+                    places.iter().filter(|place| has(place)).count()
+                        >= scheme.map_or(places.len(), Scheme::data)
+                }
+                _ => {
+                    self.server(server).deleting.insert(number);
+                    false
+                }
+            };
+            self.server(server).disk.extend(is_made.then_some(number));
+        }
+    }
+
+    fn end_deletes(&mut self, server: ServerId) -> Result<(), String> {
+        for number in std::mem::take(&mut self.server(server).deleting) {
+            self.server(server).disk.remove(&number);
+            let block = BlockId(number).whole();
+            let survives = |host| self.margin(block, |server| host_of(server) == host).is_some();
+            if self.margin(block, |_| false).is_none() || !self.is_hurt && !(1..=4).all(survives) {
+                return Err(format!(
+                    "{server} has deleted {:?}, which block {block} needs",
+                    BlockId(number).shard()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn plan(&mut self) {
+        let (map, state) = (self.replica_map(), self.state.reader());
+        let policy = Policy {
+            erasure: self.wanted(),
+            now_ms: self.now_ms,
+            delay_ms: 0,
+        };
+        let settings = FsckSettings {
+            policy,
+            max_copies: 100,
+            max_moves: 100,
+            max_surplus: 100,
+            epoch_from: BlockId(0),
+        };
+        let records = state.changed_blocks(self.ledger.seen_records());
+        let read = &mut |blocks, bounds| state.read(|view| read_runs(view, blocks, bounds));
+        let checked = self
+            .ledger
+            .check((&map, records), (settings, &Relocations::new()), self.now, read);
+        let mut plan = checked.unwrap().plan;
+        for block in (1..=BLOCKS).map(BlockId) {
+            let (scheme, places) = self.recorded(block);
+            if self.bug == Some(Bug::TrustsTheRecord) && scheme.is_some() {
+                plan.keepers.clear();
+                plan.surplus.retain(|it| it.block != block);
+                plan.surplus
+                    .extend(self.servers.keys().map(|&server| Replica { server, block }));
+            }
+            let is_missing = places
+                .iter()
+                .all(|(server, number)| map.server(*server).is_none_or(|it| !it.blocks.contains(*number)));
+            if self.bug == Some(Bug::IgnoresOtherForms) && is_missing {
+                plan.switches.clear();
+            }
+        }
+        self.planned = Some((plan, false));
+    }
+
+    /// Carries out the plan, or only its orders.
+    fn carry_out(&mut self, commits: bool) {
+        let Some((plan, is_void)) = self.planned.take() else {
+            return;
+        };
+        let copies = plan
+            .copies
+            .into_iter()
+            .chain(plan.conversions.into_values().flatten());
+        let repairs = copies.map(|it| Repair {
+            block: it.block,
+            to: it.to,
+            from: it.from,
+            bytes: it.bytes,
+            is_relocation: false,
+        });
+        let surplus = plan.surplus.iter().filter(|_| !is_void);
+        let (surplus, live) = (
+            Vec::from_iter(surplus.map(|&Replica { server, block }| Removal { server, block })),
+            self.live(),
+        );
+        self.view.orders.await_keepers(&surplus, &plan.keepers, self.now);
+        self.view
+            .orders
+            .repair(repairs.collect(), surplus, &live, self.now);
+        for moved in plan.moves.into_iter().filter(|_| commits) {
+            let (block, to) = (moved.block, moved.to);
+            self.apply(match moved.from {
+                Some(from) => UpkeepOp::MoveReplica { block, from, to },
+                None => UpkeepOp::AddReplica { block, to },
+            });
+        }
+        if commits && !plan.switches.is_empty() {
+            self.apply(UpkeepOp::SetStorage { runs: plan.switches });
+        }
+    }
+
+    fn change_leader(&mut self) {
+        (self.view, self.ledger, self.planned) = (new_view(), Ledger::default(), None);
+    }
+
+    fn step(&mut self, slow: ServerId) -> Result<(), String> {
+        let server = ServerId(self.dice.random_range(1..=SERVERS));
+        match self.dice.random_range(0..1000) {
+            0..12 => {
+                let scheme = *schemes().choose(&mut self.dice).unwrap();
+                self.apply(UpkeepOp::SetErasure(scheme.map(|scheme| Erasure {
+                    scheme,
+                    replication: 3,
+                })));
+            }
+            12..17 => self.change_leader(),
+            17..21 => {
+                self.log
+                    .truncate(self.dice.random_range(SERVERS as usize + 2..=self.log.len()));
+                self.state = TestState::empty();
+                self.log.iter().for_each(|op| drop(self.state.apply(op.clone())));
+                self.change_leader();
+            }
+            // The leader hears of it before it orders the next delete. Otherwise no rule could tell it from a second loss.
+            21..23
+                if self
+                    .servers
+                    .values()
+                    .all(|it| it.deleting.is_empty() && it.orders.is_empty()) =>
+            {
+                if (1..=BLOCKS).all(|block| self.margin(BlockId(block), |other| other == server).is_some()) {
+                    self.server(server).disk.clear();
+                    self.is_hurt = true;
+                    self.beat(server);
+                }
+            }
+            23..130 if self.planned.is_none() => self.plan(),
+            130..250 => {
+                let commits = self.dice.random_bool(0.9);
+                self.carry_out(commits);
+            }
+            250..500 => self.work(server),
+            500..650 if server != slow => self.end_deletes(server)?,
+            _ => self.beat(server),
+        }
+        Ok(())
+    }
+
+    /// Whether each block has the wanted form where its record says, and nothing else is stored.
+    fn is_at_rest(&self) -> bool {
+        let (forms, places): (Vec<_>, Vec<_>) =
+            (1..=BLOCKS).map(|block| self.recorded(BlockId(block))).unzip();
+        let stored = self
+            .servers
+            .iter()
+            .flat_map(|(id, it)| it.disk.iter().map(|number| (*id, *number)));
+        let wanted = self.wanted().map(|it| it.scheme);
+        forms.iter().all(|form| *form == wanted)
+            && places
+                .iter()
+                .all(|places| places.len() == wanted.map_or(3, Scheme::width))
+            && BTreeSet::from_iter(stored) == BTreeSet::from_iter(places.concat())
+    }
+
+    fn run(mut self) -> Result<(), String> {
+        for _ in 0..4 {
+            // Its deletes hang.
+            let slow = ServerId(self.dice.random_range(1..=SERVERS));
+            (0..400).try_for_each(|_| self.step(slow))?;
+        }
+        for _ in 0..100 {
+            for server in (1..=SERVERS).map(ServerId) {
+                self.beat(server);
+                self.work(server);
+                self.end_deletes(server)?;
+            }
+            self.carry_out(true);
+            self.plan();
+            if self.is_at_rest() {
+                return Ok(());
+            }
+        }
+        let disks = Vec::from_iter(self.servers.iter().map(|(id, it)| (id, &it.disk)));
+        Err(format!(
+            "no rest at {:?}: {:x?} {:x?} {disks:x?}",
+            self.wanted(),
+            self.recorded(BlockId(1)),
+            self.recorded(BlockId(2))
+        ))
+    }
+}
+
+/// `MINFS_SIMULATED_SEEDS` asks for more seeds.
+#[test]
+fn no_block_is_lost_and_each_gets_the_wanted_form() {
+    let seeds = std::env::var("MINFS_SIMULATED_SEEDS").map_or(10, |seeds| seeds.parse().unwrap());
+    let failed =
+        Vec::from_iter((0..seeds).filter_map(|seed| Some((seed, World::new(seed, None).run().err()?))));
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+#[ignore = "takes half a minute"]
+fn the_simulation_of_coding_finds_planted_bugs() {
+    for (bug, harm) in [
+        (Bug::TrustsTheRecord, "has deleted"),
+        (Bug::IgnoresHosts, "has deleted"),
+        (Bug::IgnoresOtherForms, "no rest"),
+        (Bug::ReportsDoomed, "has deleted"),
+    ] {
+        let is_found = |seed| {
+            World::new(seed, Some(bug))
+                .run()
+                .is_err_and(|why| why.contains(harm))
+        };
+        assert!((0..400).any(is_found), "{bug:?}");
+    }
+}

@@ -1,0 +1,138 @@
+//! GetErasureCoding and SetErasureCoding.
+
+use minfs_proto::admin::{
+    CodingProgress, GetErasureCodingRequest, GetErasureCodingResponse, Redundancy, SetErasureCodingRequest,
+    SetErasureCodingResponse,
+};
+use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::shards::{CODED_BELOW, Scheme};
+
+use crate::actors::data_servers::messages::{DataServerReport, DataServerReports};
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::status::Failure;
+use crate::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
+use crate::domain::command::{Refusal, UpkeepOp};
+use crate::domain::state::Erasure;
+use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::replica_map::ReplicaMap;
+
+pub(super) async fn get(
+    backend: &Backend,
+    call: &Call,
+    _: GetErasureCodingRequest,
+) -> Result<GetErasureCodingResponse, Failure> {
+    let reports = reports(backend, call).await?;
+    let status = backend.neighbours.scheduler.status(call).await?;
+    let counters = backend.scanner.state.read(|view| view.counters())?;
+    let replication = counters
+        .erasure
+        .map_or(backend.settings.replication, |it| it.replication);
+    let pass = status
+        .fsck
+        .filter(|_| status.erasure == counters.erasure && !status.servers.is_empty());
+    let of = |scheme| {
+        redundancy(
+            &reports,
+            scheme,
+            backend.settings.replication,
+            counters.next_block,
+        )
+    };
+    Ok(GetErasureCodingResponse {
+        scheme: counters
+            .erasure
+            .map(|it| it.scheme.to_string())
+            .unwrap_or_default(),
+        replication,
+        progress: pass.map(|pass| CodingProgress {
+            stored_bytes: pass.bytes,
+            coded_bytes: pass.counts.coding.coded,
+            shard_bytes: pass.counts.coding.shards,
+            replaced_bytes: pass.counts.coding.replaced,
+            waiting_bytes: pass.counts.coding.waiting,
+            blocked_bytes: pass.counts.coding.blocked,
+            surplus_blocks: pass.counts.over_replicated,
+        }),
+        replicas: of(None),
+        schemes: Scheme::all().filter_map(|scheme| of(Some(scheme))).collect(),
+        free_bytes: takers(&reports)
+            .map(|report| report.free_space)
+            .fold(0, u64::saturating_add),
+    })
+}
+
+pub(super) async fn set(
+    backend: &Backend,
+    call: &Call,
+    request: SetErasureCodingRequest,
+) -> Result<SetErasureCodingResponse, Failure> {
+    let scheme = (!request.scheme.is_empty()).then(|| request.scheme.parse::<Scheme>());
+    let scheme = scheme.transpose().map_err(Refusal::invalid_argument)?;
+    let reports = reports(backend, call).await?;
+    let counters = backend.scanner.state.read(|view| view.counters())?;
+    let replication = backend.settings.replication;
+    let erasure = scheme.map(|scheme| Erasure { scheme, replication });
+    if erasure == counters.erasure {
+        return Ok(SetErasureCodingResponse {});
+    }
+    if let Some(scheme) =
+        scheme.filter(|_| redundancy(&reports, scheme, replication, counters.next_block).is_none())
+    {
+        let (count, width) = (takers(&reports).count(), scheme.width());
+        return Err(Refusal::about_servers(match count < width {
+            _ if counters.next_block >= CODED_BELOW => "the block numbers of this cluster are too high for erasure coding".to_owned(),
+            true => format!("{scheme} needs {width} DataServers of this release that take blocks, and there are {count}"),
+            false => format!(
+                "{scheme} would put more than {} shards of a block on one host, disk or zone, and the block would be lost with it",
+                scheme.parity()
+            ),
+        })
+        .into());
+    }
+    backend.propose(call, UpkeepOp::SetErasure(erasure)).await?;
+    Ok(SetErasureCodingResponse {})
+}
+
+async fn reports(backend: &Backend, call: &Call) -> Result<DataServerReports, Failure> {
+    backend.confirm_leadership(call).await?;
+    let reports = backend.neighbours.registry.reports(call).await?;
+    super::check_complete(&reports)?;
+    Ok(reports)
+}
+
+fn takers(reports: &DataServerReports) -> impl Iterator<Item = &DataServerReport> {
+    reports
+        .listed()
+        .filter(|it| it.runs() && it.takes_blocks && it.takes_shards)
+}
+
+/// What a block survives in a form. `None`: the DataServers cannot carry it.
+fn redundancy(
+    reports: &DataServerReports,
+    scheme: Option<Scheme>,
+    replication: u32,
+    next_block: u64,
+) -> Option<Redundancy> {
+    let replica_map = ReplicaMap::from(reports);
+    let servers = replica_map.choose(scheme, replication, BlockId(next_block));
+    let servers: Vec<ServerId> = servers.filter(|_| scheme.is_none() || next_block < CODED_BELOW)?;
+    let needed = scheme.map_or(1, Scheme::data);
+    let bears = |key: fn(FailureDomains) -> u32| {
+        bearable(
+            &counts_of(replica_map.places(servers.iter().copied()).map(key)),
+            needed,
+        ) as u32
+    };
+    let (zones, disks) = match takers(reports).all(|it| it.zone.starts_with(DISK_ZONE)) {
+        true => (0, bears(|place| place.zone)),
+        false => (bears(|place| place.zone), (servers.len() - needed) as u32),
+    };
+    Some(Redundancy {
+        scheme: scheme.map(|scheme| scheme.to_string()).unwrap_or_default(),
+        zones,
+        hosts: bears(|place| place.host),
+        disks,
+        spare_disks: (takers(reports).count() - servers.len()) as u32,
+    })
+}

@@ -1,0 +1,70 @@
+//! Where the shards of a block go, and the replicas of one that was coded.
+//!
+//! The choice depends only on the DataServers and on a seed. So it needs no record: each pass and each leader make the same one.
+
+use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::shards::Scheme;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{ReplicaMap, ReportedServer};
+use crate::domain::blocks::failure_domains::{FailureDomains, counts_of};
+use crate::domain::state::ServerStatus;
+
+impl ReplicaMap {
+    /// Whether shards on these DataServers may take the place of replicas: each has a DataServer of its own, and the block
+    /// survives the loss of any host and of any zone, where there are several.
+    pub fn is_spread(&self, scheme: Scheme, servers: &[ServerId]) -> bool {
+        let places = || self.places(servers.iter().copied());
+        let survives = |domains: usize, key: fn(FailureDomains) -> u32| {
+            domains < 2
+                || counts_of(places().map(key))
+                    .values()
+                    .all(|count| *count <= scheme.parity())
+        };
+        places().count() == scheme.width()
+            && counts_of(servers.iter().map(|server| server.0)).len() == scheme.width()
+            && survives(self.domains.zones, |place| place.zone)
+            && survives(self.domains.hosts, |place| place.host)
+    }
+
+    /// How many replicas a coded block must get back before its shards go.
+    pub fn replicas_needed(&self, replication: u32) -> usize {
+        let stays = |it: &&ReportedServer| it.takes_shards && !it.draining && it.status != ServerStatus::Down;
+        self.servers
+            .iter()
+            .filter(stays)
+            .count()
+            .clamp(1, replication.max(1) as usize)
+    }
+
+    /// The DataServers for the blocks from `first` on, as shards or with this replication. `None`: too few take them now.
+    pub fn choose(&self, scheme: Option<Scheme>, replication: u32, first: BlockId) -> Option<Vec<ServerId>> {
+        let takes = |it: &&ReportedServer| {
+            // Shards free more space than they take.
+            let has_room = scheme.is_some() || !it.is_nearly_full;
+            it.runs() && it.takes_blocks && it.takes_shards && it.may_hold(first) && has_room
+        };
+        let mut rest = Vec::from_iter(self.servers.iter().filter(takes));
+        // Rendezvous hashing: a DataServer that comes or goes changes few choices.
+        rest.sort_by_cached_key(|it| xxh3_64_with_seed(&first.0.to_le_bytes(), it.server.0.into()));
+        let mut chosen: Vec<&ReportedServer> = Vec::new();
+        for _ in 0..scheme.map_or_else(|| self.replicas_needed(replication), Scheme::width) {
+            let neighbours = |at: &usize| {
+                let shares = |key: fn(FailureDomains) -> u32| {
+                    chosen
+                        .iter()
+                        .filter(|it| key(it.place) == key(rest[*at].place))
+                        .count()
+                };
+                let (zone, host) = (shares(|place| place.zone), shares(|place| place.host));
+                (scheme.is_some_and(|scheme| host >= scheme.parity()), zone, host)
+            };
+            let best = (0..rest.len()).min_by_key(neighbours)?;
+            chosen.push(rest.remove(best));
+        }
+        let servers = Vec::from_iter(chosen.iter().map(|it| it.server));
+        scheme
+            .is_none_or(|scheme| self.is_spread(scheme, &servers))
+            .then_some(servers)
+    }
+}

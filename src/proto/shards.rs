@@ -1,0 +1,175 @@
+//! Erasure coding: the schemes, and the numbers and sizes of shards.
+//!
+//! A shard is stored, reported and read like a block. Its number is made of its block's number, its scheme and its index, so a
+//! block report alone says in which forms a block exists. `docs/formats.md` has both formats.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::ids::{BlockId, ID_LIMIT};
+
+/// Only blocks with lower numbers can be coded. It is also the distance between the numbers of two shards of a block.
+pub const CODED_BELOW: u64 = 1 << 55;
+
+/// The largest block that can be coded, in bytes.
+pub const MAX_CODED_BYTES: u64 = 16 << 20;
+
+/// A Reed-Solomon code: a block is split into data shards, and gets parity shards. Any [`Scheme::data`] shards give it back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Scheme {
+    data: u8,
+    parity: u8,
+}
+
+/// What the number of a shard says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shard {
+    /// The block that it is made of.
+    pub block: BlockId,
+    /// Its scheme.
+    pub scheme: Scheme,
+    /// From 0. The data shards come first.
+    pub index: usize,
+}
+
+impl Scheme {
+    /// All schemes. Their order is part of the format: it decides the numbers of shards.
+    pub fn all() -> impl Iterator<Item = Scheme> {
+        let of = |data: u8| (1..=data.min(4)).map(move |parity| Scheme { data, parity });
+        [2, 3, 4, 5, 6, 7, 8, 10].into_iter().flat_map(of)
+    }
+
+    /// The number of data shards.
+    pub fn data(self) -> usize {
+        self.data.into()
+    }
+
+    /// The number of parity shards: so many shards may be lost.
+    pub fn parity(self) -> usize {
+        self.parity.into()
+    }
+
+    /// The number of all shards.
+    pub fn width(self) -> usize {
+        self.data() + self.parity()
+    }
+
+    /// How messages and records name it. It is never 0.
+    pub fn number(self) -> u32 {
+        u32::from(self.data) * 16 + u32::from(self.parity)
+    }
+
+    /// The scheme with this [`number`](Self::number).
+    pub fn from_number(number: u32) -> Option<Scheme> {
+        Scheme::all().find(|scheme| scheme.number() == number)
+    }
+
+    /// How many bytes of a block of `size` bytes each data shard has. The last ones are padded with zeros.
+    pub fn part_bytes(self, size: u64) -> u64 {
+        size.div_ceil(self.data.into())
+    }
+
+    /// The size of each shard of such a block, with its trailer.
+    pub fn shard_bytes(self, size: u64) -> u64 {
+        self.part_bytes(size) + 4 * u64::from(self.data) + 8
+    }
+
+    /// The number of a shard. `block` is below [`CODED_BELOW`].
+    pub fn shard(self, block: BlockId, index: usize) -> BlockId {
+        let before = Scheme::all().take_while(|other| *other != self);
+        let lane = before.map(Scheme::width).sum::<usize>() + index;
+        BlockId(ID_LIMIT + lane as u64 * CODED_BELOW + block.0)
+    }
+}
+
+impl BlockId {
+    /// What it says, if it is the number of a shard.
+    pub fn shard(self) -> Option<Shard> {
+        let mut index = (self.0.checked_sub(ID_LIMIT)? / CODED_BELOW) as usize;
+        let block = BlockId(self.0 % CODED_BELOW);
+        for scheme in Scheme::all() {
+            match index.checked_sub(scheme.width()) {
+                Some(rest) => index = rest,
+                None => return Some(Shard { block, scheme, index }),
+            }
+        }
+        None
+    }
+
+    /// The block of a shard. Of any other number, the number itself.
+    pub fn whole(self) -> BlockId {
+        self.shard().map_or(self, |shard| shard.block)
+    }
+
+    /// Whether a block or a shard can have this number.
+    pub fn is_valid(self) -> bool {
+        (1..ID_LIMIT).contains(&self.whole().0)
+    }
+}
+
+impl fmt::Display for Scheme {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+{}", self.data, self.parity)
+    }
+}
+
+impl FromStr for Scheme {
+    type Err = String;
+
+    /// Reads `4+2`, also as `4 + 2`, `4:2`, `4,2` or `RS-4-2`.
+    fn from_str(text: &str) -> Result<Scheme, String> {
+        let lower = text.trim().to_ascii_lowercase();
+        let numbers = lower.strip_prefix("rs-").unwrap_or(&lower);
+        let scheme = numbers
+            .split_once(['+', ':', ',', '-'])
+            .and_then(|(data, parity)| {
+                let (data, parity) = (data.trim().parse().ok()?, parity.trim().parse().ok()?);
+                Scheme::all().find(|known| *known == Scheme { data, parity })
+            });
+        scheme.ok_or_else(|| {
+            format!(
+                "{text:?} is no scheme: give data and parity shards, such as 4+2. There are 2 to 8 or 10 data shards, and 1 to 4 \
+                 parity shards, but not more than data shards"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shard_has_a_number_of_its_own() {
+        let mut next = ID_LIMIT;
+        for scheme in Scheme::all() {
+            assert_eq!(Scheme::from_number(scheme.number()), Some(scheme));
+            assert_eq!(scheme.to_string().parse(), Ok(scheme));
+            for index in 0..scheme.width() {
+                for block in [1, CODED_BELOW - 1].map(BlockId) {
+                    let number = scheme.shard(block, index);
+                    assert_eq!(number.0, next + block.0);
+                    assert_eq!(number.shard(), Some(Shard { block, scheme, index }));
+                    assert!(number.is_valid() && !number.is_patched());
+                }
+                assert!(!BlockId(next).is_valid());
+                next += CODED_BELOW;
+            }
+        }
+        assert!(!BlockId(next + 1).is_valid() && !BlockId(u64::MAX).is_valid());
+        // Disks have these numbers.
+        let shard = |scheme: &str, index| scheme.parse::<Scheme>().unwrap().shard(BlockId(7), index).0;
+        assert_eq!(shard("4+2", 5), 0x9000_0000_0000_0007);
+        assert_eq!(shard("10+4", 13), 0xf880_0000_0000_0007);
+    }
+
+    #[test]
+    fn schemes_are_read_as_people_type_them() {
+        for text in [" 4 + 2 ", "4:2", "4,2", "RS-4-2"] {
+            assert_eq!(text.parse::<Scheme>().unwrap().to_string(), "4+2");
+        }
+        for text in ["", "4", "4+0", "1+1", "2+3", "4+2+1", "300+2", "-4+2"] {
+            assert!(text.parse::<Scheme>().is_err(), "{text}");
+        }
+    }
+}

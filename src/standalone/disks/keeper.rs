@@ -1,0 +1,304 @@
+//! Runs the process of one disk whenever the disk is there, and tells the operator when it goes and comes.
+//!
+//! Invariant: an empty directory in the place of a disk is not written to until an operator says that the disk is new.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use minfs_security::accounts::Owner;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::Command;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::child::{Event, Order, Preparation};
+use super::set::{Disk, Found, device_of};
+use super::stand_in::stand_in;
+use super::{HANGS_AFTER, Shared, State, Status};
+use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
+
+/// The time between two looks for a disk. After a process has failed, it is so many times longer as it has failed in a row.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// A MetaServer that has failed so often in a row is filled again, while the others serve.
+const REFILL_AFTER: u32 = 3;
+
+/// Why the process of a disk has ended.
+enum Ended {
+    AsOrdered,
+    Failed { why: String, is_of_meta: bool },
+}
+
+struct Keeper {
+    shared: Shared,
+    at: usize,
+    path: PathBuf,
+    /// How often the process has failed since it last ran for long.
+    failures: u32,
+    /// What the operator was told last.
+    problem: Option<String>,
+}
+
+/// Returns when the server stops.
+pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
+    let path = shared.borrow().slots[at].path.clone();
+    let mut stopping = shared.subscribe();
+    let mut keeper = Keeper {
+        shared,
+        at,
+        path,
+        failures: 0,
+        problem: None,
+    };
+    let (mut ports, mut has_refilled) = (JoinSet::new(), false);
+    loop {
+        let admitted = tokio::select! {
+            admitted = keeper.admit() => admitted,
+            _ = stopping.wait_for(|state| state.is_stopping) => return,
+        };
+        let why = match admitted {
+            Ok(()) => {
+                ports.shutdown().await;
+                match keeper.run().await {
+                    Ok(Ended::AsOrdered) => continue,
+                    Ok(Ended::Failed { why, is_of_meta }) => {
+                        keeper.failures += 1;
+                        let is_hopeless = is_of_meta
+                            && keeper.failures >= REFILL_AFTER
+                            && keeper.shared.borrow().has_leader;
+                        if is_hopeless && !std::mem::replace(&mut has_refilled, true) {
+                            keeper
+                                .shared
+                                .send_modify(|state| state.slots[at].restart = Some(Preparation::Refill));
+                        }
+                        why
+                    }
+                    Err(error) => error.to_string(),
+                }
+            }
+            Err(why) => why.to_string(),
+        };
+        keeper.mark_down(why);
+        if ports.is_empty() {
+            let disk = keeper.disk();
+            ports = disk
+                .map(|disk| stand_in(&keeper.shared, &disk, owner))
+                .unwrap_or_default();
+        }
+        let pause = INTERVAL * keeper.failures.clamp(1, 20);
+        if timeout(pause, stopping.wait_for(|state| state.is_stopping))
+            .await
+            .is_ok()
+        {
+            return;
+        }
+    }
+}
+
+impl Keeper {
+    fn disk(&self) -> Option<Disk> {
+        let state = self.shared.borrow();
+        state.disk_of(&state.slots[self.at]).cloned()
+    }
+
+    fn set_status(&self, status: Status) {
+        self.shared.send_if_modified(|state| {
+            std::mem::replace(&mut state.slots[self.at].status, status.clone()) != status
+        });
+    }
+
+    fn mark_down(&mut self, why: String) {
+        let since = match self.shared.borrow().slots[self.at].status {
+            Status::Down { since, .. } => since,
+            Status::Starting | Status::Waiting | Status::Running { .. } => Instant::now(),
+        };
+        if self.problem.replace(why.clone()).as_ref() != Some(&why) {
+            say(&format!("the disk at {} is not used: {why}", self.path.display()));
+        }
+        self.set_status(Status::Down { since, why });
+    }
+
+    /// Looks at the directory, and returns if its process can start.
+    async fn admit(&mut self) -> Result<()> {
+        let path = self.path.clone();
+        let mut look = spawn_blocking(move || (Found::at(&path), device_of(&path)));
+        let (found, device) = match timeout(HANGS_AFTER, &mut look).await {
+            Ok(seen) => seen?,
+            Err(_) => {
+                self.mark_down("it does not answer".to_owned());
+                look.await?
+            }
+        };
+        let (found, disk, mut changes) = (found?, self.disk(), self.shared.subscribe());
+        let is_known_place = changes.borrow().set.at(&self.path).is_some();
+        let is_used = disk.as_ref().map_or(is_known_place, |disk| disk.is_used);
+        match found {
+            Found::Blank { is_new: false } if is_used => {
+                self.failures = 0;
+                let path = self.path.display();
+                return Err(format!(
+                    "it is missing or empty. Mount it; or if it is new, run `minfs replace-disk {path}`"
+                )
+                .into());
+            }
+            Found::Single => {
+                return Err("it has data, but no disks.json: empty it, and run `minfs replace-disk`".into());
+            }
+            Found::Blank { .. } if !changes.borrow().has_leader => {
+                self.set_status(Status::Waiting);
+                // The disks get their numbers in the order of the command line.
+                let is_next = |state: &State| {
+                    state.slots[..self.at]
+                        .iter()
+                        .all(|slot| slot.status != Status::Waiting)
+                };
+                changes
+                    .wait_for(|state| state.has_leader && is_next(state))
+                    .await?;
+            }
+            Found::Blank { .. } | Found::Disk(_) => {}
+        }
+        let mut placed = Ok(());
+        self.shared.send_modify(|state| {
+            placed = self.place(state, &found);
+            if state.slots[self.at].status == Status::Waiting {
+                state.slots[self.at].status = Status::Starting;
+            }
+            state.slots[self.at].device = device.filter(|_| placed.is_ok());
+        });
+        placed
+    }
+
+    /// Records which disk is in this directory.
+    fn place(&self, state: &mut State, found: &Found) -> Result<()> {
+        let token = match (found, state.slots[self.at].token) {
+            (Found::Disk(label), _) => {
+                state.set.accepts(label)?;
+                let others = state.slots.iter_mut().filter(|slot| slot.path != self.path);
+                for other in others.filter(|slot| slot.token == Some(label.own)) {
+                    match other.status {
+                        Status::Down { .. } => other.token = None,
+                        _ => return Err(format!("it is a copy of {}", other.path.display()).into()),
+                    }
+                }
+                label.own
+            }
+            (_, Some(former)) => {
+                let token = rand::random();
+                state.set.change(former, |disk| disk.token = token);
+                token
+            }
+            (_, None) => state.set.add(&self.path),
+        };
+        state.slots[self.at].token = Some(token);
+        state
+            .set
+            .change(token, |disk| disk.path = self.path.display().to_string());
+        // Another program may have taken those of the last try.
+        let needs_ports = state
+            .set
+            .disks
+            .iter()
+            .skip(1)
+            .any(|disk| disk.token == token && !disk.is_used);
+        if needs_ports {
+            state.set.choose_ports(token)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn order(&self, preparation: Option<Preparation>) -> Result<Order> {
+        let state = self.shared.borrow();
+        Ok(state
+            .order_for(&state.slots[self.at], preparation)
+            .ok_or("the directory has no disk")?)
+    }
+
+    /// Runs the process until it ends.
+    async fn run(&mut self) -> Result<Ended> {
+        let mut preparation = None;
+        self.shared
+            .send_modify(|state| preparation = state.slots[self.at].restart.take());
+        // This stays the same program when a package replaces the file.
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .arg0("minfs")
+            .args(["server", "--as-disk", "--data"])
+            .arg(&self.path);
+        // In a group of its own, Ctrl-C reaches it only when the doors are closed.
+        command
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn()?;
+        let (Some(mut orders), Some(events)) = (child.stdin.take(), child.stdout.take()) else {
+            return Err("the process has no pipes".into());
+        };
+        let (mut events, mut changes) = (BufReader::new(events).lines(), self.shared.subscribe());
+        let (begun, mut sent, mut silent_at) = (Instant::now(), None, None);
+        let ended = loop {
+            let order = self.order(preparation)?;
+            if sent.replace(order.label.set.generation) != Some(order.label.set.generation) {
+                let line = serde_json::to_string(&order)? + "\n";
+                // If it has ended, its last event says why.
+                let _ = timeout(HANGS_AFTER, orders.write_all(line.as_bytes())).await;
+            }
+            let is_over = |state: &State| state.is_stopping || state.slots[self.at].restart.is_some();
+            if is_over(&changes.borrow_and_update()) {
+                self.set_status(Status::Starting);
+                let stopped = async { orders.write_all(b"\n").await.and(child.wait().await) };
+                let _ = timeout(STOP_WITHIN - REQUESTS_END_WITHIN, stopped).await;
+                break Ended::AsOrdered;
+            }
+            let failed = |why: &str| Ended::Failed {
+                why: why.to_owned(),
+                is_of_meta: false,
+            };
+            let line = tokio::select! {
+                line = events.next_line() => line,
+                _ = changes.changed() => continue,
+                // A start takes as long as the state is large.
+                () = sleep_until(silent_at.unwrap_or(begun)), if silent_at.is_some() => break failed("it does not answer"),
+            };
+            let Some(event) = line
+                .ok()
+                .flatten()
+                .and_then(|line| serde_json::from_str(&line).ok())
+            else {
+                break match timeout(INTERVAL, child.wait()).await {
+                    Ok(Ok(status)) => failed(&format!("its process has ended ({status})")),
+                    Ok(Err(_)) | Err(_) => failed("its process has ended"),
+                };
+            };
+            silent_at = Some(Instant::now() + HANGS_AFTER);
+            match event {
+                Event::Ready { has_meta } => self.mark_ready(order.label.own, has_meta),
+                Event::Alive if begun.elapsed() > HANGS_AFTER => self.failures = 0,
+                Event::Alive => {}
+                Event::Raised => self.shared.send_modify(|state| {
+                    state.set.generation += u64::from(state.set.replication != state.replication);
+                    state.set.replication = state.replication;
+                }),
+                Event::Removed => {
+                    self.set_status(Status::Starting);
+                    break Ended::AsOrdered;
+                }
+                Event::Failed { why, is_of_meta } => break Ended::Failed { why, is_of_meta },
+            }
+        };
+        // A process that waits for its disk cannot even be killed.
+        let _ = timeout(INTERVAL, child.kill()).await;
+        Ok(ended)
+    }
+
+    fn mark_ready(&mut self, token: u64, has_meta: bool) {
+        self.shared
+            .send_modify(|state| state.set.change(token, |disk| disk.is_used = true));
+        self.set_status(Status::Running { has_meta });
+        if self.problem.take().is_some() {
+            say(&format!("the disk at {} is used again", self.path.display()));
+        }
+    }
+}

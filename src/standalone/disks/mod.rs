@@ -1,0 +1,237 @@
+//! `minfs server` with several disks: a small cluster on one machine. `docs/decisions/0044-several-disks.md` has the reasons.
+//!
+//! Each disk has a process with its DataServer, and some have a MetaServer in it, too. This process has the doors, and watches them.
+//!
+//! - `set`: the label on each disk. `start`: which directory is which disk.
+//! - `keeper`: runs the process of one disk, whenever the disk is there. `child`: that process.
+//! - `seats`: which disks have MetaServers. `stand_in`: the ports of a disk that is away.
+//!
+//! Invariant: once it is ready, this process touches no disk. So none that fails or hangs can stop it.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use minfs_cli::ServerArguments;
+use minfs_client::{Client, Options, Source};
+use minfs_daemon::logging::{self, Logging};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::doors::Doors;
+use super::restore::Restore;
+use super::{Result, owner_by, say};
+
+mod child;
+mod keeper;
+mod seats;
+mod set;
+mod stand_in;
+mod start;
+
+pub(super) use self::child::serve as serve_one;
+use self::child::{Order, Preparation};
+use self::set::{Disk, DiskSet, SharedFiles};
+use self::start::Opened;
+use crate::domain::blocks::failure_domains::DISK_ZONE;
+
+/// A disk has failed when it, or its process, does not answer for so long.
+const HANGS_AFTER: Duration = Duration::from_secs(15);
+
+/// What the tasks of this process know, and wait on.
+type Shared = watch::Sender<State>;
+
+struct State {
+    set: DiskSet,
+    files: SharedFiles,
+    /// The factor of new files.
+    replication: u32,
+    slots: Vec<Slot>,
+    has_leader: bool,
+    is_stopping: bool,
+}
+
+/// A directory of the command line.
+struct Slot {
+    path: PathBuf,
+    /// Of the disk that is there, or is expected there.
+    token: Option<u64>,
+    /// `None` while no disk is there.
+    device: Option<PathBuf>,
+    status: Status,
+    /// Its process must start again, with a MetaServer.
+    restart: Option<Preparation>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Status {
+    Starting,
+    /// It is empty, and is added when the others serve.
+    Waiting,
+    Running {
+        has_meta: bool,
+    },
+    Down {
+        since: Instant,
+        why: String,
+    },
+}
+
+impl Slot {
+    fn new(path: PathBuf, token: Option<u64>, device: Option<PathBuf>) -> Slot {
+        Slot {
+            path,
+            token,
+            device,
+            status: Status::Starting,
+            restart: None,
+        }
+    }
+}
+
+impl State {
+    fn disk_of(&self, slot: &Slot) -> Option<&Disk> {
+        self.set.disk(slot.token?)
+    }
+
+    /// The disks whose MetaServers run.
+    fn meta_servers(&self) -> impl Iterator<Item = &Disk> {
+        let running = self
+            .slots
+            .iter()
+            .filter(|slot| slot.status == Status::Running { has_meta: true });
+        running.filter_map(|slot| self.disk_of(slot))
+    }
+
+    /// Their addresses. While none runs, that of the first disk, where a stand-in answers if the disk does not.
+    fn addresses(&self) -> Vec<String> {
+        let disks = self.set.disks.first().into_iter().chain(self.meta_servers());
+        let mut addresses = Vec::from_iter(disks.map(|disk| disk.grpc_addr.clone()));
+        addresses.sort();
+        addresses.dedup();
+        addresses
+    }
+
+    /// The first directory on the device of `slot`.
+    fn first_on_device<'s>(&'s self, slot: &'s Slot) -> &'s Slot {
+        let same = self
+            .slots
+            .iter()
+            .find(|other| other.device.is_some() && other.device == slot.device);
+        same.unwrap_or(slot)
+    }
+
+    fn devices(&self) -> usize {
+        self.slots
+            .iter()
+            .filter(|slot| self.first_on_device(slot).path == slot.path)
+            .count()
+    }
+
+    fn order_for(&self, slot: &Slot, preparation: Option<Preparation>) -> Option<Order> {
+        let zone = format!("{DISK_ZONE}{}", self.first_on_device(slot).path.display());
+        let zone = String::from(&zone[..zone.floor_char_boundary(255)]);
+        Some(Order {
+            label: set::Label {
+                own: slot.token?,
+                set: self.set.clone(),
+            },
+            files: self.files.clone(),
+            replication: self.replication,
+            zone: if self.devices() < self.slots.len() {
+                zone
+            } else {
+                String::new()
+            },
+            process: minfs_security::this_process(),
+            meta_servers: self.addresses(),
+            preparation,
+        })
+    }
+
+    /// Says what an operator may not expect.
+    fn warn(&self) {
+        for slot in &self.slots {
+            let (first, own) = (&self.first_on_device(slot).path, &slot.path);
+            if first != own {
+                let (first, own) = (first.display(), own.display());
+                say(&format!(
+                    "warning: {first} and {own} are on one device, and count as one disk: they would be lost together"
+                ));
+            }
+        }
+        for Disk {
+            path, data_server, ..
+        } in self.absent()
+        {
+            say(&format!(
+                "warning: the disk {data_server}, which was at {path}, is not among the directories (--data)"
+            ));
+        }
+    }
+
+    /// The disks that the command line does not name.
+    fn absent(&self) -> impl Iterator<Item = &Disk> {
+        let is_named = |disk: &Disk| self.slots.iter().any(|slot| slot.token == Some(disk.token));
+        self.set
+            .disks
+            .iter()
+            .filter(move |disk| disk.is_used && !is_named(disk))
+    }
+}
+
+/// Runs the server with these directories, until `stop`.
+pub(super) async fn serve(
+    arguments: &ServerArguments,
+    paths: Vec<PathBuf>,
+    is_ready: &AtomicBool,
+    stop: oneshot::Receiver<()>,
+) -> Result<()> {
+    let Opened {
+        state,
+        mut home,
+        settings,
+        credentials,
+    } = start::open(&paths).await?;
+    // `say` has told the operator already. Each disk has the log of its own servers.
+    let level = "warn,minfs::standalone=off".to_owned();
+    logging::init(&Logging {
+        level,
+        file: None,
+        stderr: true,
+    })?;
+    let owner = owner_by(&settings)?;
+    let restore = Restore::begin(arguments, &home).await?;
+    let doors = Doors::listen(arguments, &settings, credentials).await?;
+    if let Some(restore) = &restore {
+        if state.set.disks.len() > 1 && !home.has_state()? {
+            return Err("these disks have data already: restore into new directories".into());
+        }
+        restore.make_state(&home, &settings).await?;
+    }
+    home.unlock();
+    state.warn();
+    let (shared, mut keepers) = (Shared::new(state), JoinSet::new());
+    let absent = Vec::from_iter(shared.borrow().absent().cloned());
+    let _stand_ins = Vec::from_iter(absent.iter().map(|disk| stand_in::stand_in(&shared, disk, owner)));
+    for at in 0..paths.len() {
+        keepers.spawn(keeper::keep(shared.clone(), at, owner));
+    }
+    seats::until_ready(&shared).await?;
+    let servers = shared.borrow().addresses().join(",");
+    let client = Client::connect(Source::servers(&servers)?, Options::default()).await?;
+    if let Some(restore) = restore {
+        restore.fill(&home, &client).await?;
+    }
+    let until = async {
+        tokio::select! {
+            _ = stop => Ok(()),
+            why = seats::keep(&shared) => Err(why),
+        }
+    };
+    let unmounted = doors.serve((&client, &servers), &paths, is_ready, until).await?;
+    shared.send_modify(|state| state.is_stopping = true);
+    keepers.join_all().await;
+    unmounted
+}

@@ -1,0 +1,286 @@
+//! Which disks have MetaServers: three, or five if there are five disks, each on a device of its own.
+//!
+//! The members of the cluster are the only record of that. One step looks at them, and makes at most one change.
+//!
+//! Invariant: a MetaServer goes on alone only if it is one of exactly two voters. Then it has all that was acknowledged.
+
+use std::error::Error;
+use std::time::Duration;
+
+use futures::future::join_all;
+use minfs_client::{Client, Options, Source};
+use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member, Role};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::child::Preparation;
+use super::set::Disk;
+use super::{Shared, Slot, State, Status};
+use crate::standalone::{Result, say};
+
+/// The time between two steps while something is lacking, and otherwise.
+const INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+
+/// The limit of a request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long one of two MetaServers is away before the other goes on alone. A process that has crashed is back sooner.
+const ALONE_AFTER: Duration = Duration::from_secs(3);
+
+/// How long the start waits while no process starts, and nothing else changes.
+const PATIENCE: Duration = Duration::from_secs(12);
+
+/// The next change of the members.
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    /// The slot needs a MetaServer.
+    Start(usize),
+    Add(String),
+    Remove(String),
+    /// A new member is being filled.
+    Wait,
+}
+
+/// Returns when the disks that are there serve, and fails if too few are.
+pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
+    let mut last = (String::new(), Instant::now());
+    while let Err(lacks) = step(shared).await {
+        let (lacks, is_starting) = (
+            lacks.to_string(),
+            shared
+                .borrow()
+                .slots
+                .iter()
+                .any(|slot| slot.status == Status::Starting),
+        );
+        if is_starting || lacks != last.0 && shared.borrow().has_leader {
+            last = (lacks, Instant::now());
+        } else if last.1.elapsed() > PATIENCE {
+            if !shared.borrow().has_leader {
+                return Err(too_few(&shared.borrow()));
+            }
+            say(&format!("warning: {lacks}"));
+            break;
+        }
+        sleep(INTERVAL.0).await;
+    }
+    Ok(())
+}
+
+/// Goes on while disks go and come. Returns when none is left.
+pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
+    let (mut changes, mut is_said) = (shared.subscribe(), false);
+    let mut served = Instant::now();
+    loop {
+        changes.mark_unchanged();
+        let pause = step(shared).await.map_or(5 * INTERVAL.0, |()| INTERVAL.1);
+        let (has_leader, why) = (shared.borrow().has_leader, too_few(&shared.borrow()));
+        if has_leader {
+            served = Instant::now() + pause;
+            is_said = false;
+        } else if served.elapsed() > PATIENCE {
+            if shared
+                .borrow()
+                .slots
+                .iter()
+                .all(|slot| matches!(slot.status, Status::Down { .. }))
+            {
+                return why;
+            }
+            if !std::mem::replace(&mut is_said, true) {
+                say(&why.to_string());
+            }
+        }
+        let _ = timeout(pause, changes.changed()).await;
+        served = served.min(Instant::now());
+    }
+}
+
+fn too_few(state: &State) -> Box<dyn Error + Send + Sync> {
+    let mut why = "too few disks with MetaServers work, so no file can be read or written".to_owned();
+    for slot in &state.slots {
+        if let Status::Down { why: problem, .. } = &slot.status {
+            why += &format!("\n  {}: {problem}", slot.path.display());
+        }
+    }
+    state
+        .absent()
+        .for_each(|disk| why += &format!("\n  {}: it is not named with --data", disk.path));
+    (why + "\nIf these are lost for good, see \"Several disks\" in docs/guides/standalone.md").into()
+}
+
+/// Makes the next change. Fails with what is lacking.
+async fn step(shared: &Shared) -> Result<()> {
+    let running = Vec::from_iter(shared.borrow().meta_servers().map(|disk| disk.grpc_addr.clone()));
+    let set_leader = |is_there| {
+        shared.send_if_modified(|state| std::mem::replace(&mut state.has_leader, is_there) != is_there)
+    };
+    if running.is_empty() {
+        set_leader(false);
+        return Err("no MetaServer runs".into());
+    }
+    let client = Client::connect(Source::servers(&running.join(","))?, Options::default()).await?;
+    let client = client.with_timeout(TIMEOUT);
+    let statuses = join_all(running.iter().map(|addr| client.node_status(addr, TIMEOUT))).await;
+    let statuses = Vec::from_iter(statuses.into_iter().flatten());
+    let survivor = survivor(&shared.borrow(), &statuses);
+    if let Some(at) = survivor {
+        shared.send_modify(|state| {
+            say(&format!(
+                "{} goes on alone: new content needs a second disk. If the other disk has served alone before, this one has old files \
+                 and rights: then stop, and start with both",
+                state.slots[at].path.display()
+            ));
+            state.set.recoveries.push(rand::random());
+            state.set.generation += 1;
+            (state.slots[at].restart, state.has_leader) = (Some(Preparation::Recover), false);
+            state.slots[at].status = Status::Starting;
+        });
+        return Err("one MetaServer goes on alone".into());
+    }
+    let leader = statuses
+        .iter()
+        .filter(|it| it.role() == Role::Leader)
+        .max_by_key(|it| it.term);
+    let upkeep = match leader {
+        Some(_) => client.upkeep().await.ok(),
+        None => None,
+    };
+    set_leader(upkeep.is_some());
+    let (leader, upkeep) = leader.zip(upkeep).ok_or("the MetaServers have no leader")?;
+
+    let (mut lacks, mut blank) = (None, Vec::new());
+    let change = {
+        let state = shared.borrow();
+        for (slot, disk) in state.slots.iter().map(|slot| (slot, state.disk_of(slot))) {
+            let known =
+                disk.and_then(|disk| upkeep.data_servers.iter().rfind(|it| it.addr == disk.data_addr()));
+            match known {
+                _ if matches!(slot.status, Status::Down { .. }) => continue,
+                // Its label shows that the disk is mounted.
+                Some(known) if known.blank => blank.push(known.id.clone()),
+                Some(known)
+                    if known.alive
+                        && known.silent_ms.is_some()
+                        && known.status == "healthy"
+                        && slot.status != Status::Starting =>
+                {
+                    continue;
+                }
+                Some(_) | None => {}
+            }
+            lacks = Some(format!(
+                "the DataServer of {} has not reported",
+                slot.path.display()
+            ));
+        }
+        next_change(&state, leader, &statuses)
+    };
+    // An operator has removed these.
+    shared.send_if_modified(|state| {
+        let is_known = |disk: &&Disk| {
+            upkeep.data_servers.iter().any(|it| it.id == disk.data_server)
+                || leader.members.iter().any(|it| it.name == disk.meta_server)
+        };
+        let forgotten = state.absent().find(|disk| !is_known(disk)).map(|disk| disk.token);
+        forgotten
+            .inspect(|token| state.set.change(*token, |disk| disk.is_used = false))
+            .is_some()
+    });
+    for id in blank {
+        client.admit_data_server(&id).await?;
+    }
+    let request = |add, remove| client.change_members(ChangeMembersRequest { add, remove });
+    match change {
+        None => return lacks.map_or(Ok(()), |lacks| Err(lacks.into())),
+        Some(Change::Start(at)) => shared.send_modify(|state| {
+            (state.slots[at].restart, state.slots[at].status) =
+                (Some(Preparation::Nothing), Status::Starting);
+        }),
+        Some(Change::Add(ref addr)) => request(addr.clone(), String::new()).await?,
+        Some(Change::Remove(ref name)) => request(String::new(), name.clone()).await?,
+        Some(Change::Wait) => {}
+    }
+    let voters = leader.members.iter().filter(|member| member.voter).count();
+    Err(format!("a MetaServer is being added or removed, and {voters} vote").into())
+}
+
+fn slot_of(state: &State, name: &str) -> Option<usize> {
+    let is_named = |slot: &Slot| state.disk_of(slot).is_some_and(|disk| disk.meta_server == name);
+    state.slots.iter().position(is_named)
+}
+
+/// The slot whose MetaServer is one of two voters, if the other one is gone.
+fn survivor(state: &State, statuses: &[GetNodeStatusResponse]) -> Option<usize> {
+    let is_gone = |other: &Member| match slot_of(state, &other.name).map(|at| &state.slots[at].status) {
+        _ if statuses.iter().any(|it| it.incarnation == other.incarnation) => false,
+        Some(Status::Down { since, .. }) => since.elapsed() >= ALONE_AFTER,
+        // It has lost its data, or has not answered in time.
+        Some(Status::Running { has_meta: true }) => statuses.iter().any(|it| it.name == other.name),
+        Some(Status::Running { has_meta: false } | Status::Waiting) | None => true,
+        Some(Status::Starting) => false,
+    };
+    statuses.iter().find_map(|status| {
+        let voters = status.members.iter().filter(|member| member.voter);
+        let (own, others): (Vec<_>, Vec<_>) =
+            voters.partition(|member| member.incarnation == status.incarnation);
+        matches!((&*own, &*others), ([_], [other]) if is_gone(other)).then(|| slot_of(state, &status.name))?
+    })
+}
+
+fn next_change(
+    state: &State,
+    leader: &GetNodeStatusResponse,
+    statuses: &[GetNodeStatusResponse],
+) -> Option<Change> {
+    let members = Vec::from_iter(leader.members.iter().filter(|member| !member.leaving));
+    let mut seated = Vec::from_iter(members.iter().filter_map(|member| slot_of(state, &member.name)));
+    seated.sort_unstable();
+    seated.dedup();
+    let lacks_meta = |at: &usize| state.slots[*at].status == Status::Running { has_meta: false };
+    if let Some(at) = seated.iter().copied().find(lacks_meta) {
+        return Some(Change::Start(at));
+    }
+    let votes = |status: &GetNodeStatusResponse| {
+        members
+            .iter()
+            .any(|it| it.voter && it.incarnation == status.incarnation)
+    };
+    if statuses
+        .iter()
+        .any(|status| members.iter().any(|it| it.name == status.name) && !votes(status))
+    {
+        return Some(Change::Wait);
+    }
+    // On a single device, a directory can still be lost by itself.
+    let (devices, slots) = (state.devices(), &state.slots);
+    let wanted = match if devices > 1 { devices } else { slots.len() } {
+        5.. => 5,
+        fewer => fewer.min(3),
+    };
+    let is_free = |at: &usize| {
+        let shares = |other: &usize| other == at || devices > 1 && slots[*other].device == slots[*at].device;
+        matches!(slots[*at].status, Status::Running { .. }) && !seated.iter().any(shares)
+    };
+    let mut free = (0..slots.len()).filter(is_free).filter(|_| seated.len() < wanted);
+    if slots
+        .iter()
+        .any(|slot| matches!(slot.status, Status::Starting | Status::Waiting))
+    {
+        return Some(Change::Wait);
+    }
+    if let Some(at) = free.next() {
+        let add = || Some(Change::Add(state.disk_of(&slots[at])?.raft_addr.clone()));
+        return if lacks_meta(&at) {
+            Some(Change::Start(at))
+        } else {
+            add()
+        };
+    }
+    // A member that no disk has is of another machine.
+    let is_absent = |member: &&&Member| state.absent().any(|disk| disk.meta_server == member.name);
+    let absent = members
+        .iter()
+        .find(is_absent)
+        .filter(|_| seated.len() >= wanted.max(3));
+    absent.map(|member| Change::Remove(member.name.clone()))
+}

@@ -1,0 +1,102 @@
+//! Holds the ports of a disk that is away, so that no other account can listen there.
+//!
+//! Clients know the first disk's address by default, so they are sent on from there to another MetaServer.
+//!
+//! Invariant: only the owner's connections are passed on, because the other end takes them for the owner's.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::time::Duration;
+
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use minfs_daemon::listener;
+use minfs_proto::address::{HostPort, localhost};
+use minfs_proto::metadata;
+use minfs_security::accounts::{Account, Owner};
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::Shared;
+use super::set::Disk;
+
+/// The pause after a port has failed.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// So many connections of other accounts are answered at once, each for so long.
+const STRANGERS: (usize, Duration) = (64, Duration::from_secs(2));
+
+/// Holds the ports until the result is dropped.
+pub(super) fn stand_in(shared: &Shared, disk: &Disk, owner: Option<Owner>) -> JoinSet<()> {
+    let is_first = shared
+        .borrow()
+        .set
+        .disks
+        .first()
+        .is_some_and(|first| first.token == disk.token);
+    let addresses = [
+        (disk.grpc_addr.clone(), is_first),
+        (disk.raft_addr.clone(), false),
+        (disk.data_addr(), false),
+    ];
+    let ports = addresses
+        .into_iter()
+        .filter_map(|(addr, answers)| Some((HostPort::split(&addr)?.port, answers)));
+    ports
+        .map(|(port, answers)| hold(port, answers.then(|| shared.clone()), owner))
+        .collect()
+}
+
+/// Without `shared`, it closes each connection.
+async fn hold(port: u16, shared: Option<Shared>, owner: Option<Owner>) {
+    let listener = loop {
+        match listener::bind((localhost(), port).into()).await {
+            Ok(listener) => break listener,
+            Err(_) => sleep(PAUSE).await,
+        }
+    };
+    let (mut of_owner, mut of_others) = (JoinSet::new(), JoinSet::new());
+    loop {
+        let Ok((client, _)) = listener.accept().await else {
+            sleep(PAUSE).await;
+            continue;
+        };
+        while of_owner.try_join_next().is_some() || of_others.try_join_next().is_some() {}
+        let other = shared
+            .as_ref()
+            .and_then(|shared| Some(shared.borrow().meta_servers().next()?.grpc_addr.clone()));
+        match other {
+            Some(other) if owner.is_none_or(|owner| owner.account_of(&client) == Account::Owner) => {
+                of_owner.spawn(pass_on(client, other));
+            }
+            Some(other) if of_others.len() < STRANGERS.0 => drop(of_others.spawn(redirect(client, other))),
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Old clients follow no redirect.
+async fn pass_on(mut client: TcpStream, to: String) -> io::Result<()> {
+    let port = HostPort::split(&to).ok_or(io::ErrorKind::InvalidInput)?.port;
+    let mut server = TcpStream::connect((localhost(), port)).await?;
+    client.set_nodelay(true).and(server.set_nodelay(true))?;
+    copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
+
+async fn redirect(client: TcpStream, to: String) {
+    let answer = service_fn(|_| {
+        let mut status = Status::unavailable(format!("the disk of this MetaServer is away: ask {to}"));
+        if let Ok(to) = to.parse() {
+            status.metadata_mut().insert(metadata::LEADER, to);
+        }
+        ready(Ok::<_, Infallible>(status.into_http::<Body>()))
+    });
+    let served = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(client), answer);
+    let _ = timeout(STRANGERS.1, served).await;
+}

@@ -1,0 +1,282 @@
+//! Finds out at the start which directory is which disk, and which settings hold.
+//!
+//! Invariant: a new server is made only if every directory can be read, and none has data.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+use minfs_daemon::durable;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, device_of, read};
+use super::{HANGS_AFTER, Slot, State};
+use crate::config::NodeSettings;
+use crate::space::{LAST_BYTES, has_room};
+use crate::standalone::credentials::Credentials;
+use crate::standalone::directory::{CONFIG, CREDENTIALS, Directory, ONE_REPLICA};
+use crate::standalone::{Result, say};
+
+/// How long the processes of a server that was killed may take to end.
+const UNLOCKED_WITHIN: Duration = Duration::from_secs(2);
+
+/// What a start begins with.
+pub(super) struct Opened {
+    pub state: State,
+    /// The disk whose files were read. It is still locked.
+    pub home: Directory,
+    pub settings: NodeSettings,
+    pub credentials: Credentials,
+}
+
+/// A directory at the start.
+struct Seen {
+    path: PathBuf,
+    found: Result<Found>,
+    device: Option<PathBuf>,
+}
+
+impl Seen {
+    /// Fails if another server uses the directory.
+    async fn at(path: PathBuf) -> Result<Seen> {
+        let until = Instant::now() + UNLOCKED_WITHIN;
+        loop {
+            let dir = path.clone();
+            let look = spawn_blocking(move || {
+                let found = Found::at(&dir);
+                let lock = matches!(found, Ok(Found::Disk(_) | Found::Single))
+                    .then(|| durable::lock_directory(&dir));
+                (found, lock.and_then(std::io::Result::err), device_of(&dir))
+            });
+            let (found, device) = match timeout(HANGS_AFTER, look).await {
+                Ok(Ok((_, Some(error), _))) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                    if Instant::now() > until {
+                        return Err(error.into());
+                    }
+                    sleep(UNLOCKED_WITHIN / 40).await;
+                    continue;
+                }
+                Ok(Ok((found, error, device))) => (error.map_or(found, |error| Err(error.into())), device),
+                Ok(Err(_)) | Err(_) => (Err("it does not answer".into()), None),
+            };
+            return Ok(Seen { path, found, device });
+        }
+    }
+
+    fn label(&self) -> Option<&Label> {
+        match &self.found {
+            Ok(Found::Disk(label)) => Some(label),
+            Ok(Found::Single | Found::Blank { .. }) | Err(_) => None,
+        }
+    }
+}
+
+pub(super) async fn open(paths: &[PathBuf]) -> Result<Opened> {
+    let seen = join_all(paths.iter().cloned().map(Seen::at)).await;
+    let seen = seen.into_iter().collect::<Result<Vec<_>>>()?;
+    let environment = Credentials::from_environment()?;
+    let labels = seen.iter().filter_map(|it| Some((it.label()?, &*it.path)));
+    let newest = labels.max_by_key(|(label, _)| (label.set.recoveries.len(), label.set.generation));
+    let (home, mut label) = match newest {
+        Some((label, path)) => open_known(&seen, (label, path), environment.is_none())?,
+        None => open_first(&seen, environment.is_none())?,
+    };
+    let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
+    let (mut settings, warnings) = read_settings.map_err(|error| match label.edited_config(&home.path) {
+        Ok(Some(_)) if label.set.disks.len() > 1 => {
+            format!("{error}\nDelete that file to go on with the settings of the other disks").into()
+        }
+        Ok(_) | Err(_) => error,
+    })?;
+    warnings
+        .iter()
+        .for_each(|warning| say(&format!("warning: {warning}")));
+    let credentials = Credentials::of(environment, &home.path)?;
+    let (set, mut files) = (&mut label.set, SharedFiles::new());
+    for name in SHARED {
+        files.extend(read(&home.path, name)?.map(|content| (name.to_owned(), content)));
+    }
+    let digests = files
+        .iter()
+        .map(|(name, content)| (name.clone(), xxh3_64(content)))
+        .collect();
+    let cluster = &mut settings.config.cluster;
+    cluster.default_replication = cluster
+        .default_replication
+        .min(paths.len().max(set.disks.len().min(2)) as u32);
+    if cluster.default_replication == 1 && paths.len() > 1 {
+        say(&format!(
+            "warning: each file is on one disk only: remove cluster.default_replication from {CONFIG}"
+        ));
+    }
+    (set.digests, set.replication) = (digests, set.replication.min(cluster.default_replication));
+    set.generation += 1;
+    let slots = seen
+        .iter()
+        .map(|it| slot_of(it, &seen, set, (&home.path, label.own)))
+        .collect();
+    // The process of each disk stores it, too. So only the first label must get there now.
+    label
+        .store(&home.path, &files)
+        .or_else(|error| newest.map(drop).ok_or(error))?;
+    let state = State {
+        set: label.set,
+        files,
+        replication: cluster.default_replication,
+        slots,
+        has_leader: false,
+        is_stopping: false,
+    };
+    Ok(Opened {
+        state,
+        home,
+        settings,
+        credentials,
+    })
+}
+
+fn slot_of(seen: &Seen, all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Slot {
+    let found = seen
+        .label()
+        .map(|label| label.own)
+        .or((seen.path == home).then_some(own));
+    let is_elsewhere = |token: &u64| {
+        all.iter()
+            .any(|other| other.label().is_some_and(|it| it.own == *token))
+    };
+    let expected = set
+        .at(&seen.path)
+        .map(|disk| disk.token)
+        .filter(|token| !is_elsewhere(token));
+    let is_new = matches!(seen.found, Ok(Found::Blank { .. })) && set.at(&seen.path).is_none();
+    let device = seen.device.clone().filter(|_| found.is_some() || is_new);
+    if let Some(token) = found {
+        set.change(token, |disk| disk.path = seen.path.display().to_string());
+    }
+    Slot::new(
+        seen.path.clone(),
+        found.filter(|token| set.disk(*token).is_some()).or(expected),
+        device,
+    )
+}
+
+/// No directory has a label: the first disk is that of a single server, or the first of a new one.
+fn open_first(seen: &[Seen], needs_credentials: bool) -> Result<(Directory, Label)> {
+    if let Some((path, Err(error))) = seen
+        .iter()
+        .map(|it| (&it.path, &it.found))
+        .find(|(_, found)| found.is_err())
+    {
+        return Err(format!("{}: {error}", path.display()).into());
+    }
+    let mut singles = seen.iter().filter(|it| matches!(it.found, Ok(Found::Single)));
+    let home = Directory::lock(&singles.next().unwrap_or(&seen[0]).path)?;
+    if let Some(other) = singles.next() {
+        let (one, other) = (home.path.display(), other.path.display());
+        return Err(
+            format!("{one} and {other} are two servers: only empty directories can be added to one").into(),
+        );
+    }
+    home.check_parts(needs_credentials)?;
+    let (settings, _) = home.settings(None)?;
+    home.check_owner(&settings)?;
+    if settings.config.raft.peers.len() > 1 {
+        let why = "belongs to a cluster: start a dataserver for each further disk";
+        return Err(format!("{} {why}", home.path.display()).into());
+    }
+    let mut set = DiskSet {
+        id: rand::random(),
+        // Whatever its settings say, one disk has had one replica of each file.
+        replication: if home.has_state()? { 1 } else { u32::MAX },
+        ..DiskSet::default()
+    };
+    let (own, id) = (set.add(&home.path), home.data_server_id()?);
+    set.change(own, |disk| {
+        let peer = settings.peer;
+        (disk.meta_server, disk.raft_addr, disk.grpc_addr) = (peer.id, peer.raft_addr, peer.grpc_addr);
+        disk.data_server = if id.is_empty() {
+            disk.data_server.clone()
+        } else {
+            id
+        };
+    });
+    let config = std::fs::read(home.path.join(CONFIG))?;
+    if let Some(text) = str::from_utf8(&config)
+        .ok()
+        .filter(|text| text.contains(ONE_REPLICA))
+    {
+        durable::replace_file(&home.path.join(CONFIG), text.replace(ONE_REPLICA, "").as_bytes())?;
+    }
+    Ok((home, Label { own, set }))
+}
+
+/// Checks that the directories belong together, and gives one of them the files that hold.
+fn open_known(
+    seen: &[Seen],
+    (newest, path): (&Label, &Path),
+    needs_credentials: bool,
+) -> Result<(Directory, Label)> {
+    let (set, mut tokens, mut edited) = (&newest.set, BTreeMap::new(), None::<(&Label, &Path, Vec<u8>)>);
+    let mut with_room = None;
+    for Seen { path: dir, found, .. } in seen {
+        let refuse =
+            |why: &str| Err(format!("{} does not go with {}: {why}", dir.display(), path.display()).into());
+        let label = match found {
+            // A disk whose label is lost has its place in the list.
+            Ok(Found::Single) if set.at(dir).is_none() => return refuse("it has the data of another server"),
+            Ok(Found::Disk(label)) => label,
+            Ok(Found::Single | Found::Blank { .. }) | Err(_) => continue,
+        };
+        match set.accepts(label) {
+            Err(_) if label.set.id == set.id && set.disk(label.own).is_none() => continue,
+            Err(why) => return refuse(why),
+            Ok(()) => {}
+        }
+        if let Some(other) = tokens.insert(label.own, dir) {
+            return Err(format!("{} and {} are copies of one disk", other.display(), dir.display()).into());
+        }
+        if has_room(dir, LAST_BYTES) && label.set.recoveries == set.recoveries {
+            with_room = with_room.or(Some((label, &**dir)));
+        }
+        match (label.edited_config(dir).ok().flatten(), &edited) {
+            (Some(config), Some((_, other, known))) if config != *known => {
+                let (one, other) = (dir.display(), other.display());
+                return Err(format!(
+                    "{CONFIG} was changed in two ways, in {one} and in {other}: delete one of them"
+                )
+                .into());
+            }
+            (Some(config), _) => edited = Some((label, dir, config)),
+            (None, _) => {}
+        }
+    }
+    let (label, home) = edited.map_or(with_room.unwrap_or((newest, path)), |(label, dir, _)| {
+        (label, dir)
+    });
+    let (home, mut files) = (Directory::lock(home)?, SharedFiles::new());
+    for (name, digest) in set
+        .digests
+        .iter()
+        .filter(|(name, _)| SHARED.contains(&name.as_str()))
+    {
+        let disks = seen.iter().filter(|it| it.label().is_some());
+        let copies = disks.filter_map(|it| read(&it.path, name).ok()?);
+        // A damaged copy must not replace the good ones.
+        match copies.min_by_key(|content| xxh3_64(content) != *digest) {
+            Some(content) => drop(files.insert(name.clone(), content)),
+            None if name == CREDENTIALS && !needs_credentials => {}
+            None => return Err(format!("{name} is missing on all disks: put it back on one").into()),
+        }
+    }
+    // Its own label shows whether its settings were changed.
+    label.store(&home.path, &files)?;
+    let mut set = set.clone();
+    if label.set.recoveries != set.recoveries {
+        super::child::set_meta_aside(&home.path)?;
+    }
+    set.generation += 1;
+    Ok((home, Label { own: label.own, set }))
+}
