@@ -23,6 +23,8 @@ nodeSelector: {}
 tolerations: []
 
 standalone:
+  # So many volumes of this size. With 3 or more, the server goes on when one is lost. It is fixed at the installation.
+  disks: 1
   storage: 10Gi
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 

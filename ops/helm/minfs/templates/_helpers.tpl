@@ -135,13 +135,15 @@ readinessProbe:
 
 {{- define "minfs.claim" -}}
 volumeClaimTemplates:
-  - metadata: { name: data }
+  {{- range slice . 2 | default (list "data") }}
+  - metadata: { name: {{ . }} }
     spec:
       accessModes: [ReadWriteOnce]
-      resources: { requests: { storage: {{ last . }} } }
-      {{- with (first .).Values.storageClass }}
+      resources: { requests: { storage: {{ index $ 1 }} } }
+      {{- with (first $).Values.storageClass }}
       storageClassName: {{ quote . }}
       {{- end }}
+  {{- end }}
 {{- end }}
 
 {{- define "minfs.budget" -}}

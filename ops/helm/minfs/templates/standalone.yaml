@@ -1,4 +1,8 @@
 {{- if eq .Values.mode "standalone" }}
+{{- $volumes := list "data" }}
+{{- range untilStep 2 (int (add1 (.Values.standalone.disks | default 1))) 1 }}
+{{- $volumes = append $volumes (print "data" .) }}
+{{- end }}
 {{- $c := list . "server" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -21,7 +25,9 @@ spec:
         - {{- include "minfs.container" $c | nindent 10 }}
           command: [minfs, server]
           args:
-            - --data=/data
+            {{- range $volumes }}
+            - --data=/{{ . }}
+            {{- end }}
             - --s3=:9000
             {{- range .Values.s3.domains }}
             - {{ print "--domain=" . | quote }}
@@ -32,6 +38,8 @@ spec:
             - { name: monitoring, containerPort: 12000 }
           resources: {{ toJson .Values.standalone.resources }}
           volumeMounts:
-            - { name: data, mountPath: /data }
-  {{- include "minfs.claim" (list . .Values.standalone.storage) | nindent 2 }}
+            {{- range $volumes }}
+            - { name: {{ . }}, mountPath: /{{ . }} }
+            {{- end }}
+  {{- include "minfs.claim" (concat (list . .Values.standalone.storage) $volumes) | nindent 2 }}
 {{- end }}
