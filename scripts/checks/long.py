@@ -70,8 +70,17 @@ def all_parts(full: bool) -> dict[str, Part]:
         ),
         "hardware": Part(
             "all kinds of transfers over 2, 10 and 100 Mbit/s; failovers on slow disks",
-            ignored(cluster, "hardware::"),
+            ignored(cluster, "hardware::slow_links"),
             ignored("--test faults", "slow_disks::"),
+            tools="fuse network",
+            root=True,
+        ),
+        "disks": Part(
+            "a server with several loop devices; more seeds for the simulation of erasure coding, and faults while it codes",
+            ignored(cluster, "hardware::several_disks"),
+            ignored("--lib", "the_simulation_of_coding_finds"),
+            larger(f"MINFS_SIMULATED_SEEDS={size(300, 3000)}", "--lib", "each_gets_the_wanted_form"),
+            Step(f"scripts/faults.sh --only 'data disks' --seconds {size(90, 1800)}", "data_disks"),
             tools="fuse network",
             root=True,
         ),
@@ -103,7 +112,8 @@ def all_parts(full: bool) -> dict[str, Part]:
             ignored(cluster, "the_puts_of_another_user_stay_fast"),
         ),
         "scale": Part(
-            "many mounts, and the drill of a backup with many files",
+            "many clients and mounts, the drill of a backup with many files, and new MetaServers for all",
+            ignored(cluster, "ten_thousand_silent three_nodes_become_five every_node_is_replaced"),
             larger(f"MINFS_MOUNTS={size(200, 1000)}", cluster, "mount::crowd"),
             larger(f"MINFS_DRILL_FILES={size(5000, 100_000)}", cluster, "backups::drill"),
         ),

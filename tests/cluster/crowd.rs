@@ -276,6 +276,7 @@ async fn directory(cluster: &Cluster, path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a quarter of a minute"]
 async fn ten_thousand_silent_and_two_thousand_busy_clients_are_served() {
     let _turn = turn();
     allow_open_files((CONNECTIONS + 1000) as u64);

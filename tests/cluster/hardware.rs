@@ -36,3 +36,9 @@ fn bad_days() {
 fn slow_links() {
     run("links");
 }
+
+#[test]
+#[ignore = "takes two minutes"]
+fn several_disks() {
+    run("disks");
+}

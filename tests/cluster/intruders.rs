@@ -229,6 +229,13 @@ pub fn without_ticket(call: &str, id: u64) -> (Vec<u8>, &'static str) {
             .encode_to_vec(),
             "ReadBlock",
         ),
+        "GetChecksums" => {
+            let request = minfs_proto::blocks::GetChecksumsRequest {
+                block_id,
+                ..Default::default()
+            };
+            (request.encode_to_vec(), "ReadBlock")
+        }
         "Write" => {
             let blocks = vec![NewBlock {
                 id,

@@ -26,6 +26,7 @@ mod data_servers_come_and_go;
 mod discovery;
 mod disk_full;
 mod drain_and_balance;
+mod erasure;
 mod fault_tolerance;
 mod files_in_and_out;
 mod files_service;

@@ -27,6 +27,7 @@ async fn stops(cluster: &mut Cluster, n: usize) {
 }
 
 #[tokio::test]
+#[ignore = "takes a quarter of a minute"]
 async fn three_nodes_become_five_and_then_three_others() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::default()).await;
@@ -70,6 +71,7 @@ async fn three_nodes_become_five_and_then_three_others() {
 }
 
 #[tokio::test]
+#[ignore = "takes a quarter of a minute"]
 async fn every_node_is_replaced_by_one_with_another_name() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::default()).await;

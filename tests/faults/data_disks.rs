@@ -1,5 +1,6 @@
 //! Faults of the DataServers' disks, with real processes, while clients put and get. Each fault must be noticed and named, puts
-//! must go on, and at the end every acknowledged file is read back and compared.
+//! must go on, and at the end every acknowledged file is read back and compared. Meanwhile the scheme of erasure coding changes at
+//! random.
 //!
 //! `cargo test` causes each fault once. `scripts/faults.sh` causes them in random order for as long as it runs.
 
@@ -54,9 +55,12 @@ enum Fault {
     FailedFlush,
     ReadOnly,
     Eio,
+    /// A DataServer and the MetaServer.
+    Killed,
 }
 
-const FAULTS: [Fault; 7] = [
+const FAULTS: [Fault; 8] = [
+    Fault::Killed,
     Fault::NotMounted,
     Fault::Unmounted,
     Fault::Paused,
@@ -75,14 +79,16 @@ async fn no_acknowledged_file_is_lost_when_disks_of_data_servers_fail() {
     let mut site = Site::start(seed).await;
     let ledger = site.ledger.clone();
     let writers = [(); 2].map(|()| ledger.write_and_read(site.random.random()));
-    let (strikes, _) = tokio::join!(site.rage(length), join_all(writers));
+    let coding = ledger.change_schemes(site.random.random());
+    let (strikes, _, (changes, coded)) = tokio::join!(site.rage(length), join_all(writers), coding);
+    assert!(coded > 0 || length.as_secs() < 60, "nothing was coded");
     let files = ledger.files.lock().unwrap().clone();
     for (number, size) in &files {
         let read = ledger.compare(*number, *size).await;
         read.unwrap_or_else(|why| panic!("seed {seed}: /{number} is lost: {why}"));
     }
     println!(
-        "DataServers: {strikes} faults; {} puts acknowledged and compared, {} failed; lost: 0",
+        "DataServers: {strikes} faults; {changes} changes of the scheme, {coded} of them with coded files; {} puts acknowledged and compared, {} failed; lost: 0",
         ledger.acknowledged.load(Ordering::Relaxed),
         ledger.failed.load(Ordering::Relaxed)
     );
@@ -138,6 +144,27 @@ impl Ledger {
         Ok(())
     }
 
+    /// Returns how often the scheme was set, and how often files were coded then.
+    async fn change_schemes(&self, seed: u64) -> (u32, u32) {
+        let (mut random, mut changes, mut coded) = (StdRng::seed_from_u64(seed), 0, 0);
+        let mut scheme = "2+2";
+        while !self.stop.load(Ordering::Relaxed) {
+            // It is refused while DataServers are away.
+            if self.client.set_erasure_coding(scheme.parse().ok()).await.is_ok() {
+                let progress = self.client.erasure_coding().await.ok().and_then(|it| it.progress);
+                coded += u32::from(progress.is_some_and(|it| it.coded_bytes > 0));
+                changes += 1;
+            }
+            scheme = ["off", "off", "2+1", "2+2", "3+1"].choose(&mut random).unwrap();
+            for _ in 0..random.random_range(1..100) {
+                if !self.stop.load(Ordering::Relaxed) {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+        (changes, coded)
+    }
+
     async fn write_and_read(&self, seed: u64) {
         let (mut random, mut own) = (StdRng::seed_from_u64(seed), Vec::new());
         let mut pace = tokio::time::interval(Duration::from_millis(150));
@@ -176,6 +203,7 @@ impl Site {
         let setup = Setup {
             nodes: 1,
             cluster: "{ heartbeat_timeout: 20s, permanent_down_threshold: 1h }",
+            scheduler: "{ fsck_interval: 1s, gc_interval: 1s, balance_rate: 0, erasure_delay: 0s }",
             ..impatient()
         };
         let cluster = Cluster::formed(setup).await;
@@ -238,7 +266,7 @@ impl Site {
             assert_eq!(servers.len(), SERVERS, "an empty directory was registered");
             let works = servers
                 .iter()
-                .all(|server| server.disk_failure.is_empty() && !server.blank);
+                .all(|server| server.disk_failure.is_empty() && !server.blank && server.silent_ms.is_some());
             works.then_some(())
         })
         .await;
@@ -299,6 +327,11 @@ impl Site {
                 }
                 self.machines[n].slow_flushes(Duration::ZERO);
                 self.restart(n);
+            }
+            Fault::Killed => {
+                self.cluster.kill(0);
+                self.restart(n);
+                self.cluster.start_again(0);
             }
             Fault::FailedFlush => self.errors(n, Failure::Flush, thorough).await,
             Fault::ReadOnly => self.errors(n, Failure::ReadOnly, thorough).await,
@@ -367,7 +400,8 @@ impl Site {
         let new = self.ledger.put(SIZES[0]).await.unwrap();
         let located = self.ledger.client.locate(&format!("/{new}")).await.unwrap();
         assert!(!located.blocks[0].locations.contains(&addr), "it gets new blocks");
-        for number in self.old.iter().filter(|_| thorough) {
+        // The larger ones may be coded.
+        for number in self.old[..SERVERS].iter().filter(|_| thorough) {
             until("three others have the block", PATIENCE, async || {
                 let info = self
                     .ledger

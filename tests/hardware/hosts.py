@@ -96,10 +96,10 @@ def server(name, more="", before="", s3="127.0.0.1:9000"):
     return process
 
 
-def meta_server(host, replication):
+def meta_server(host, replication, more=""):
     peer = f'{{id: m, raft_addr: "{host}:10090", grpc_addr: "{host}:9090"}}'
     cluster = f"{{default_replication: {replication}, min_write_replicas: 1}}"
-    Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peer}]}}\n")
+    Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peer}]}}\n{more}")
     os.environ["MINFS_SERVER"] = f"{host}:9090"
     start("m", "metaserver --config config.yaml --node-id m --data-dir m --bootstrap")
     run("minfs mkdir /up")

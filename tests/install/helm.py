@@ -136,7 +136,7 @@ def values(user):
         "s3.serviceType=NodePort,spread.required=false,metaservers.replicas=5,dataservers.args={--scrub-rate=0},"
         "metaservers.env[0].name=AWS_REGION,metaservers.env[0].value=here"
     )
-    for mode in ("mode=standalone", "mode=cluster", "mode=cluster,tls=required"):
+    for mode in ("mode=standalone", "standalone.disks=3", "mode=cluster", "mode=cluster,tls=required"):
         for settings in (mode, f"{mode},{others}"):
             user.shell(f"helm lint --strict {CHART} --set '{settings}'")
             check = "kubectl apply --dry-run=server --warnings-as-errors -f -"

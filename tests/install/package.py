@@ -13,10 +13,10 @@ from pathlib import Path
 import sandbox
 from common import PROGRAMS, ROOT, run, succeeds, until
 
-HOSTS = {name: f"10.32.0.{number}" for number, name in enumerate(["one", "h1", "h2", "h3"], 1)}
+HOSTS = {name: f"10.32.0.{number}" for number, name in enumerate(["one", "h1", "h2", "h3", "g1a", "g1b", "g1c", "g3a", "g3b", "g3c"], 1)}
 CONTENT = secrets.token_hex(3_000_000)
 CURL = "curl -sS --fail-with-body --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD'"
-UNITS = "metaserver.service 'dataserver*' 'minfs-*'"
+UNITS = "'metaserver*' 'dataserver*' 'minfs-*'"
 
 
 def prepare(work):
@@ -60,7 +60,7 @@ class Host:
             run("ip", "-netns", name, "link", "set", device, "up")
         self.options = [f"--directory={self.root}", f"--machine={name}", f"--network-namespace-path=/run/netns/{name}"]
         self.options += [f"--bind={work}/shared:/shared", "--bind=/dev/fuse"]
-        for disk in ["disk1", "disk2"]:
+        for disk in ["disk1", "disk2", "disk3"]:
             (work / name / disk).mkdir(mode=0o755)
             self.options.append(f"--bind={work / name / disk}:/mnt/{disk}")
         self.boot()
@@ -236,6 +236,33 @@ def cluster(hosts):
     first.purge("/var/lib/minfs", "/mnt/disk1", "/mnt/disk2", "/etc/minfs/security")
 
 
+def grown(hosts, disks):
+    first = hosts[0]
+    for host in hosts:
+        host.install("lower")
+    dirs = [f"/mnt/disk{number}/minfs" for number in range(1, disks + 1)]
+    first(f"install -d -o minfs {' '.join(dirs)}; echo MINFS_DATA={','.join(dirs)} >/etc/minfs/server.env")
+    first("systemctl enable --now minfs-server")
+    first.until("minfs ready")
+    first("minfs put -p /shared/file /photos/a; minfs user add anna; minfs user grant anna read /photos")
+    keys = [":".join(first(command).split()) for command in ["minfs user key anna", f"sed -n 's/.* = //p' {dirs[0]}/credentials"]]
+
+    first(f"cd /root; minfs init-cluster --grow {','.join(dirs)} {' '.join(host.name for host in hosts)}")
+    for host in hosts[1:]:
+        run("cp", "-r", first.root / "root/minfs-cluster" / host.name, host.root / "root")
+        host(f"{host.name}/install.sh")
+    minfs = "minfs --profile /root/minfs-cluster/admin/profile.yaml"
+    first.until("test ! -e /etc/minfs/security/grow")
+    first.until(f"{minfs} fsck && {minfs} cluster | grep 'loss of any 1 host'")
+    assert len([unit for unit in first.running() if unit.startswith("metaserver")]) == 1
+    assert "part of a cluster" in first(f"! minfs server --data {dirs[0]} 2>&1")
+    first.power_off()
+    for key in keys:
+        hosts[1].until(f"{CURL} --cacert /etc/minfs/ca.pem --user '{key}' https://{hosts[2].name}:9000/photos/a | cmp - /shared/file")
+    first.boot()
+    first.until("minfs ready 12090")
+
+
 def test(work):
     run("ip", "link", "add", "switch", "up", "type", "bridge")
     hosts = []
@@ -247,9 +274,15 @@ def test(work):
         hosts += [Host(work, name) for name in ["h1", "h2", "h3"]]
         cluster(hosts)
         print("a secured cluster: installed, upgraded, purged")
+        for disks in [1, 3]:
+            while hosts:
+                hosts.pop().power_off()
+            hosts += [Host(work, name) for name in HOSTS if name.startswith(f"g{disks}")]
+            grown(hosts, disks)
+            print(f"a server with {disks} of 3 disks: grown into a cluster")
     except BaseException:
         for host in hosts:
-            print(host("journalctl --lines=40 -u metaserver -u 'dataserver*' -u 'minfs-*' -u annas", code=None))
+            print(host("journalctl --lines=40 -u 'metaserver*' -u 'dataserver*' -u 'minfs-*' -u annas", code=None))
         raise
 
 

@@ -45,7 +45,7 @@ fn files_of(client: &Client, jobs: usize) -> Files {
     Files::new(client.clone(), options)
 }
 
-async fn whole(client: &Client, path: &str) -> Vec<u8> {
+pub async fn whole(client: &Client, path: &str) -> Vec<u8> {
     let opened = files_of(client, 8).open(path).await.unwrap();
     opened.read_at(0, usize::MAX).await.unwrap().into()
 }
@@ -78,7 +78,7 @@ fn request_for(block: &BlockLocations) -> ReadBlockRequest {
 }
 
 /// Reads a file as the old contract says: each block whole, from its first location.
-async fn read_as_old_client(meta: Channel, peer: impl Fn(&str) -> Peer, path: &str) -> Vec<u8> {
+pub async fn read_as_old_client(meta: Channel, peer: impl Fn(&str) -> Peer, path: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for block in old_locations(meta, path).await {
         bytes.extend(

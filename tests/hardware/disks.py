@@ -1,0 +1,291 @@
+"""`minfs server` with several disks, which are loop devices with ext4: each is pulled, missing, stale or new. And erasure coding there."""
+
+import fcntl
+import json
+import os
+import shutil
+import struct
+import time
+from pathlib import Path
+
+from hosts import KEYS, data_server, main, meta_server, random_file, run, start, stop, until, works
+
+NOBODY = "setpriv --reuid 4711 --regid 4711 --clear-groups"
+
+
+def plug(name):
+    """Mounts the disk, which is made if it is missing."""
+    if not Path(f"{name}.img").exists():
+        run(f"mkfs.ext4 -q -m 0 {name}.img 400m")
+    os.makedirs(name, exist_ok=True)
+    run(f"mount -o loop {name}.img {name}")
+
+
+def pull(name):
+    """From now on each call to the disk fails, and what was not flushed is lost."""
+    shut_down, without_flush = 0x8004587D, 2
+    root = os.open(name, os.O_RDONLY)
+    fcntl.ioctl(root, shut_down, struct.pack("I", without_flush))
+    os.close(root)
+    run(f"umount --lazy {name}")
+    # Processes that still have it open keep the old loop device.
+    os.rename(f"{name}.img", "pulled.img")
+    run(f"cp --sparse=always pulled.img {name}.img")
+    os.remove("pulled.img")
+
+
+def renew(name):
+    os.remove(f"{name}.img")
+    plug(name)
+    assert "is used now" in run(f"minfs replace-disk {name}")
+
+
+def said():
+    return Path("server.log").read_text()
+
+
+def serve(disks, more=""):
+    Path("server.log").write_text("")
+    process = start("server", f"minfs server {' '.join(f'--data {name}' for name in disks)} --s3 127.0.0.1:9000 {more}")
+    until("it serves", lambda: ":9000" in said() or process.poll() is not None, 120)
+    assert process.poll() is None, said()
+    return process
+
+
+def new_disks(count):
+    disks = [f"d{number}" for number in range(1, count + 1)]
+    for name in disks:
+        plug(name)
+    return disks
+
+
+def s3(path, more="", key=None):
+    key = key or ":".join(KEYS.values())
+    sign = f"--aws-sigv4 aws:amz:us-east-1:s3 -u {key} -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD'"
+    return f"curl -sSf -m 60 {sign} {more} http://127.0.0.1:9000{path}"
+
+
+class Files:
+    """What was stored, by its path."""
+
+    def __init__(self):
+        self.known = {}
+
+    def put(self, sizes=(10, 50_000, 700_000)):
+        for size in sizes:
+            path = f"/files/{len(self.known)}"
+            random_file("file", size)
+            run(f"minfs put file {path}")
+            self.known[path] = Path("file").read_bytes()
+
+    def check(self, *doors):
+        for path, content in self.known.items():
+            for door in doors or ["minfs get {} got"]:
+                Path("got").unlink(missing_ok=True)
+                run(door.format(path))
+                assert Path("got").read_bytes() == content, (door, path)
+
+
+def is_whole():
+    return works("minfs fsck") and works("minfs fsck --deep")
+
+
+def replicas(path):
+    return json.loads(run(f"minfs replicas --json {path}"))["files"][0]["expected_replicas"]
+
+
+def meta_servers():
+    return run("minfs node list", code=None).count(" votes")
+
+
+def files_users_and_keys_survive_each_disk():
+    disks, files = new_disks(4), Files()
+    process = serve(disks, "--bucket files")
+    run("minfs user add anna")
+    run("minfs user grant anna read /files")
+    key = ":".join(run(["sh", "-c", "minfs user key anna 2>/dev/null"]).split())
+    doors = ["minfs get {} got", s3("{}", "-o got", key)]
+    run("minfs user token anna --to token")
+    os.chmod("token", 0o644)
+    shutil.copy(shutil.which("minfs"), "minfs")
+    doors.append(f"sh -c '{NOBODY} env MINFS_TOKEN_FILE=token ./minfs cat {{}} >got'")
+    for name in disks:
+        files.put()
+        pull(name)
+        files.put()
+        files.check(*doors)
+        until("it names the disk", lambda name=name: f"/{name} is not used" in said())
+        # Whichever MetaServer leads now, and whichever is asked.
+        for port in range(9090, 9093):
+            for token in ["", "MINFS_TOKEN_FILE=token"]:
+                assert not works(f"{NOBODY} env {token} ./minfs --timeout 1s --server localhost:{port} mkdir /files/new")
+        assert "403" in run(s3("/files/new", "-T file", key), code=22)
+        assert "403" in run("curl -sSf http://127.0.0.1:9000/files/0", code=22)
+        stop(process)
+        process = serve(disks)
+        files.put()
+        files.check(*doors)
+        assert os.listdir(name) == [], "it has written to the mount point"
+        plug(name)
+        until("the stale disk is used again", lambda: "is used again" in said() and is_whole())
+    stop(process)
+    # The labels count, not the order.
+    serve(disks[::-1])
+    files.check(*doors)
+
+
+def a_server_takes_more_disks_and_new_ones():
+    disks, files = new_disks(3), Files()
+    process = serve(disks[:1], "--bucket files")
+    files.put()
+    for count in [2, 3]:
+        stop(process)
+        process = serve(disks[:count])
+        files.put()
+        until("all files have more replicas", lambda count=count: replicas("/files/2") == count and is_whole())
+    for name in disks:
+        pull(name)
+        until("it names the disk", lambda name=name: f"/{name} is not used" in said())
+        renew(name)
+        until("the new disk is filled", lambda name=name: f"/{name} is used again" in said() and is_whole() and meta_servers() == 3)
+        files.put()
+    files.check()
+
+
+def either_of_two_disks_goes_on_alone():
+    disks, files = new_disks(2), Files()
+    serve(disks, "--bucket files")
+    for round_, name in enumerate(disks, 1):
+        files.put()
+        pull(name)
+        files.check()
+        plug(name)
+        until("both have everything", lambda round_=round_: said().count("is used again") == round_ and meta_servers() == 2 and is_whole())
+    files.put()
+    files.check()
+
+
+def directories_of_one_device_and_of_two_servers_are_named():
+    stop(serve(["a", "b", "c"]))
+    assert "/b are on one device, and count as one disk" in said()
+    stop(serve(["other"]))
+    assert "another server" in run("minfs server --data a --data b --data other", code=1)
+    assert "no server has taken it" in run("minfs replace-disk typo")
+    assert "not empty" in run("minfs replace-disk a", code=None)
+
+
+def a_full_disk_and_damaged_settings_stop_no_start():
+    disks, files = new_disks(4), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+    stop(process)
+    random_file("d2/config.yaml", 300)
+    for name in disks:
+        run(["sh", "-c", f"cat /dev/zero >{name}/fill"], code=None)
+        process = serve(disks)
+        files.put()
+        files.check()
+        stop(process)
+        os.remove(f"{name}/fill")
+    Path("d3/config.yaml").write_text("raft: {")
+    assert "Delete that file" in run(f"minfs server {' '.join(disks)}", code=1)
+    os.remove("d3/config.yaml")
+    serve(disks)
+    files.check()
+
+
+def coding():
+    return json.loads(run("minfs erasure --json"))["progress"] or {}
+
+
+def is_coded(size):
+    progress = coding()
+    return progress.get("coded_bytes") == size and progress["waiting_bytes"] == progress["surplus_blocks"] == 0
+
+
+def stored(disks):
+    return sum(path.stat().st_size for name in disks for path in Path(name, "blocks").glob("*/*/*/*.dat"))
+
+
+def coded_files_survive_two_disks_and_a_third_deletes_nothing():
+    disks, files = new_disks(6), Files()
+    stop(serve(disks))
+    with open("d1/config.yaml", "a") as config:
+        config.write("scheduler: {erasure_delay: 0s}\n")
+    os.mkdir("mnt")
+    os.mkdir("place")
+    process = serve(disks, "--bucket files --mount mnt")
+    doors = ["minfs get {} got", s3("{}", "-o got"), "dd if=mnt{} of=got bs=1M iflag=direct"]
+    sizes = [300_001, 1 << 20, (9 << 20) + 3]
+    files.put([*sizes, 5000])
+    run("minfs snapshot create before")
+    run("minfs erasure 4+2")
+    until("all is coded", lambda: is_coded(sum(sizes)))
+    until("the replicas are gone", lambda: stored(disks) < 1.51 * sum(sizes))
+    assert is_whole()
+    assert "2 disks" in run("minfs cluster")
+
+    with open("mnt/files/2", "r+b") as file:
+        os.pwrite(file.fileno(), b"changed", 5 << 20)
+    before = files.known["/files/2"]
+    files.known["/files/2"] = before[: 5 << 20] + b"changed" + before[(5 << 20) + 7 :]
+    for name in ["d2", "d3"]:
+        pull(name)
+        files.check(*doors)
+    run("minfs get --at before /files/2 got")
+    assert Path("got").read_bytes() == before
+
+    # It has no MetaServer.
+    pull("d6")
+    left, began = stored(disks), time.monotonic()
+    assert "needs 4 of its 6 shards" in run("minfs get /files/1 got", code=None)
+    assert time.monotonic() - began < 30
+    until("fsck knows it", lambda: "missing" in run("minfs fsck", code=None))
+    assert stored(disks) == left
+    plug("d6")
+    renew("d2")
+    renew("d3")
+    until("the shards are rebuilt", is_whole, 120)
+    for name in ["d1", "d4"]:
+        pull(name)
+    files.check(*doors)
+    for name in ["d1", "d4"]:
+        plug(name)
+
+    until("all disks are back", is_whole)
+    run("minfs backup create --with-content place")
+    run("minfs erasure off")
+    until("the replicas are back", lambda: is_coded(0) and stored(disks) == 3 * sum(sizes), 120)
+    files.check(*doors)
+    stop(process)
+    serve(["restored"], "--restore place")
+    files.check()
+
+
+def a_drain_keeps_the_shards_spread():
+    meta_server("127.0.0.1", 3, "scheduler: {erasure_delay: 0s, fsck_interval: 1s}\n")
+    for number in range(1, 4):
+        data_server(number, f"127.0.0.1{number}")
+    run("minfs mkdir /files")
+    Files().put([1 << 20])
+    assert "survives less" in run("minfs erasure 2+1", code=None)
+    run("minfs erasure 2+1 --yes")
+    until("all is coded", lambda: is_coded(1 << 20))
+    data_server(4, "127.0.0.11")
+    assert "at most 1 of them on a host" in run("minfs node drain d2", code=None)
+    run("minfs node drain d1")
+    assert is_whole()
+
+
+TESTS = [
+    a_drain_keeps_the_shards_spread,
+    files_users_and_keys_survive_each_disk,
+    coded_files_survive_two_disks_and_a_third_deletes_nothing,
+    a_server_takes_more_disks_and_new_ones,
+    either_of_two_disks_goes_on_alone,
+    a_full_disk_and_damaged_settings_stop_no_start,
+    directories_of_one_device_and_of_two_servers_are_named,
+]
+
+if __name__ == "__main__":
+    main({test.__name__: test for test in TESTS}, at_once=2)

@@ -1,0 +1,157 @@
+"""Measures erasure coding at 4+2 with six directories of one disk, beside replicas and MinIO. All data is in TMPDIR. It needs root.
+
+    unshare --net python3 -B tests/hardware/erasure_bench.py BIN_DIR [MINIO]
+"""
+
+import http.client
+import json
+import os
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from hosts import KEYS, data_server, fetch, meta_server, processes, random_file, run, start, stop, until
+
+MIB = 1 << 20
+ROUNDS = 5
+LARGE = 512 * MIB
+DISKS = [f"d{number}" for number in range(1, 7)]
+SIGNED = f"--aws-sigv4 aws:amz:us-east-1:s3 -u {':'.join(KEYS.values())} -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
+
+
+def seconds(command: str) -> float:
+    began = time.monotonic()
+    run(command)
+    return time.monotonic() - began
+
+
+def is_converted() -> bool:
+    status = json.loads(run("minfs erasure --json"))
+    progress = status["progress"]
+    return bool(progress and progress["waiting_bytes"] == progress["surplus_blocks"] == 0 and bool(progress["coded_bytes"]) == bool(status["scheme"]))
+
+
+def on_disks() -> int:
+    return int(run(f"du -scB1 {' '.join(DISKS)}").split()[-2])
+
+
+def of_process(pid: int, file: str, name: str) -> int:
+    return next(int(line.split()[1]) for line in Path(f"/proc/{pid}/{file}").read_text().splitlines() if line.startswith(name))
+
+
+def read_rate() -> float:
+    return LARGE / MIB / statistics.median(seconds("sh -c 'minfs cat /bench/large >/dev/null'") for _ in range(ROUNDS))
+
+
+def request(s3: http.client.HTTPConnection, method: str, path: str, body: bytes | None = None, **headers: str) -> float:
+    began = time.monotonic()
+    s3.request(method, path, body, headers)
+    answer = s3.getresponse()
+    said = answer.read()
+    assert answer.status < 300, said
+    return time.monotonic() - began
+
+
+def latencies(goes_on: Callable[[], bool]) -> str:
+    """One client puts and gets 64 KiB, a hundred times a second at most."""
+    s3, body, puts, gets = http.client.HTTPConnection("127.0.0.1", 9000), os.urandom(64 << 10), [], []
+    while len(puts) % 100 or goes_on():
+        puts.append(request(s3, "PUT", "/bench/small", body))
+        gets.append(request(s3, "GET", "/bench/small"))
+        time.sleep(0.01)
+    return ", ".join(f"{statistics.quantiles(times, n=100)[98] * 1000:.1f}" for times in (puts, gets))
+
+
+def cluster() -> None:
+    meta_server("127.0.0.1", 3, "scheduler: {erasure_delay: 0s}\nhistory: {keep: 0}\n")
+    servers = [data_server(number, "127.0.0.1") for number in range(1, 7)]
+    start("s3", "minfs s3 --listen 127.0.0.1:9000 --bucket bench")
+    until("S3 serves", lambda: fetch("127.0.0.1:12000", "/ready")[0] == 200)
+    anybody = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": "arn:aws:s3:::bench/*"}
+    Path("policy").write_text(json.dumps({"Version": "2012-10-17", "Statement": [anybody]}))
+    run(f"curl -sSf {SIGNED} -X DELETE http://127.0.0.1:9000/bench?publicAccessBlock=")
+    run(f"curl -sSf {SIGNED} -T policy http://127.0.0.1:9000/bench?policy=")
+    random_file("large", LARGE)
+    random_file("1", MIB)
+    run("minfs put large /bench/large")
+    run(f"curl -sSf -Z {SIGNED} -T 1 http://127.0.0.1:9000/bench/[1-256]")
+
+    def memory() -> int:
+        return max(of_process(server.pid, "status", "VmHWM") for server in servers) >> 10
+
+    replicated, before = read_rate(), memory()
+    began = time.monotonic()
+    run("minfs erasure 4+2 --yes")
+    until("all is coded", is_converted, 600)
+    print(f"coded at {(LARGE / MIB + 256) / (time.monotonic() - began):.0f} MiB/s")
+    print(f"space: {on_disks() / (LARGE + 256 * MIB):.3f} times the content")
+    coded = read_rate()
+
+    def from_disks() -> int:
+        return sum(of_process(server.pid, "io", "rchar") for server in servers)
+
+    s3, read = http.client.HTTPConnection("127.0.0.1", 9000), from_disks()
+    for at in range(0, LARGE - 4096, LARGE // 1000 + 1):
+        request(s3, "GET", "/bench/large", Range=f"bytes={at}-{at + 4095}")
+    print(f"a range of 4 KiB reads {(from_disks() - read) / 1000 / 1024:.0f} KiB")
+    for server in servers[:2]:
+        stop(server)
+    degraded = read_rate()
+    print(f"MiB/s read: {replicated:.0f} replicated, {coded:.0f} coded, {degraded:.0f} without two DataServers")
+    servers[:2] = [data_server(number, "127.0.0.1") for number in (1, 2)]
+    print(f"MiB of memory of a DataServer, at most: {before} with replicas, {memory()} with coding")
+
+    run("minfs erasure off")
+    until("all is replicated", is_converted, 600)
+    end = time.monotonic() + 15
+    print(f"p99 of put and get in ms: {latencies(lambda: time.monotonic() < end)} without coding")
+    run("minfs erasure 4+2 --yes")
+    print(f"p99 of put and get in ms: {latencies(lambda: not is_converted())} while it codes")
+
+
+def beside_minio(minio: str) -> None:
+    ours = [f"ours/{name}" for name in DISKS]
+    start("ours", f"minfs server {' '.join(ours)} --s3 127.0.0.1:9000 --bucket bench")
+    until("MinFS serves", lambda: "is ready" in Path("ours.log").read_text())
+    run("minfs erasure 4+2 --yes")
+    access, secret = KEYS.values()
+    settings = f"MINIO_ROOT_USER={access} MINIO_ROOT_PASSWORD={secret} MINIO_STORAGE_CLASS_STANDARD=EC:2 MINIO_CI_CD=1"
+    quiet = "MINIO_UPDATE=off MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off"
+    start("minio", f"env {settings} {quiet} {minio} server --address 127.0.0.1:9200 {os.getcwd()}/minio/d{{1...6}}")
+    until("MinIO serves", lambda: run(f"curl -s {SIGNED} -X PUT -w %{{http_code}} http://127.0.0.1:9200/bench", code=None) == "200")
+    random_file("32", 32 * MIB)
+    sizes = [(1, 128, 8), (32, 4, 2)]
+
+    def compare(what: str, option: str) -> None:
+        for mib, count, clients in sizes:
+            curl = f"curl -sSf -Z --parallel-immediate --parallel-max {clients} {SIGNED} {option.format(mib)}"
+            times = [[seconds(f"{curl} http://127.0.0.1:{port}/bench/{mib}-{turn}-[1-{count}]") for port in (9000, 9200)] for turn in range(ROUNDS)]
+            minfs, peer = (mib * count / statistics.median(column) for column in zip(*times, strict=True))
+            print(f"{what} {mib} MiB, {clients} clients: {minfs:.0f} MiB/s, MinIO {peer:.0f}, ratio {minfs / peer:.2f}")
+
+    compare("put", "-T {}")
+    until("all is coded", is_converted, 600)
+    compare("get", "-o /dev/null")
+
+
+def main() -> None:
+    os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
+    peers = [os.path.abspath(path) for path in sys.argv[2:]]
+    run("ip link set lo up")
+    with tempfile.TemporaryDirectory() as folder:
+        os.chdir(folder)
+        try:
+            cluster()
+            for minio in peers:
+                while processes:
+                    stop(processes.pop())
+                beside_minio(minio)
+        finally:
+            for process in processes:
+                stop(process)
+
+
+main()
