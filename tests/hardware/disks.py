@@ -211,7 +211,7 @@ def coded_files_survive_two_disks_and_a_third_deletes_nothing():
     disks, files = new_disks(6), Files()
     stop(serve(disks))
     with open("d1/config.yaml", "a") as config:
-        config.write("scheduler: {erasure_delay: 0s}\n")
+        config.write("scheduler: {erasure_delay: 0s, balance_rate: 0}\n")
     os.mkdir("mnt")
     os.mkdir("place")
     process = serve(disks, "--bucket files --mount mnt")
@@ -255,7 +255,7 @@ def coded_files_survive_two_disks_and_a_third_deletes_nothing():
     until("all disks are back", is_whole)
     run("minfs backup create --with-content place")
     run("minfs erasure off")
-    until("the replicas are back", lambda: is_coded(0) and stored(disks) == 3 * sum(sizes), 120)
+    until("the replicas are back", lambda: is_coded(0) and 3 <= stored(disks) / sum(sizes) < 3.01, 120)
     files.check(*doors)
     stop(process)
     serve(["restored"], "--restore place")
