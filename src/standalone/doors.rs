@@ -46,8 +46,8 @@ impl<'a> Doors<'a> {
         })
     }
 
-    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. Ends with `until`. If that
-    /// is no failure, requests may finish, and the inner result is that of the unmount.
+    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. It stops when `until` ends.
+    /// If `until` succeeds, running requests get time to finish. The inner result says whether the unmount worked.
     pub async fn serve(
         self,
         (client, servers): (&Client, &str),

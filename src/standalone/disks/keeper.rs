@@ -227,7 +227,7 @@ impl Keeper {
             .arg0("minfs")
             .args(["server", "--as-disk", "--data"])
             .arg(&self.path);
-        // In a group of its own, Ctrl-C reaches it only when the doors are closed.
+        // Ctrl-C must not reach the child: this process stops it after S3 and the mount.
         command
             .process_group(0)
             .stdin(Stdio::piped())

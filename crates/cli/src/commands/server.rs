@@ -1,4 +1,4 @@
-//! `server`: its options. The program `minfs` runs it, because this crate knows no servers. And `replace-disk`.
+//! The options of `server`, and the command `replace-disk`. The program `minfs` runs the server: this crate knows no servers.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -164,7 +164,7 @@ fn two_directories(one: &Path, other: &Path) -> String {
     format!("two data directories: {} and {}", one.display(), other.display())
 }
 
-/// The directories of `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}`. A path that exists stands for itself.
+/// The directories of `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}`. A path that exists is not split.
 fn expanded(path: &Path) -> Vec<PathBuf> {
     let parts = path.as_os_str().as_bytes().split(|byte| b", :\n".contains(byte));
     let parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes);

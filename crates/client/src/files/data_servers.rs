@@ -182,7 +182,7 @@ impl DataServers {
         [working, failed].concat()
     }
 
-    /// Whether a reader should avoid `addr`. From time to time, this checks in the background whether it is back.
+    /// Whether a reader should avoid `addr`. From time to time, this checks in the background whether that DataServer is back.
     pub(super) fn has_failed(self: &Arc<Self>, addr: &str) -> bool {
         let mut connections = self.connections();
         let Some(at) = connections.get_mut(addr).and_then(|it| it.failed.as_mut()) else {

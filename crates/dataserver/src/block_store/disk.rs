@@ -265,7 +265,7 @@ impl Disk {
         (inventory, state.failure.clone())
     }
 
-    /// The same as changes since the last call, with a page from `list_from` on. The `doomed` blocks count as gone.
+    /// The changes since the last call, and one page of the full list from `list_from` on. The `doomed` blocks count as gone.
     pub fn take_changes(
         &self,
         list_from: Option<u64>,

@@ -71,7 +71,7 @@ pub(super) struct Conversion {
     /// The next form.
     pub scheme: Option<Scheme>,
     is_due: bool,
-    /// The blocks of the present group that have all of the next form.
+    /// The blocks of the present group whose new shards or replicas are all reported.
     ready: Vec<BlockRun>,
     /// Whether others of the group are under way.
     is_busy: bool,

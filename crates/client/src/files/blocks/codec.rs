@@ -1,6 +1,6 @@
 //! The only codec: makes the shards of a block, and the block of its shards. Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix.
 //!
-//! A shard is its part of the block, or parity, and then a trailer that all shards of the block share: the CRC-32C of each part
+//! A shard holds data or parity. All shards of a block end with the same trailer. It has the CRC-32C of each part
 //! without its padding, the block's length, and [`VERSION`] with the scheme. The codec has no hand in the trailer.
 //!
 //! Invariants: parity is returned only if other code than the one that made it gets the data back from it. Decoded bytes are
