@@ -33,7 +33,7 @@ async fn every_reader_bears_each_loss_of_two_shards() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
-        scheduler: "{ block_size: 1500000, balance_rate: 0, erasure_delay: 0s }",
+        scheduler: "{ block_size: 1500000, balance_rate: 0, erasure_delay: 0s, fsck_interval: 1s }",
         history: "{ keep: 0 }",
         ..Setup::default()
     });
@@ -54,8 +54,11 @@ async fn every_reader_bears_each_loss_of_two_shards() {
     assert!(refused.to_string().contains("11 DataServers"), "{refused}");
     client.set_erasure_coding("4+2".parse().ok()).await.unwrap();
     until_coded(&client, file.bytes.len() as u64..=u64::MAX).await;
-    let stored = data.replicas();
-    assert!(stored.len() == 36 && stored.keys().all(|number| BlockId(*number).shard().is_some()));
+    until("only the shards are left", PATIENCE, async || {
+        let stored = data.replicas();
+        (stored.len() == 36 && stored.keys().all(|number| BlockId(*number).shard().is_some())).then_some(())
+    })
+    .await;
     let ring = client
         .locate("/f")
         .await
