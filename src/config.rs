@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
+use minfs_daemon::at_rest::AtRest;
 use minfs_daemon::values::{GIB, MIB, TIB};
 use minfs_proto::address::HostPort;
 use minfs_proto::etcd::DATA_SERVERS;
@@ -347,6 +348,8 @@ pub struct NodeSettings {
     pub config: Config,
     /// Only this account and root need no token. `None`: all accounts are treated alike.
     pub owner: Option<Owner>,
+    /// How the data directory is encrypted.
+    pub at_rest: AtRest,
 }
 
 /// Why a configuration cannot be used.
@@ -558,6 +561,7 @@ impl Config {
             data_dir,
             config,
             owner: None,
+            at_rest: AtRest::default(),
         })
     }
 }
@@ -572,6 +576,21 @@ impl NodeSettings {
             tls: *tls,
             dir: if own.is_dir() { own } else { dir.clone() },
         }
+    }
+
+    /// Why this node would break the rule of encryption, if the cluster has one.
+    pub fn lacks_encryption(&self) -> Option<String> {
+        let backup = &self.config.backup;
+        let why = match self.at_rest.status() {
+            None => {
+                "its data directory is not encrypted: convert it with `minfs encrypt`, or declare its volume with --encrypted-volume"
+            }
+            Some(_) if backup.to.is_some() && backup.key_file.is_none() => {
+                "its scheduled backups are not encrypted: set backup.key_file"
+            }
+            Some(_) => return None,
+        };
+        Some(why.to_owned())
     }
 
     /// Which old clients have a port of their own. `None`: none.

@@ -59,6 +59,8 @@ pub struct Monitor {
     pub calls: Calls,
     /// The certificates.
     pub tls: Tls,
+    /// How the data directory is encrypted.
+    pub at_rest: minfs_daemon::at_rest::AtRest,
     /// The flushes of the Raft log.
     pub log_flushes: Durations,
     /// `history.keep`.
@@ -91,6 +93,7 @@ impl Monitored for Monitor {
         Box::pin(async {
             let mut registry = registry();
             self.calls.register(&mut registry);
+            self.at_rest.register(&mut registry);
             certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
             registry.register_with_unit(
                 "raft_log_flush_duration",

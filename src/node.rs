@@ -45,6 +45,7 @@ use crate::storage::{StateReader, UnverifiedState};
 
 mod actors;
 mod core;
+mod encryption;
 mod former_keys;
 mod new_site;
 pub mod recover;
@@ -161,6 +162,9 @@ impl Node {
             check.before_start().await.map_err(data)?;
             listeners.raft = listen(&core.settings.raft_listen).await?;
         }
+        encryption::check_before_start(&core)
+            .await
+            .map_err(NodeError::Fatal)?;
         let (failed, fatal) = mpsc::channel(1);
         let (change_members, requests) = mpsc::channel(MAX_MEMBER_CHANGES);
         let membership = MembershipClient::new(change_members);
@@ -188,6 +192,8 @@ impl Node {
             requests,
             removed,
             format: core.format.clone(),
+            state: core.reader.clone(),
+            lacks_encryption: core.settings.lacks_encryption(),
         };
         let mut tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed.clone());
         tasks.extend(copy_check.map(|check| actix::spawn(stop_if_copy(check, told, failed))));
@@ -380,6 +386,7 @@ fn serve_peers(
             propose: raft_node.clone().recipient(),
             read_index: raft_node.clone().recipient(),
             moves,
+            lacks_encryption: core.settings.lacks_encryption(),
         },
         core.space.subscribe(),
         core.reader.clone(),
@@ -436,6 +443,7 @@ fn start_tasks(
         silence,
     );
     let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());
+    let rule = encryption::stop_if_required(core, raft_node.clone().recipient(), failed.clone());
     let mut tasks = vec![
         actix::spawn(core.lease.clone().allow_elections(core.raft.clone())),
         actix::spawn(watch_space),
@@ -447,5 +455,6 @@ fn start_tasks(
         }),
     ];
     tasks.extend(former_keys.map(actix::spawn));
+    tasks.extend(rule.map(actix::spawn));
     tasks
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
+use minfs_daemon::at_rest;
 use minfs_daemon::logging::{self, Logging};
 use minfs_security::{Tls, settings as security};
 use tokio::signal::unix::{SignalKind, signal};
@@ -36,11 +37,12 @@ pub fn main() -> ExitCode {
     let done = match command {
         None if check_config => return print_settings(node),
         None => {
-            let settings = match settings(node).and_then(start_logging) {
+            let settings = match opened(node).and_then(start_logging) {
                 Ok(settings) => settings,
                 Err(error) => {
                     eprintln!("metaserver: {error}");
-                    return ExitCode::from(2);
+                    let is_of_disk = matches!(error.downcast_ref(), Some(at_rest::Error::Disk(_)));
+                    return ExitCode::from(if is_of_disk { 1 } else { 2 });
                 }
             };
             let bootstrap = bootstrap || bootstrap_with_peers && settings.config.raft.peers.len() > 1;
@@ -52,15 +54,19 @@ pub fn main() -> ExitCode {
         Some(Command::Recover {
             data_dir,
             security,
+            encryption,
             yes,
-        }) => ("recover", system.block_on(recover(&data_dir, &security, yes))),
+        }) => (
+            "recover",
+            system.block_on(recover(&data_dir, (&security, &encryption), yes)),
+        ),
         Some(Command::Restore {
             node,
             yes,
             key_file,
             keep_dataservers,
             backup,
-        }) => match settings_for("restore", node) {
+        }) => match settings_for("restore", opened(node)) {
             Some(settings) => {
                 let options = RestoreOptions {
                     key_file,
@@ -78,7 +84,7 @@ pub fn main() -> ExitCode {
             yes,
             without_majority,
             old,
-        }) => match settings_for("convert", node) {
+        }) => match settings_for("convert", opened(node)) {
             Some(settings) => (
                 "convert",
                 system.block_on(convert(settings, yes, &old, without_majority)),
@@ -95,17 +101,29 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Reads the settings. Also returns warnings for the log.
-fn settings(arguments: NodeArguments) -> Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>> {
+/// The settings, and warnings for the log.
+type Read = Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>>;
+
+fn settings(arguments: NodeArguments) -> Read {
+    arguments.encryption.unlock_above(&arguments.config)?;
     let loaded = Config::load(&arguments.config)?;
     let settings = loaded.config.for_node(arguments.overrides)?;
     let warnings = loaded.warnings.into_iter().chain(settings.warnings()).collect();
     Ok((settings, warnings))
 }
 
-/// The same for a command without a log: prints the warnings, or the error.
-fn settings_for(command: &str, arguments: NodeArguments) -> Option<NodeSettings> {
-    let read = settings(arguments).inspect_err(|error| eprintln!("metaserver {command}: {error}"));
+/// The same with the data directory opened, which may be encrypted.
+fn opened(arguments: NodeArguments) -> Read {
+    let encryption = arguments.encryption.clone();
+    let (mut settings, warnings) = settings(arguments)?;
+    let opened = encryption.open(&settings.data_dir)?;
+    (settings.data_dir, settings.at_rest) = (opened.data, opened.at_rest);
+    Ok((settings, [warnings, opened.warnings].concat()))
+}
+
+/// For a command without a log: prints the warnings, or the error.
+fn settings_for(command: &str, read: Read) -> Option<NodeSettings> {
+    let read = read.inspect_err(|error| eprintln!("metaserver {command}: {error}"));
     let (settings, warnings) = read.ok()?;
     for warning in warnings {
         eprintln!("metaserver {command}: warning: {warning}");
@@ -115,7 +133,9 @@ fn settings_for(command: &str, arguments: NodeArguments) -> Option<NodeSettings>
 
 /// `--check-config`. It writes no file.
 fn print_settings(arguments: NodeArguments) -> ExitCode {
-    let Some(settings) = settings_for("--check-config", arguments) else {
+    let encryption = arguments.encryption.clone();
+    let read = settings(arguments).and_then(|read| Ok(encryption.unlock(&read.0.data_dir).map(|_| read)?));
+    let Some(settings) = settings_for("--check-config", read) else {
         return ExitCode::from(2);
     };
     // A closed pipe is not an error here.
@@ -169,7 +189,12 @@ fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
 }
 
 /// Shows what is left, asks, and makes it a cluster of its own.
-async fn recover(data_dir: &Path, security: &security::Arguments, yes: bool) -> io::Result<ExitCode> {
+async fn recover(
+    data_dir: &Path,
+    (security, encryption): (&security::Arguments, &at_rest::Arguments),
+    yes: bool,
+) -> io::Result<ExitCode> {
+    let data_dir = &encryption.unlock(data_dir).map_err(io::Error::other)?;
     let security = security.settings(&security::Environment::read());
     let tls = Tls::open(&security.map_err(io::Error::other)?).map_err(io::Error::other)?;
     let remains = Remains::open(data_dir, &tls).await?;

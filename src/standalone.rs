@@ -133,7 +133,7 @@ fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
         file: settings.config.logging.file.clone(),
         stderr: false,
     })?;
-    for warning in warnings.iter().filter(|_| is_single) {
+    for warning in warnings.iter().filter(|_| is_single).chain(&dir.warnings) {
         say(&format!("warning: {warning}"));
     }
     dir.close_to_others();
@@ -163,18 +163,12 @@ async fn serve(
 ) -> Result<()> {
     arguments.endpoint()?;
     let paths = arguments.directories()?;
-    if let Some(path) = paths.iter().find(|path| path.join(minfs_cli::GROWN).exists()) {
-        return Err(format!(
-            "{} has become a part of a cluster: its units are metaserver-* and dataserver-*",
-            path.display()
-        )
-        .into());
-    }
+    let encryption = &arguments.encryption;
     match &*paths {
-        [path] if arguments.as_disk => disks::serve_one(path, is_ready, stop).await,
+        [path] if arguments.as_disk => disks::serve_one((path, encryption), is_ready, stop).await,
         // The second one to start must not touch the settings.
-        [path] if !path.join(directory::LABEL).exists() => {
-            serve_single(arguments, Directory::lock(path)?, is_ready, stop).await
+        [path] if !encryption.unlock(path)?.join(directory::LABEL).exists() => {
+            serve_single(arguments, Directory::lock(path, encryption)?, is_ready, stop).await
         }
         _ => disks::serve(arguments, paths, is_ready, stop).await,
     }
@@ -231,7 +225,7 @@ async fn serve_single(
             why = servers.watch_disk(&store, is_full) => Err(why),
         }
     };
-    let data = std::slice::from_ref(&dir.path);
+    let data = std::slice::from_ref(&dir.top);
     // After a failure nothing more is written, so there is no clean stop.
     let unmounted = doors.serve((&client, address), data, is_ready, until).await?;
     data_server.stop().await;
@@ -265,6 +259,7 @@ fn data_server_settings(
     let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), meta_servers);
     settings.listen.set_port(ports::of_data_server(beside));
     settings.monitoring_port = None;
+    settings.at_rest = dir.at_rest.clone();
     settings.stop_timeout = (STOP_WITHIN - REQUESTS_END_WITHIN) / 2;
     settings
 }

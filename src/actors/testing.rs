@@ -343,6 +343,7 @@ pub fn report(server: u32) -> DataServerReport {
         own_from: ALL_OWN,
         foreign_blocks: 0,
         disk_failure: None,
+        encryption: None,
         blank: false,
         zone: String::new(),
         mode: ServerMode::Normal,

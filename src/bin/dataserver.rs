@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
+use minfs_daemon::at_rest;
 use minfs_dataserver::block_store::BlockStore;
 use minfs_dataserver::{Arguments, DataServer, Settings};
 use tokio::signal::unix::{SignalKind, signal};
@@ -19,8 +20,19 @@ fn main() -> ExitCode {
     let matches = Arguments::command().get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     minfs_daemon::private::set_umask();
-    if arguments.unpack {
-        return unpack(&arguments.data_dir);
+    let encryption = arguments.encryption.clone();
+    // Before the log, which may be inside the directory: a wrong key must change nothing there.
+    match encryption.unlock(&arguments.data_dir) {
+        Ok(data) if arguments.unpack => return unpack(&data),
+        Ok(_) => {}
+        Err(error) => {
+            eprintln!("dataserver: {error}");
+            return ExitCode::from(if matches!(error, at_rest::Error::Key(_)) {
+                2
+            } else {
+                1
+            });
+        }
     }
     // Every pack stays open.
     minfs_daemon::connections::allow_open_files();
@@ -40,7 +52,7 @@ fn main() -> ExitCode {
         .build();
     match runtime {
         Ok(runtime) => {
-            let exit = runtime.block_on(serve(settings));
+            let exit = runtime.block_on(serve(settings, &encryption));
             // The lookup of a host name may hang for much longer.
             runtime.shutdown_timeout(Duration::from_secs(2));
             exit
@@ -76,7 +88,19 @@ fn settings(arguments: Arguments) -> Result<Settings, Box<dyn std::error::Error>
     Ok(settings)
 }
 
-async fn serve(settings: Settings) -> ExitCode {
+/// Opens the data directory, which may be encrypted, and starts the server there.
+async fn start(
+    mut settings: Settings,
+    encryption: at_rest::Arguments,
+) -> Result<DataServer, Box<dyn std::error::Error>> {
+    let dir = settings.data_dir.clone();
+    let opened = tokio::task::spawn_blocking(move || encryption.open(&dir)).await??;
+    opened.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+    (settings.data_dir, settings.at_rest) = (opened.data, opened.at_rest);
+    Ok(DataServer::start(settings).await?)
+}
+
+async fn serve(settings: Settings, encryption: &at_rest::Arguments) -> ExitCode {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
@@ -86,7 +110,7 @@ async fn serve(settings: Settings) -> ExitCode {
     loop {
         // At a new address, the start waits until the former one is unused.
         let started = tokio::select! {
-            started = DataServer::start(settings.clone()) => started,
+            started = start(settings.clone(), encryption.clone()) => started,
             _ = terminate.recv() => return ExitCode::SUCCESS,
             _ = interrupt.recv() => return ExitCode::SUCCESS,
         };

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use minfs_daemon::at_rest;
 use minfs_daemon::values::{accept_home, accept_homes};
 use minfs_security::settings as security;
 
@@ -45,6 +46,9 @@ pub struct NodeArguments {
     /// What replaces settings of that file.
     #[command(flatten)]
     pub overrides: Overrides,
+    /// Encryption at rest.
+    #[command(flatten)]
+    pub encryption: at_rest::Arguments,
 }
 
 /// What an operator does with a MetaServer that is stopped.
@@ -61,6 +65,9 @@ pub enum Command {
         /// Of a secured cluster: to ask which of the others are left
         #[command(flatten)]
         security: security::Arguments,
+        /// Encryption at rest.
+        #[command(flatten)]
+        encryption: at_rest::Arguments,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

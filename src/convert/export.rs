@@ -48,6 +48,7 @@ pub fn write(mut state: State, last: LogId, now_ms: i64, storage: &mut Storage) 
                     zone: String::new(),
                     assembles: false,
                     assembles_wide: false,
+                    encryption: None,
                     mode: ServerMode::Normal,
                 })?;
             }

@@ -132,6 +132,9 @@ fn format_of_op(op: &Op) -> u32 {
         Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. } | UpkeepOp::PlaceBlocks { .. }) => WITH_MOUNTS,
         Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
         Op::Upkeep(UpkeepOp::SetReplication { .. }) => 15,
+        Op::Upkeep(UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. }) => {
+            crate::domain::state::WITH_ENCRYPTION
+        }
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => *format,
         Op::User(_) => SINCE_FORMAT,
     }
@@ -363,6 +366,13 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             server: server.0,
             zone: zone.clone(),
         }),
+        UpkeepOp::RequireEncryption(is_required) => P::RequireEncryption(*is_required),
+        UpkeepOp::SetDataServerEncryption { server, encryption } => {
+            P::SetDataServerEncryption(pb::SetDataServerEncryption {
+                server: server.0,
+                encryption: encryption.clone(),
+            })
+        }
         UpkeepOp::SetDataServerMode { server, mode } => {
             let (mode, until_ms) = mode_to_proto(*mode);
             P::SetDataServerMode(pb::SetDataServerMode {
@@ -512,6 +522,11 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::SetDataServerZone(c) => Op::Upkeep(UpkeepOp::SetDataServerZone {
             server: ServerId(c.server),
             zone: c.zone,
+        }),
+        P::RequireEncryption(is_required) => Op::Upkeep(UpkeepOp::RequireEncryption(is_required)),
+        P::SetDataServerEncryption(c) => Op::Upkeep(UpkeepOp::SetDataServerEncryption {
+            server: ServerId(c.server),
+            encryption: c.encryption,
         }),
         P::SetDataServerMode(c) => Op::Upkeep(UpkeepOp::SetDataServerMode {
             server: ServerId(c.server),

@@ -69,6 +69,17 @@ pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), 
     })
 }
 
+/// Returns whether there was such a rule. After a disaster, a backup must be restorable on any disk.
+pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> {
+    let mut counters = storage.reader().read(|view| view.counters())?;
+    let was_required = std::mem::take(&mut counters.encryption_required);
+    if was_required {
+        let applied = storage.progress()?.applied.unwrap_or_default();
+        storage.fill(&applied, |txn| txn.put_counters(counters))?;
+    }
+    Ok(was_required)
+}
+
 /// Lets the keys of users work. `former` is the `secrets.key` of the backup. A `security` directory without one gets it.
 pub(super) fn carry_keys_over(storage: &mut Storage, former: Vec<u8>, security: &Path) -> io::Result<()> {
     let Some(secrets) = Secrets::open(security).map_err(io::Error::other)? else {

@@ -164,6 +164,7 @@ impl Restoration {
         let replication =
             content.map(|content| (content.replication, settings.config.cluster.default_replication));
         let (secret, security) = (self.place.secret_of(&self.manifest)?, settings.security().dir);
+        let lacks_encryption = settings.lacks_encryption();
         let fill = async |storage: &mut Storage| {
             let put = |records: Records| {
                 new_site::put_records(storage, &records, replication).map_err(io::Error::from)
@@ -171,6 +172,14 @@ impl Restoration {
             self.place.read(&self.manifest, put).await?;
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
+            }
+            if let Some(why) = &lacks_encryption
+                && new_site::end_rule_of_encryption(storage)?
+            {
+                eprintln!(
+                    "warning: the cluster of the backup required encryption at rest. This one does not, because for this server \
+                     {why}. Then run `minfs encryption require`"
+                );
             }
             secret.map_or(Ok(()), |secret| {
                 new_site::carry_keys_over(storage, secret, &security)

@@ -15,8 +15,9 @@ const SERVICES: [&str; 4] = [
 ];
 
 /// The types that are part of the client's view of a cluster, which can be serialized.
-const IN_THE_VIEW: [&str; 8] = [
+const IN_THE_VIEW: [&str; 9] = [
     "BlockProblem",
+    "Encryption",
     "DataServerUpkeep",
     "FileCounts",
     "GetErasureCodingResponse",

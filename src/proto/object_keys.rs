@@ -67,6 +67,13 @@ pub const ATTRIBUTES: &str = "s3";
 /// 10,000 parts of up to 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
 pub const PART_SIZES: &str = "s3.parts";
 
+/// Whether a value of [`ATTRIBUTES`] is that of an object with a customer's key (SSE-C). Texts of users cannot look like this:
+/// their quotes are escaped, and the value of a tag is no JSON object.
+pub fn is_sealed(attributes: &[u8]) -> bool {
+    const FIELD: &[u8] = b"\"sealed\":{";
+    attributes.windows(FIELD.len()).any(|part| part == FIELD)
+}
+
 /// The fields of [`ATTRIBUTES`] that may change while a version is locked, or noncurrent.
 pub const CHANGING_FIELDS: [&str; 2] = ["acl", "tags"];
 

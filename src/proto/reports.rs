@@ -61,6 +61,7 @@ impl ReportBlocksRequest {
             page: range(&changes.page),
             digest: changes.digest,
             held: range(&changes.held),
+            encryption: None,
         }
     }
 

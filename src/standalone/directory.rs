@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use minfs_daemon::at_rest::{self, AtRest};
 use minfs_daemon::{durable, private};
 use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
 use minfs_proto::ids::BlockId;
@@ -63,29 +64,55 @@ const SAMPLE: usize = 10_000;
 
 /// A data directory that this process has locked.
 pub(super) struct Directory {
-    /// Absolute.
+    /// As the command line names it, but absolute.
+    pub top: PathBuf,
+    /// Where its data are: the same, unless it is encrypted.
     pub path: PathBuf,
+    pub at_rest: AtRest,
+    /// About its key.
+    pub warnings: Vec<String>,
     lock: Option<File>,
 }
 
 impl Directory {
     /// Creates the directory if it is missing, and locks it.
-    pub fn lock(path: &Path) -> Result<Directory> {
-        let path = std::path::absolute(path)?;
-        if path.exists() && !path.is_dir() {
-            return Err(format!("{} is not a directory (--data)", path.display()).into());
+    pub fn lock(top: &Path, encryption: &at_rest::Arguments) -> Result<Directory> {
+        let top = std::path::absolute(top)?;
+        if top.exists() && !top.is_dir() {
+            return Err(format!("{} is not a directory (--data)", top.display()).into());
+        }
+        let at_rest::Opened {
+            data: path,
+            at_rest,
+            warnings,
+        } = encryption.open(&top)?;
+        if path.join(minfs_cli::GROWN).exists() {
+            let units = "its units are metaserver-* and dataserver-*";
+            return Err(format!("{} has become a part of a cluster: {units}", top.display()).into());
+        }
+        let is_misplaced = |name: &&&str| path != top && **name != "lock" && top.join(name).exists();
+        if let Some(name) = ENTRIES.iter().find(is_misplaced) {
+            let (top, path) = (top.display(), path.display());
+            return Err(format!(
+                "{top}/{name} is not encrypted, and would be ignored: its place is {path}/{name}"
+            )
+            .into());
         }
         durable::create_dir_all(&path)?;
-        let lock = durable::lock_directory(&path)?;
+        let lock = Some(durable::lock_directory(&path)?);
         Ok(Directory {
+            top,
             path,
-            lock: Some(lock),
+            at_rest,
+            warnings,
+            lock,
         })
     }
 
     /// Leaves it to the process of its disk.
     pub fn unlock(&mut self) {
-        drop(self.lock.take());
+        // Its checks of the key end, too.
+        (self.lock, self.at_rest) = Default::default();
     }
 
     /// Closes it to other accounts.
@@ -281,7 +308,7 @@ impl Directory {
             [only] => Some(only.id.clone()),
             _ => None,
         };
-        let settings = loaded.config.for_node(Overrides {
+        let mut settings = loaded.config.for_node(Overrides {
             data_dir: Some(self.path.join("meta")),
             node_id,
             ..Overrides::default()
@@ -291,6 +318,7 @@ impl Directory {
             return Err(format!("{}: {why}", path.display()).into());
         }
         self.check_paths(&settings.config)?;
+        settings.at_rest = self.at_rest.clone();
         Ok((settings, loaded.warnings))
     }
 

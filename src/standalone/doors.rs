@@ -72,6 +72,7 @@ impl<'a> Doors<'a> {
         let extras = minfs_s3::Extras {
             monitoring: monitoring::listen(monitoring_port, s3_address).await?,
             trusted_proxies: arguments.proxies.trusted_proxy.clone(),
+            allows_sse_c: arguments.proxies.allow_sse_c,
         };
         // It chooses its port last, so that it never takes that of another server.
         let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;

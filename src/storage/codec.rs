@@ -130,9 +130,11 @@ struct DataServerRecord {
     /// Since format 13.
     #[prost(bool, tag = "8")]
     assembles: bool,
-    /// Since format 15.
+    /// Since format 15, like the next one.
     #[prost(bool, tag = "9")]
     assembles_wide: bool,
+    #[prost(message, optional, tag = "10")]
+    encryption: Option<minfs_proto::admin::Encryption>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -178,11 +180,13 @@ struct CountersRecord {
     patched_blocks: u64,
     #[prost(message, optional, tag = "25")]
     lock_clock: Option<object_lock::ClockRecord>,
-    /// Since format 15, like the next one.
+    /// Since format 15, like the next ones.
     #[prost(message, optional, tag = "26")]
     erasure: Option<pb::Erasure>,
     #[prost(uint64, tag = "27")]
     coded_below: u64,
+    #[prost(bool, tag = "28")]
+    encryption_required: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -400,6 +404,7 @@ pub fn encode_data_server(server: &DataServer) -> Vec<u8> {
         until_ms,
         assembles: server.assembles,
         assembles_wide: server.assembles_wide,
+        encryption: server.encryption.clone(),
     })
 }
 
@@ -420,6 +425,7 @@ pub fn decode_data_server(server: ServerId, bytes: &[u8]) -> Result<DataServer, 
         zone: record.zone,
         assembles: record.assembles,
         assembles_wide: record.assembles_wide,
+        encryption: record.encryption,
         mode,
     })
 }
@@ -446,6 +452,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         lock_clock,
         erasure,
         coded_below,
+        encryption_required,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -469,6 +476,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         lock_clock: lock_clock.map(Into::into),
         erasure: erasure.map(|_| encoding::erasure_to_proto(erasure)),
         coded_below,
+        encryption_required,
     })
 }
 
@@ -495,6 +503,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         lock_clock,
         erasure,
         coded_below,
+        encryption_required,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -525,6 +534,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
             }
         })?,
         coded_below,
+        encryption_required,
     })
 }
 

@@ -1,7 +1,6 @@
 //! Encrypts the objects of a backup with the operator's key.
 //!
-//! The format is Tink's AES-GCM-HKDF Streaming with the parameters `AES256_GCM_HKDF_1MB`, so other libraries can decrypt it. `ring`
-//! has the primitives. Each message has a key of its own, and is bound to its name.
+//! The format is Tink's `AES256_GCM_HKDF_1MB`: see [`minfs_security::cipher`]. Each message is bound to its name.
 
 use std::fmt;
 use std::fs::File;
@@ -14,8 +13,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Bytes, BytesMut};
 use minfs_proto::cluster_id::without_epoch;
 use minfs_proto::text_file;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
-use ring::{hkdf, hmac, pbkdf2};
+use minfs_security::cipher::{self, HEADER, Message, SegmentSize};
+use ring::{hmac, pbkdf2};
 
 use crate::{Error, Result};
 
@@ -27,11 +26,7 @@ const MAX_KEY_BYTES: u64 = 64 << 10;
 
 /// The bytes of an encrypted segment. The first one includes the header.
 const SEGMENT: usize = 1 << 20;
-const TAG: usize = 16;
-
-/// A header has its own length, a salt, and the beginning of the nonces.
-const SALT: usize = 32;
-const HEADER: usize = 1 + SALT + 7;
+const SIZE: SegmentSize = SegmentSize(SEGMENT);
 
 /// The name of the message with the cluster's secret.
 const SECRET: &str = "secrets.key";
@@ -122,33 +117,27 @@ impl Cipher {
     /// Names the key, and tells nothing about it.
     pub fn id(&self) -> Option<String> {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0?), b"key id");
-        Some(
-            tag.as_ref()[..8]
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
-        )
+        Some(minfs_security::hex(&tag.as_ref()[..8]))
     }
 
     /// The length of an encrypted message of `length` bytes.
     pub fn sealed_length(&self, length: usize) -> usize {
         match self.0 {
-            Some(_) => HEADER + length + (HEADER + length).div_ceil(SEGMENT - TAG) * TAG,
+            Some(_) => SIZE.sealed_length(length as u64) as usize,
             None => length,
         }
     }
 
     /// Begins to encrypt the message with this name.
     pub fn sealer(&self, name: &str) -> Sealer {
-        let state = self.0.map(|key| {
-            let mut header: [u8; HEADER] = std::array::from_fn(|_| rand::random());
-            header[0] = HEADER as u8;
-            (Segments::new(&key, name, &header), header.to_vec())
-        });
-        Sealer {
-            state,
-            expected: usize::MAX,
-        }
+        self.sealer_for(name, usize::MAX)
+    }
+
+    fn sealer_for(&self, name: &str, expected: usize) -> Sealer {
+        Sealer(
+            self.0
+                .map(|key| cipher::Sealer::new(&key, name.as_bytes(), SIZE, expected)),
+        )
     }
 
     /// Begins to decrypt it.
@@ -156,15 +145,15 @@ impl Cipher {
         Opener {
             cipher: self.clone(),
             name: name.to_owned(),
-            segments: None,
+            message: None,
+            done: 0,
             waiting: BytesMut::new(),
         }
     }
 
     /// Encrypts a whole message.
     pub fn seal(&self, name: &str, chunks: Vec<Bytes>) -> Vec<Bytes> {
-        let mut sealer = self.sealer(name);
-        sealer.expected = chunks.iter().map(Bytes::len).sum();
+        let mut sealer = self.sealer_for(name, chunks.iter().map(Bytes::len).sum());
         let mut sealed: Vec<_> = chunks.into_iter().flat_map(|chunk| sealer.push(chunk)).collect();
         sealed.extend(sealer.finish());
         sealed
@@ -173,15 +162,7 @@ impl Cipher {
     /// Decrypts a whole message. `None`: it is not authentic.
     pub fn open(&self, name: &str, sealed: Bytes) -> Option<Bytes> {
         let Some(key) = &self.0 else { return Some(sealed) };
-        let (mut segments, mut opened) = (
-            Segments::after(key, name, &sealed)?,
-            Vec::with_capacity(sealed.len()),
-        );
-        let mut parts = sealed.chunks(SEGMENT).peekable();
-        while let Some(segment) = parts.next() {
-            segments.open(segment, parts.peek().is_none(), &mut opened)?;
-        }
-        Some(opened.into())
+        cipher::open(key, name.as_bytes(), SIZE, &sealed).map(Bytes::from)
     }
 
     /// Decrypts what [`Key::seal_secret`] made, from Base64.
@@ -193,105 +174,21 @@ impl Cipher {
     }
 }
 
-/// The key and the nonces of one message.
-struct Segments {
-    key: LessSafeKey,
-    nonce: [u8; 12],
-    done: u32,
-}
-
-impl Segments {
-    fn new(key: &[u8], name: &str, header: &[u8; HEADER]) -> Segments {
-        let (salt, prefix) = header[1..].split_at(SALT);
-        let (extracted, info) = (
-            hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key),
-            [name.as_bytes()],
-        );
-        let key = extracted
-            .expand(&info, &AES_256_GCM)
-            .expect("HKDF gives 32 bytes");
-        let mut nonce = [0; 12];
-        nonce[..prefix.len()].copy_from_slice(prefix);
-        Segments {
-            key: LessSafeKey::new(key.into()),
-            nonce,
-            done: 0,
-        }
-    }
-
-    /// Those of the message that begins with `sealed`.
-    fn after(key: &[u8], name: &str, sealed: &[u8]) -> Option<Segments> {
-        let header: &[u8; HEADER] = sealed.first_chunk()?;
-        (header[0] == HEADER as u8).then(|| Segments::new(key, name, header))
-    }
-
-    /// Where the next segment begins in its mebibyte.
-    fn start(&self) -> usize {
-        if self.done == 0 { HEADER } else { 0 }
-    }
-
-    fn next_nonce(&mut self, is_last: bool) -> Nonce {
-        self.nonce[7..11].copy_from_slice(&self.done.to_be_bytes());
-        self.nonce[11] = is_last.into();
-        self.done += 1;
-        Nonce::assume_unique_for_key(self.nonce)
-    }
-
-    fn seal(&mut self, mut segment: Vec<u8>, is_last: bool) -> Bytes {
-        let (start, nonce) = (self.start(), self.next_nonce(is_last));
-        let tag = self
-            .key
-            .seal_in_place_separate_tag(nonce, Aad::empty(), &mut segment[start..]);
-        segment.extend_from_slice(tag.expect("AES-GCM takes a mebibyte").as_ref());
-        segment.into()
-    }
-
-    /// Appends the content of a segment to `opened`.
-    fn open(&mut self, segment: &[u8], is_last: bool, opened: &mut Vec<u8>) -> Option<()> {
-        let (start, nonce, before) = (self.start(), self.next_nonce(is_last), opened.len());
-        opened.extend_from_slice(segment.get(start..)?);
-        let length = self
-            .key
-            .open_in_place(nonce, Aad::empty(), &mut opened[before..])
-            .ok()?
-            .len();
-        opened.truncate(before + length);
-        Some(())
-    }
-}
-
 /// Encrypts a message in pieces.
-pub(crate) struct Sealer {
-    /// With the segment that is not full yet.
-    state: Option<(Segments, Vec<u8>)>,
-    /// The most bytes that follow. So a segment is allocated once.
-    expected: usize,
-}
+pub(crate) struct Sealer(Option<cipher::Sealer>);
 
 impl Sealer {
     /// Takes the next bytes. Returns what is encrypted now.
-    pub fn push(&mut self, mut piece: Bytes) -> Vec<Bytes> {
-        let Some((segments, waiting)) = &mut self.state else {
-            return vec![piece];
-        };
-        let mut sealed = Vec::new();
-        while !piece.is_empty() {
-            // Only now it is known that a full segment is not the last one.
-            if waiting.len() == SEGMENT - TAG {
-                sealed.push(segments.seal(std::mem::take(waiting), false));
-            }
-            let part = piece.split_to(piece.len().min(SEGMENT - TAG - waiting.len()));
-            waiting.reserve_exact(self.expected.min(SEGMENT - TAG - waiting.len()) + TAG);
-            self.expected -= part.len();
-            waiting.extend_from_slice(&part);
+    pub fn push(&mut self, piece: Bytes) -> Vec<Bytes> {
+        match &mut self.0 {
+            Some(sealer) => sealer.push(&piece),
+            None => vec![piece],
         }
-        sealed
     }
 
     /// Returns the rest.
     pub fn finish(self) -> Option<Bytes> {
-        self.state
-            .map(|(mut segments, waiting)| segments.seal(waiting, true))
+        self.0.map(cipher::Sealer::finish)
     }
 }
 
@@ -299,7 +196,8 @@ impl Sealer {
 pub(crate) struct Opener {
     cipher: Cipher,
     name: String,
-    segments: Option<Segments>,
+    message: Option<Message>,
+    done: u64,
     waiting: BytesMut,
 }
 
@@ -310,30 +208,42 @@ impl Opener {
             return Some(piece);
         };
         self.waiting.extend_from_slice(&piece);
-        if self.segments.is_none() {
-            self.segments = Segments::after(key, &self.name, &self.waiting);
+        if self.message.is_none() {
+            self.message = Message::after(key, self.name.as_bytes(), &self.waiting);
         }
         let mut opened = Vec::new();
         while self.waiting.len() > SEGMENT {
-            self.segments
-                .as_mut()?
-                .open(&self.waiting.split_to(SEGMENT), false, &mut opened)?;
+            self.open_next(&mut opened)?;
         }
         Some(opened.into())
     }
 
     /// Returns the rest.
-    pub fn finish(self) -> Option<Bytes> {
+    pub fn finish(mut self) -> Option<Bytes> {
         let mut opened = Vec::new();
         if self.cipher.0.is_some() {
-            self.segments?.open(&self.waiting, true, &mut opened)?;
+            self.open_next(&mut opened)?;
         }
         Some(opened.into())
+    }
+
+    fn open_next(&mut self, opened: &mut Vec<u8>) -> Option<()> {
+        let mut segment = self.waiting.split_to(SEGMENT.min(self.waiting.len()));
+        let segment = segment.get_mut(if self.done == 0 { HEADER } else { 0 }..)?;
+        opened.extend_from_slice(
+            self.message
+                .as_ref()?
+                .open(self.done, self.waiting.is_empty(), segment)?,
+        );
+        self.done += 1;
+        Some(())
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use minfs_security::cipher::TAG;
+
     use super::*;
 
     pub(crate) fn cipher(byte: u8) -> Cipher {

@@ -12,9 +12,9 @@ use minfs_daemon::values::{accept_home, accept_homes};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
-    attributes, backup, cluster, console, copy, diff, edit, erasure, find, fsck, init_cluster, list, members,
-    mirror, mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3, security,
-    server, share, stat, transfer, usage,
+    attributes, backup, cluster, console, copy, diff, edit, encryption, erasure, find, fsck, init_cluster,
+    list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3,
+    security, server, share, stat, transfer, usage,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -94,6 +94,8 @@ pub(crate) enum Command {
     Migrate(copy::Migrate),
     Replicas(replicas::Replicas),
     Erasure(erasure::Erasure),
+    Encryption(encryption::Encryption),
+    Encrypt(encryption::Encrypt),
     Fsck(fsck::Fsck),
     /// Run commands interactively, with history and completion
     ///
@@ -230,6 +232,8 @@ impl Command {
             | Command::Server(_)
             | Command::ReplaceDisk(_)
             | Command::Erasure(_)
+            | Command::Encryption(_)
+            | Command::Encrypt(_)
             | Command::Mount(_)
             | Command::Mounts(_)
             | Command::Security(_)

@@ -129,6 +129,8 @@ fn start_log(is_gateway: bool) {
     // The gateway is a server: its operator needs a log.
     let level = if is_gateway { "minfs=info" } else { "off" };
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
+        // It logs whole requests, with the keys of SSE-C.
+        .filter_module("s3s", log::LevelFilter::Off)
         .format(|out, event| {
             let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
             let line = format!(
@@ -217,6 +219,7 @@ async fn run_command(
         Command::Security(command) => security::run(out, command),
         Command::InitCluster(init) => init.run(out),
         Command::ReplaceDisk(replace) => replace.run(out),
+        Command::Encrypt(encrypt) => encrypt.run(out).await,
         Command::Ready(ready) => ready.run(out, connection.timeout).await,
         Command::Profile(command) => profile::run(out, command, &connection, environment),
         Command::Completions(completions) => {

@@ -95,6 +95,7 @@ impl Session {
             Command::Replicas(replicas) => replicas.run(client, out).await,
             Command::Erasure(erasure) => erasure.run(client, out).await,
             Command::ReplaceDisk(replace) => replace.run(out),
+            Command::Encryption(encryption) => encryption.run(client, out).await,
             Command::Fsck(fsck) => fsck.run(client, out).await,
             Command::Cluster(cluster) => cluster.run(client, out).await,
             Command::S3(s3) => s3.run(client, out).await,
@@ -109,9 +110,11 @@ impl Session {
             Command::Security(command) => security::run(out, command),
             Command::InitCluster(init) => init.run(out),
             Command::Ready(ready) => ready.run(out, None).await,
-            Command::Profile(_) | Command::Completions(_) | Command::ManPages(_) => Err(Failure::Usage(
-                "this command works only outside the shell".to_string(),
-            )),
+            Command::Encrypt(_) | Command::Profile(_) | Command::Completions(_) | Command::ManPages(_) => {
+                Err(Failure::Usage(
+                    "this command works only outside the shell".to_string(),
+                ))
+            }
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),
             Command::Mount(_) => Err(Failure::Usage("the shell cannot become a mount".to_string())),

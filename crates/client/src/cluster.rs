@@ -229,6 +229,15 @@ impl Client {
             .map(drop)
     }
 
+    /// Makes encryption at rest a rule of the cluster, or ends that rule.
+    ///
+    /// # Errors
+    /// [`Error::FailedPrecondition`]: a server is not encrypted. Those of [`Client::erasure_coding`].
+    pub async fn require_encryption(&self, required: bool) -> Result<()> {
+        let request = minfs_proto::admin::RequireEncryptionRequest { required };
+        rpc::require_encryption(self, request).await.map(drop)
+    }
+
     /// The state of the leader's upkeep: DataServers, garbage, repairs.
     ///
     /// # Errors

@@ -45,6 +45,7 @@ calls! {
     Read admin.get_fault_tolerance(admin::GetFaultToleranceRequest) -> admin::GetFaultToleranceResponse;
     Read admin.get_erasure_coding(admin::GetErasureCodingRequest) -> admin::GetErasureCodingResponse;
     Read admin.set_erasure_coding(admin::SetErasureCodingRequest) -> admin::SetErasureCodingResponse;
+    Read admin.require_encryption(admin::RequireEncryptionRequest) -> admin::RequireEncryptionResponse;
     Read admin.set_past_replicas(admin::SetPastReplicasRequest) -> admin::SetPastReplicasResponse;
     Read admin.get_upkeep(admin::GetUpkeepRequest) -> admin::GetUpkeepResponse;
     Read admin.get_block_sizes(admin::GetBlockSizesRequest) -> admin::GetBlockSizesResponse;

@@ -1,10 +1,11 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
-//! durable files ([`durable`]) and their modes ([`private`]), full and slow disks ([`free_space`], [`slow_disk`]), copied data directories ([`copies`]), what people type
+//! encryption at rest ([`at_rest`]), durable files ([`durable`]) and their modes ([`private`]), full and slow disks ([`free_space`], [`slow_disk`]), copied data directories ([`copies`]), what people type
 //! ([`values`], [`times`], [`addresses`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
 pub mod addresses;
+pub mod at_rest;
 pub mod calls;
 pub mod connections;
 pub mod copies;

@@ -45,6 +45,8 @@ const LIBRARY_LEVELS: &[(&str, LevelFilter)] = &[
     // Both log errors during a clean stop. If Raft stops by itself, its core and the node log the reason.
     ("openraft::raft", LevelFilter::Off),
     ("openraft::core::heartbeat", LevelFilter::Off),
+    // It logs whole requests, with the keys of SSE-C.
+    ("s3s", LevelFilter::Error),
     ("h2", LevelFilter::Warn),
     ("hyper", LevelFilter::Warn),
     ("hyper_util", LevelFilter::Warn),

@@ -106,6 +106,7 @@ pub(super) struct HeartbeatSender {
     pub addr: String,
     /// The failure domain. Empty: none.
     pub zone: String,
+    pub at_rest: minfs_daemon::at_rest::AtRest,
     pub source: Source,
     /// The addresses in `--metaserver`.
     pub metaservers: Vec<String>,
@@ -265,7 +266,10 @@ impl HeartbeatSender {
         let (mut changes, failure) = self.store.disk().take_changes(list_from, &self.orders.doomed());
         reporting.sequence += 1;
         changes.sequence = reporting.sequence;
-        let request = ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes);
+        let request = ReportBlocksRequest {
+            encryption: self.at_rest.status(),
+            ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
+        };
         let answer = client.report_blocks(request).await;
         let Some(answer) = answer.inspect_err(|_| self.store.disk().report_again(&changes))? else {
             reporting.old.add(LEADER);

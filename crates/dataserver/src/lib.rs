@@ -307,6 +307,7 @@ impl DataServer {
                 store: store.clone(),
                 orders: orders.clone(),
                 calls: ports.calls,
+                at_rest: settings.at_rest.clone(),
                 tls: tls.clone(),
             };
             tasks.spawn(minfs_daemon::monitoring::serve(
@@ -323,6 +324,7 @@ impl DataServer {
             id: id.clone(),
             addr: addr.clone(),
             zone: settings.zone.clone(),
+            at_rest: settings.at_rest.clone(),
             source,
             metaservers: settings.metaservers.clone(),
             blank: blank.clone(),

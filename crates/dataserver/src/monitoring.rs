@@ -21,6 +21,7 @@ pub(super) struct Monitor {
     pub orders: Orders,
     pub calls: Calls,
     pub tls: Tls,
+    pub at_rest: minfs_daemon::at_rest::AtRest,
 }
 
 impl Monitored for Monitor {
@@ -39,6 +40,7 @@ impl Monitored for Monitor {
         Box::pin(async {
             let mut registry = registry();
             self.calls.register(&mut registry);
+            self.at_rest.register(&mut registry);
             certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
             self.orders.register(&mut registry);
             registry.register_with_unit(

@@ -11,6 +11,7 @@ use clap::{ArgMatches, Parser};
 use ipnet::IpNet;
 
 use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_server};
+use minfs_daemon::at_rest::{self, AtRest};
 use minfs_daemon::logging::Logging;
 use minfs_daemon::values::{accept_home, months_warning, parse_bytes, parse_duration, parse_id, parse_rate};
 use minfs_proto::address::HostPort;
@@ -81,6 +82,9 @@ pub struct Arguments {
     /// The encryption of connections.
     #[command(flatten)]
     pub security: security::Arguments,
+    /// The encryption of the data directory.
+    #[command(flatten)]
+    pub encryption: at_rest::Arguments,
     /// Networks of old clients, such as 10.1.0.0/16: they have no TLS and use a port of their own, 2,000 above
     /// --port. The other DataServers must be in these networks, too
     #[arg(long, value_name = "NETWORK[,…]", value_delimiter = ',', value_parser = parse_network)]
@@ -115,6 +119,8 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// How it is encrypted.
+    pub at_rest: AtRest,
     /// The addresses of the MetaServers. Empty: those in etcd.
     pub metaservers: Vec<String>,
     /// The addresses of etcd. Empty: no etcd.
@@ -158,6 +164,7 @@ impl Settings {
             listen: SocketAddr::new(minfs_proto::address::localhost(), 0),
             advertise: None,
             data_dir: data_dir.into(),
+            at_rest: AtRest::default(),
             metaservers,
             etcd: Vec::new(),
             etcd_prefix: DATA_SERVERS.to_owned(),

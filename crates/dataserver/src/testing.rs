@@ -309,6 +309,13 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn require_encryption(
+        &self,
+        _: Request<RequireEncryptionRequest>,
+    ) -> Answer<RequireEncryptionResponse> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn set_erasure_coding(
         &self,
         _: Request<SetErasureCodingRequest>,

@@ -85,7 +85,8 @@ fn attributes(data: &[u8]) {
         "{etag:?}"
     );
     assert!(
-        sizes.len() <= MAX_PARTS as usize && (sizes.is_empty() || sizes.iter().sum::<u64>() == node.size)
+        sizes.len() <= MAX_PARTS as usize
+            && (sizes.is_empty() || read.sealed().is_some() || sizes.iter().sum::<u64>() == node.size)
     );
 
     // A change of the tags stores all of them again. Runs of equal parts may be split then.

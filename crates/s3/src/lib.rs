@@ -49,6 +49,7 @@ use self::http::gateway::Gateway;
 use self::http::guard::Guard;
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
+pub use self::store::known::KNOWN_FOR;
 use self::store::session::Store;
 
 /// The unit in which the memory for content is counted, in bytes.
@@ -99,6 +100,8 @@ pub struct Extras {
     pub monitoring: Option<TcpListener>,
     /// The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` count for the conditions of bucket policies.
     pub trusted_proxies: Vec<IpNet>,
+    /// Buckets that neither allow nor block SSE-C allow it.
+    pub allows_sse_c: bool,
 }
 
 /// The same as [`serve`], with `extras`.
@@ -131,6 +134,7 @@ pub fn serve_with(
         store,
         tls,
         trusted_proxies: extras.trusted_proxies,
+        allows_sse_c: extras.allows_sse_c,
     };
     Box::pin(async move {
         let lifecycle = tokio::spawn(store::lifecycle::run(gateway.store.own_session()));

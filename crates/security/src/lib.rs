@@ -10,6 +10,7 @@ pub mod accounts;
 mod authority;
 mod certificates;
 mod channel;
+pub mod cipher;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod guesses;
@@ -40,4 +41,4 @@ pub use secrets::{Secrets, SecretsError};
 pub use settings::{Mode, Settings};
 pub use stream::Stream;
 pub use tls::{Caller, Expected, Tls};
-pub use token::{NotAToken, Token, TokenError, TokenLimit, hex};
+pub use token::{NotAToken, Token, TokenError, TokenLimit, from_hex, hex};

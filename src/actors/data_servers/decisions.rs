@@ -3,16 +3,53 @@
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseActFuture};
+use minfs_proto::admin::Encryption;
 use minfs_proto::ids::ServerId;
 
 use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 use crate::domain::command::UpkeepOp;
-use crate::domain::state::{WITH_MOUNTS, WITH_STEADY_WRITES};
+use crate::domain::state::{WITH_ENCRYPTION, WITH_MOUNTS, WITH_STEADY_WRITES};
 use crate::domain::tables::ReadTables;
 
+/// What a heartbeat says that older formats have no place for.
+#[derive(Clone)]
+pub(super) struct Abilities {
+    pub assembles: bool,
+    pub sends_changes: bool,
+    pub encryption: Option<Encryption>,
+}
+
 impl DataServersActor {
+    /// Records them as far as the format allows, and keeps them for a later one.
+    pub(super) fn record_abilities(
+        &mut self,
+        server: ServerId,
+        abilities: Abilities,
+        ctx: &mut Context<Self>,
+    ) {
+        match abilities.assembles && self.format() < WITH_ENCRYPTION {
+            true => self.early.insert(server, abilities.clone()),
+            false => self.early.remove(&server),
+        };
+        self.record_assembles(server, (abilities.assembles, abilities.sends_changes), ctx);
+        self.record_encryption(server, abilities.encryption, ctx);
+    }
+
+    /// Tries again to record what was kept.
+    pub(super) fn record_early(&mut self, ctx: &mut Context<Self>) {
+        for (server, abilities) in std::mem::take(&mut self.early) {
+            self.record_abilities(server, abilities, ctx);
+        }
+    }
+
+    fn format(&self) -> u32 {
+        self.state
+            .read(|view| view.counters())
+            .map_or(0, |counters| counters.format)
+    }
+
     /// Records the zone that a heartbeat names, if the record has another one.
     pub(super) fn record_zone(&mut self, server: ServerId, zone: String, ctx: &mut Context<Self>) {
         let known = self.state.read(|view| view.server(server));
@@ -40,13 +77,12 @@ impl DataServersActor {
 
     /// Records whether a DataServer assembles patched blocks, if its record says otherwise. One that `sends_changes` is new enough
     /// for wide blocks.
-    pub(super) fn record_assembles(
+    fn record_assembles(
         &mut self,
         server: ServerId,
         (assembles, sends_changes): (bool, bool),
         ctx: &mut Context<Self>,
     ) {
-        self.early_assemblers.remove(&server);
         let known = self
             .state
             .read(|view| Ok((view.server(server)?, view.counters()?.format)));
@@ -54,7 +90,6 @@ impl DataServersActor {
             return;
         };
         if assembles && format < WITH_MOUNTS {
-            self.early_assemblers.insert(server);
             return;
         }
         let wide = assembles && sends_changes && format >= WITH_STEADY_WRITES;

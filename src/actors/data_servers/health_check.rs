@@ -53,9 +53,7 @@ impl Handler<CheckHealth> for DataServersActor {
     type Result = ();
 
     fn handle(&mut self, check: CheckHealth, ctx: &mut Context<Self>) {
-        for server in std::mem::take(&mut self.early_assemblers) {
-            self.record_assembles(server, (true, false), ctx);
-        }
+        self.record_early(ctx);
         let timeouts = self.settings.timeouts();
         for known in self.servers().unwrap_or_default() {
             let Some(view) = &self.view else { return };

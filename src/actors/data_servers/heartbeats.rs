@@ -10,6 +10,7 @@ use actix::{Context, Handler, ResponseActFuture};
 use minfs_proto::ids::{BlockId, ServerId};
 
 use super::block_report::BlockReport;
+use super::decisions::Abilities;
 use super::leader_view::{Heartbeat, Report};
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
@@ -91,11 +92,16 @@ impl DataServersActor {
     ) -> ResponseActFuture<Self, HeartbeatAnswer> {
         let answer = self.register(received.id, received.addr, own_from, ctx);
         let registered = registration::wait(answer, received.deadline).into_actor(self);
-        let (zone, assembles) = (received.zone, received.assembles);
+        let zone = received.zone;
+        let abilities = Abilities {
+            assembles: received.assembles,
+            sends_changes,
+            encryption: received.encryption,
+        };
         Box::pin(registered.map(move |registered, actor, ctx| {
             let server = registered?;
             actor.record_zone(server, zone, ctx);
-            actor.record_assembles(server, (assembles, sends_changes), ctx);
+            actor.record_abilities(server, abilities, ctx);
             actor.answer(server, unkept, sends_changes)
         }))
     }
@@ -123,16 +129,20 @@ impl Handler<HeartbeatReceived> for DataServersActor {
     type Result = ResponseActFuture<Self, HeartbeatAnswer>;
 
     fn handle(&mut self, mut received: HeartbeatReceived, ctx: &mut Context<Self>) -> Self::Result {
-        let Some(view) = &self.view else {
+        let Some(term) = self.view.as_ref().map(|view| view.term()) else {
             return Box::pin(fut::err(HeartbeatError::NotLeader));
         };
+        if let Err(error) = self.check_encryption(&received, ctx) {
+            return Box::pin(fut::err(error));
+        }
         if received.blank {
             return Box::pin(fut::ready(self.check_blank(&received).map(|()| Vec::new())));
         }
-        let (at, term) = ((Instant::now(), unix_ms()), view.term());
+        let at = (Instant::now(), unix_ms());
         let mut last = BlockReport::default();
         if received.changes.is_none()
             && let Ok(Some(known)) = self.numbers.find(&received.id, &self.state)
+            && let Some(view) = &self.view
         {
             last = view.report(known.server).cloned().unwrap_or_default();
         }
@@ -163,7 +173,12 @@ impl DataServersActor {
                 view.conflicts.accepted(&received.id, &received.addr);
             }
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
-            self.record_assembles(server, (received.assembles, sends_changes), ctx);
+            let abilities = Abilities {
+                assembles: received.assembles,
+                sends_changes,
+                encryption: received.encryption.take(),
+            };
+            self.record_abilities(server, abilities, ctx);
             let mut answer = self.answer(server, Some(heartbeat), sends_changes);
             // Old DataServers do not know their cluster, nor this order.
             if let Ok(orders) = &mut answer

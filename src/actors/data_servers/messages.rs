@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use actix::Message;
+use minfs_proto::admin::Encryption;
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::reports::BlockChanges;
@@ -68,6 +69,8 @@ pub struct HeartbeatReceived {
     pub disk_failure: Option<String>,
     /// Whether its data directory is empty, and no cluster has accepted it.
     pub blank: bool,
+    /// `None`: its data are not encrypted, or it does not say.
+    pub encryption: Option<Encryption>,
 }
 
 /// A DataServer stops, or its connection has ended: it gets no new blocks until its next heartbeat. Gateways forward
@@ -154,6 +157,8 @@ pub struct DataServerReports {
     /// Whether upkeep may copy and delete by these reports: every DataServer that is not down has reported to this
     /// leader, or this node has led for `cluster.heartbeat_timeout`.
     pub complete: bool,
+    /// What a DataServer has said about itself is on its way into the state.
+    pub is_recording: bool,
     /// Changes with every event that may call for upkeep: a replica is lost or damaged, a copy that was ordered has
     /// arrived, the status of a DataServer has changed. 0 exactly when there are no reports: this node does not lead,
     /// or cannot read its state.
@@ -178,7 +183,7 @@ impl DataServerReports {
     /// Whether operators can rely on them: they are complete, and no DataServer that runs is still sending its list.
     pub fn are_whole(&self) -> bool {
         let is_listing = |report: &DataServerReport| report.is_listing && report.runs();
-        self.complete && !self.servers.iter().any(is_listing)
+        self.complete && !self.is_recording && !self.servers.iter().any(is_listing)
     }
 
     /// The DataServer with this id or address.
@@ -268,6 +273,8 @@ pub struct DataServerReport {
     pub disk_failure: Option<String>,
     /// Whether it has started with an empty data directory, and is refused.
     pub blank: bool,
+    /// See [`DataServer::encryption`](crate::domain::state::DataServer::encryption).
+    pub encryption: Option<Encryption>,
 }
 
 /// Check the health of all DataServers. Sent by the scheduler.

@@ -9,6 +9,7 @@
 //! | `registration`, `admission` | registers a DataServer, or refuses it |
 //! | `blank` | refuses an empty data directory in the place of a registered DataServer |
 //! | `decisions` | records zones, and what operators decide |
+//! | `encryption` | records how each encrypts, and keeps plain ones out where that is required |
 //! | [`health`], `health_check` | says which DataServers are alive, and records who is not |
 //! | [`allocation`], `leaving` | publishes which DataServers take new blocks |
 //! | `reports`, [`block_report`] | says which blocks each DataServer has |
@@ -28,6 +29,7 @@ pub mod allocation;
 mod blank;
 pub mod block_report;
 mod decisions;
+mod encryption;
 pub mod health;
 mod health_check;
 mod heartbeats;
@@ -50,6 +52,7 @@ use minfs_proto::ids::ServerId;
 use tokio::sync::watch;
 
 use self::allocation::Contacts;
+use self::decisions::Abilities;
 use self::health::HealthTimeouts;
 use self::leader_view::LeaderView;
 use self::numbers::ServerNumbers;
@@ -59,7 +62,7 @@ use super::proposer::Proposer;
 use super::raft_node::messages::{LeadershipChanged, Propose};
 use super::unix_ms;
 use crate::domain::blocks::placement::Replicas;
-use crate::domain::state::DataServer;
+use crate::domain::state::{DataServer, ServerMode};
 use crate::domain::tables::ReadTables;
 use crate::storage::{StateReader, StorageError};
 
@@ -114,9 +117,11 @@ pub struct DataServersActor {
     zone_changes: BTreeSet<ServerId>,
     /// The same for whether they assemble patched blocks.
     assembler_changes: BTreeSet<ServerId>,
-    /// Those that said so before the format had a place for it. Each health check tries again: their next heartbeat may come after
-    /// the first patched block.
-    early_assemblers: BTreeSet<ServerId>,
+    /// The same for how they encrypt.
+    encryption_changes: BTreeSet<ServerId>,
+    /// What DataServers have said before the format had a place for it. Their next heartbeat may come after the first request that
+    /// depends on it.
+    early: BTreeMap<ServerId, Abilities>,
     numbers: ServerNumbers,
     /// The Raft node plans allocations with it.
     contacts: watch::Sender<Contacts>,
@@ -141,7 +146,8 @@ impl DataServersActor {
             status_changes: BTreeSet::new(),
             zone_changes: BTreeSet::new(),
             assembler_changes: BTreeSet::new(),
-            early_assemblers: BTreeSet::new(),
+            encryption_changes: BTreeSet::new(),
+            early: BTreeMap::new(),
             numbers: ServerNumbers::default(),
             contacts,
         }
@@ -161,12 +167,17 @@ impl DataServersActor {
     }
 }
 
-/// The records of the DataServers, in the order of their numbers. A maintenance that is over is not in them.
+/// The records of the DataServers, in the order of their numbers. A maintenance that is over is not in them. One that breaks the
+/// rule of encryption is being drained.
 fn records(state: &StateReader) -> Result<Vec<DataServer>, StorageError> {
-    let mut servers = state.read(|view| view.servers())?;
+    let (mut servers, counters) = state.read(|view| Ok((view.servers()?, view.counters()?)))?;
     let now = unix_ms();
     for known in &mut servers {
-        known.mode = known.mode.at(now);
+        known.mode = match known.mode {
+            ServerMode::Forgotten => ServerMode::Forgotten,
+            _ if counters.encryption_required && known.encryption.is_none() => ServerMode::Draining,
+            mode => mode.at(now),
+        };
     }
     Ok(servers)
 }
@@ -189,7 +200,7 @@ impl Handler<LeadershipChanged> for DataServersActor {
         }
         if !self.leadership.is_leader() {
             self.view = None;
-            self.early_assemblers.clear();
+            self.early.clear();
             self.contacts.send_modify(Contacts::end);
         } else if self.view.as_ref().is_none_or(|view| view.term() != term) {
             let full_block = self.settings.block_size.max(orders::MIN_COPY_BYTES);

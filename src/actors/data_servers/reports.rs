@@ -77,6 +77,7 @@ impl DataServersActor {
             status: known.status,
             mode: known.mode,
             zone: known.zone,
+            encryption: known.encryption,
             id: known.id,
             addr: known.addr,
             disk_failure,
@@ -96,7 +97,8 @@ impl DataServersActor {
 impl Handler<GetDataServerReports> for DataServersActor {
     type Result = MessageResult<GetDataServerReports>;
 
-    fn handle(&mut self, _: GetDataServerReports, _: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, _: GetDataServerReports, ctx: &mut Context<Self>) -> Self::Result {
+        self.record_early(ctx);
         let now = Instant::now();
         // If the state cannot be read, nothing is complete.
         let (Some(view), Ok(servers)) = (&self.view, self.servers()) else {
@@ -104,6 +106,7 @@ impl Handler<GetDataServerReports> for DataServersActor {
         };
         MessageResult(DataServerReports {
             complete: self.is_complete(&servers, view, now),
+            is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
             refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),

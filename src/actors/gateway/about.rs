@@ -67,6 +67,7 @@ about! {
     admin::GetFaultToleranceRequest: _it => String::new();
     admin::GetErasureCodingRequest: _it => String::new();
     admin::SetErasureCodingRequest: it => it.scheme.clone();
+    admin::RequireEncryptionRequest: it => it.required.to_string();
     admin::SetPastReplicasRequest: it => it.path.clone();
     admin::GetUpkeepRequest: _it => String::new();
     admin::AllowMassDeleteRequest: _it => String::new();

@@ -119,6 +119,7 @@ mod tests {
             own_from: crate::domain::state::ALL_OWN,
             foreign_blocks: 0,
             disk_failure: None,
+            encryption: None,
             blank: false,
             zone: String::new(),
             mode: crate::domain::state::ServerMode::Normal,

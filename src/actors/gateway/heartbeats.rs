@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use minfs_proto::address::HostPort;
 use minfs_proto::admin::reports_client::ReportsClient;
-use minfs_proto::admin::{ReportBlocksRequest, ReportBlocksResponse};
+use minfs_proto::admin::{Encryption, ReportBlocksRequest, ReportBlocksResponse};
 use minfs_proto::cluster_id::is_later_epoch;
 use minfs_proto::dfs::command::Action;
 use minfs_proto::dfs::{Command, HeartbeatRequest, HeartbeatResponse, TicketKey};
@@ -46,7 +46,7 @@ pub(super) async fn receive(
     let addr = checked_address(&request, call.client_ip())?;
     match backend.leadership.other_leader(call)? {
         Some(leader) => forward(backend, call, leader, request).await,
-        None => Ok(take(backend, call, (request, addr), None).await?.0),
+        None => Ok(take(backend, call, (request, addr), None, None).await?.0),
     }
 }
 
@@ -54,19 +54,29 @@ pub(super) async fn receive(
 pub(super) async fn receive_changes(
     backend: &Arc<Backend>,
     call: &Call,
-    report: ReportBlocksRequest,
+    mut report: ReportBlocksRequest,
 ) -> Result<ReportBlocksResponse, Failure> {
+    // The state keeps it.
+    let shortened = |text: String, most: usize| String::from_iter(text.chars().take(most));
+    let encryption = report.encryption.take().map(|it| Encryption {
+        kind: shortened(it.kind, 32),
+        key_id: shortened(it.key_id, 32),
+        problem: shortened(it.problem, MAX_DISK_FAILURE_CHARS),
+    });
     let parts = report.into_parts().filter(|(request, _)| !request.leaving);
     let (mut request, changes) =
         parts.ok_or_else(|| Refusal::invalid_argument("the block report is malformed"))?;
     admit(backend, call, &mut request).await?;
     let addr = checked_address(&request, call.client_ip())?;
     if let Some(leader) = backend.leadership.other_leader(call)? {
-        let report = ReportBlocksRequest::new(&request, &changes);
+        let report = ReportBlocksRequest {
+            encryption,
+            ..ReportBlocksRequest::new(&request, &changes)
+        };
         let send = |channel, report| async move { ReportsClient::new(channel).report_blocks(report).await };
         return backend.leadership.forward_on(call, leader, report, send).await;
     }
-    let (answer, mut response) = take(backend, call, (request, addr), Some(changes)).await?;
+    let (answer, mut response) = take(backend, call, (request, addr), Some(changes), encryption).await?;
     response.answer = answer.encode_to_vec();
     Ok(response)
 }
@@ -113,6 +123,7 @@ async fn take(
     call: &Call,
     (request, addr): (HeartbeatRequest, String),
     changes: Option<BlockChanges>,
+    encryption: Option<Encryption>,
 ) -> Result<(HeartbeatResponse, ReportBlocksResponse), Failure> {
     let cluster_id = backend.cluster_id(call).await;
     let of_this_cluster = is_of_cluster(&request, &cluster_id)?;
@@ -142,6 +153,7 @@ async fn take(
                 .collect()
         }),
         blank: request.blank,
+        encryption,
         addr,
     };
     let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;

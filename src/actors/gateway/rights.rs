@@ -83,6 +83,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::PlaceLostBlocks
         | Rpc::AllowMassDelete
         | Rpc::SetErasureCoding
+        | Rpc::RequireEncryption
         | Rpc::AdmitDataServer
         | Rpc::ChangeMembers
         | Rpc::ChangeDataServer => Rule::Command,

@@ -43,6 +43,8 @@ pub struct GatewaySettings {
     pub backup_to: Option<String>,
     /// `backup.key_file`.
     pub backup_key_file: Option<std::path::PathBuf>,
+    /// How the data directory is encrypted.
+    pub at_rest: minfs_daemon::at_rest::AtRest,
     /// The largest file, in bytes.
     pub max_file_size: u64,
     /// The size of new blocks, in bytes.

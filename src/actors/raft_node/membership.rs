@@ -32,10 +32,12 @@ use crate::actors::store::ClusterFormat;
 use crate::actors::unix_ms;
 use crate::config::Peer;
 use crate::domain::command::{Command, UpkeepOp};
+use crate::domain::tables::ReadTables;
 use crate::encoding::{FORMAT, OLDEST_FORMAT, encode_batch};
 use crate::raft::identity::{ClusterId, Identity};
 use crate::raft::server::Raft;
 use crate::raft::types::{Batch, Leaving, Node, NodeId, TypeConfig};
+use crate::storage::StateReader;
 
 mod changes;
 mod forming;
@@ -77,6 +79,8 @@ pub struct FoundPeer {
     pub excludes_me: bool,
     /// Its disk space.
     pub space: PeerSpace,
+    /// Why it would break the rule of encryption. Only a node that reads its format says so.
+    pub lacks_encryption: Option<String>,
 }
 
 impl FoundPeer {
@@ -104,6 +108,10 @@ pub struct MembershipPorts {
     pub removed: watch::Sender<bool>,
     /// The format that all members can read.
     pub format: ClusterFormat,
+    /// The state, which says whether encryption is required.
+    pub state: StateReader,
+    /// [`FoundPeer::lacks_encryption`] of this node.
+    pub lacks_encryption: Option<String>,
 }
 
 /// Forms the cluster, and keeps its membership while this node leads.
@@ -266,6 +274,7 @@ impl Membership {
             format: answer.format.max(OLDEST_FORMAT),
             bootstrap: answer.bootstrap,
             blank: answer.blank,
+            lacks_encryption: Some(answer.lacks_encryption).filter(|why| !why.is_empty()),
             // A new learner knows no membership yet, and the others may not know of it.
             excludes_me: metrics
                 .committed_membership_config
@@ -280,6 +289,26 @@ impl Membership {
                 shortage: Some(answer.low_on_space).filter(|shortage| !shortage.is_empty()),
             },
         })
+    }
+
+    /// Fails if a new node would break the rule of encryption.
+    fn check_encryption(&self, new: &FoundPeer) -> Result<(), String> {
+        let counters = self
+            .ports
+            .state
+            .read(|view| view.counters())
+            .map_err(|error| error.to_string())?;
+        match new
+            .lacks_encryption
+            .as_ref()
+            .filter(|_| counters.encryption_required)
+        {
+            Some(why) => Err(format!(
+                "this cluster requires encryption at rest, so {} cannot join: {why}",
+                new.peer.id
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Tells a peer that it belongs to `cluster` now. Returns whether the peer does.
@@ -353,6 +382,13 @@ impl Membership {
         let mut members = Vec::new();
         for peer in found {
             let known = membership.get_node(&peer.incarnation).is_some();
+            if !known
+                && is_member(&peer.peer.id)
+                && let Err(why) = self.check_encryption(&peer)
+            {
+                self.log_error(why);
+                continue;
+            }
             let other = peer.cluster.is_some_and(|other| other != cluster);
             // A node of another cluster is not claimed, and the log says why.
             let claimed = (other || is_member(&peer.peer.id)) && self.claim(&peer, cluster).await;
@@ -368,6 +404,7 @@ impl Membership {
             bootstrap: false,
             blank: false,
             excludes_me: false,
+            lacks_encryption: self.ports.lacks_encryption.clone(),
             space: PeerSpace { shortage: None },
         });
         members

@@ -24,6 +24,7 @@ use super::messages::{GetReadIndex, Leader, Propose, ProposeError, ReadError};
 use super::peers::GrpcPeers;
 use crate::config::Peer;
 use crate::domain::command::Applied;
+use crate::domain::tables::ReadTables;
 use crate::encoding::{FORMAT, applied_to_proto, command_from_proto, refusal_to_proto};
 use crate::raft::call_metadata::check;
 use crate::raft::channels::{Channels, MAX_MESSAGE_BYTES};
@@ -60,6 +61,8 @@ pub struct PeerServerNeighbours {
     pub read_index: Recipient<GetReadIndex>,
     /// The check for copies.
     pub moves: Moves,
+    /// Why this node would break the rule of encryption.
+    pub lacks_encryption: Option<String>,
 }
 
 /// How many state hashes one answer has at most. They take 1 ms to read and 100 KiB to send.
@@ -140,6 +143,7 @@ impl PeerService for PeerServer {
             .borrow_watched()
             .committed_membership_config
             .clone();
+        let counters = self.state.read(|view| view.counters()).unwrap_or_default();
         Ok(Response::new(pb::IdentifyResponse {
             name: self.identity.name().to_owned(),
             incarnation: self.identity.incarnation(),
@@ -157,6 +161,8 @@ impl PeerService for PeerServer {
             membership_index: membership.log_id().map_or(0, |id| id.index),
             format: FORMAT,
             process: *PROCESS,
+            lacks_encryption: self.neighbours.lacks_encryption.clone().unwrap_or_default(),
+            encryption_required: counters.encryption_required,
         }))
     }
 

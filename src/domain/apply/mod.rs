@@ -588,6 +588,10 @@ fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Resu
             assembles,
             wide,
         } => data_servers::set_assembles(tables, *server, (*assembles, *wide)),
+        UpkeepOp::SetDataServerEncryption { server, encryption } => {
+            data_servers::set_encryption(tables, *server, encryption)
+        }
+        UpkeepOp::RequireEncryption(is_required) => data_servers::require_encryption(tables, *is_required),
         UpkeepOp::SetDataServerMode { server, mode } => data_servers::set_mode(tables, *server, *mode),
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),

@@ -1,5 +1,6 @@
 //! The rules of the DataServers' records: registration, health, admission. `apply` calls them.
 
+use minfs_proto::admin::Encryption;
 use minfs_proto::ids::{BlockId, ID_LIMIT, ServerId};
 
 use crate::domain::command::{Applied, Outcome, Refusal};
@@ -58,6 +59,7 @@ pub(crate) fn register<T: Tables>(
                 mode: ServerMode::Normal,
                 assembles: false,
                 assembles_wide: false,
+                encryption: None,
             }
         }
     };
@@ -97,6 +99,26 @@ pub(crate) fn set_assembles<T: Tables>(
         (record.assembles, record.assembles_wide) = (assembles, wide);
         Ok(())
     })
+}
+
+/// Records how a DataServer encrypts.
+pub(crate) fn set_encryption<T: Tables>(
+    tables: &mut T,
+    server: ServerId,
+    encryption: &Option<Encryption>,
+) -> Result<Applied, T::Error> {
+    change(tables, server, |record| {
+        record.encryption.clone_from(encryption);
+        Ok(())
+    })
+}
+
+/// Sets or ends the rule that all servers encrypt.
+pub(crate) fn require_encryption<T: Tables>(tables: &mut T, is_required: bool) -> Result<Applied, T::Error> {
+    let mut counters = tables.counters()?;
+    counters.encryption_required = is_required;
+    tables.put_counters(counters)?;
+    Ok(Ok(Outcome::Changed))
 }
 
 /// Records what an operator has decided about a DataServer. Only one that is down can be forgotten.

@@ -119,6 +119,15 @@ pub enum UpkeepOp {
         /// See [`DataServer::assembles_wide`](crate::domain::state::DataServer::assembles_wide).
         wide: bool,
     },
+    /// Records how a DataServer says that it encrypts.
+    SetDataServerEncryption {
+        /// The DataServer.
+        server: ServerId,
+        /// `None`: it does not.
+        encryption: Option<minfs_proto::admin::Encryption>,
+    },
+    /// Sets or ends the rule that all servers encrypt.
+    RequireEncryption(bool),
     /// Records what an operator has decided about a DataServer.
     SetDataServerMode {
         /// The DataServer.
@@ -206,7 +215,11 @@ impl UpkeepOp {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()
             }
             UpkeepOp::RecallLeases { directories, .. } => 10 * directories.len(),
+            UpkeepOp::SetDataServerEncryption { encryption, .. } => {
+                encryption.as_ref().map_or(0, |it| 64 + it.problem.len())
+            }
             UpkeepOp::RevokeLeases(_)
+            | UpkeepOp::RequireEncryption(_)
             | UpkeepOp::SetErasure(_)
             | UpkeepOp::MoveReplica { .. }
             | UpkeepOp::AddReplica { .. }

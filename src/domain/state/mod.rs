@@ -468,6 +468,9 @@ pub struct Snapshot {
     pub at: Stamp,
 }
 
+/// The format from which the state knows how servers encrypt.
+pub const WITH_ENCRYPTION: u32 = 15;
+
 /// A registered DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataServer {
@@ -492,6 +495,8 @@ pub struct DataServer {
     pub assembles: bool,
     /// Also those with more extents than the release 0.4.0 takes. Such a DataServer takes shards, too.
     pub assembles_wide: bool,
+    /// What it has reported last. `None`: it is not encrypted, or does not say.
+    pub encryption: Option<minfs_proto::admin::Encryption>,
 }
 
 /// [`DataServer::own_from`] of a DataServer that registered without blocks of another cluster.
@@ -580,6 +585,8 @@ pub struct Counters {
     pub erasure: Option<Erasure>,
     /// No block from this number on has been coded.
     pub coded_below: u64,
+    /// All servers must encrypt their data.
+    pub encryption_required: bool,
 }
 
 impl Default for Counters {
@@ -588,6 +595,7 @@ impl Default for Counters {
         Counters {
             erasure: None,
             coded_below: 0,
+            encryption_required: false,
             next_inode: 2,
             next_block: 1,
             next_server: 1,

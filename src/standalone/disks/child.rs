@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::durable;
+use minfs_daemon::{at_rest, durable};
 use minfs_dataserver::DataServer;
 use minfs_proto::admin::Role;
 use minfs_proto::ids::BlockId;
@@ -119,14 +119,16 @@ pub(super) fn set_meta_aside(dir: &Path) -> io::Result<()> {
 }
 
 pub(in crate::standalone) async fn serve(
-    path: &Path,
+    (path, encryption): (&Path, &at_rest::Arguments),
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     let mut is_of_meta = false;
-    match run(path, is_ready, stop, &mut is_of_meta).await {
+    match run((path, encryption), is_ready, stop, &mut is_of_meta).await {
         Ok(()) => {}
-        Err(why) if why.to_string() == REMOVED && set_meta_aside(path).is_ok() => tell(&Event::Removed),
+        Err(why) if why.to_string() == REMOVED && set_meta_aside(&at_rest::data_in(path)).is_ok() => {
+            tell(&Event::Removed)
+        }
         Err(why) => {
             let why = why
                 .to_string()
@@ -149,7 +151,7 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
     let Order {
         label, preparation, ..
     } = order;
-    let has_missed_recovery = match Found::at(&dir.path)? {
+    let has_missed_recovery = match Found::of_data(&dir.path)? {
         Found::Disk(before) if before.own != label.own => return Err("another disk is there now".into()),
         Found::Disk(before) => before.set.recoveries != label.set.recoveries,
         Found::Single | Found::Blank { .. } => false,
@@ -159,7 +161,7 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
     if has_missed_recovery && !recovers || *preparation == Some(Preparation::Refill) {
         set_meta_aside(&dir.path)?;
     }
-    label.store(&dir.path, &order.files)?;
+    label.store(dir, &order.files)?;
     let mut settings = open(dir, Some(disk.peer()))?;
     let config = &mut settings.config;
     config.raft.peers = label.set.disks.iter().map(Disk::peer).collect();
@@ -185,7 +187,7 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
 }
 
 async fn run(
-    path: &Path,
+    (path, encryption): (&Path, &at_rest::Arguments),
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
     is_of_meta: &mut bool,
@@ -198,7 +200,7 @@ async fn run(
     if !minfs_security::act_as_process(order.process.clone()) {
         return Err("the MetaServer would not know the doors".into());
     }
-    let (set, dir) = (&order.label.set, Directory::lock(path)?);
+    let (set, dir) = (&order.label.set, Directory::lock(path, encryption)?);
     let disk = set.disk(order.label.own).ok_or("the order lacks this disk")?;
     let settings = prepare(&dir, &order, disk).await?;
     let _reserved = ports::reserve_for_servers(&disk.grpc_addr)?;
@@ -234,7 +236,7 @@ async fn run(
             siblings.send_replace(addresses(&label));
             // The rest of the order holds from the next start on.
             if label.set.recoveries == set.recoveries {
-                tokio::task::block_in_place(|| label.store(path, &files))?;
+                tokio::task::block_in_place(|| label.store(&dir, &files))?;
             }
         }
         Ok(())

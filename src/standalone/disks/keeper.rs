@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
+use minfs_daemon::at_rest::disk_of;
 use minfs_security::accounts::Owner;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
@@ -13,7 +14,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::child::{Event, Order, Preparation};
-use super::set::{Disk, Found, device_of};
+use super::set::{Disk, Found};
 use super::stand_in::stand_in;
 use super::{HANGS_AFTER, Shared, State, Status};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
@@ -121,8 +122,8 @@ impl Keeper {
 
     /// Looks at the directory, and returns if its process can start.
     async fn admit(&mut self) -> Result<()> {
-        let path = self.path.clone();
-        let mut look = spawn_blocking(move || (Found::at(&path), device_of(&path)));
+        let (path, encryption) = (self.path.clone(), self.shared.borrow().encryption.clone());
+        let mut look = spawn_blocking(move || (Found::at(&path, &encryption), disk_of(&path)));
         let (found, device) = match timeout(HANGS_AFTER, &mut look).await {
             Ok(seen) => seen?,
             Err(_) => {
@@ -227,6 +228,11 @@ impl Keeper {
             .arg0("minfs")
             .args(["server", "--as-disk", "--data"])
             .arg(&self.path);
+        let encryption = self.shared.borrow().encryption.clone();
+        for file in &encryption.key_files {
+            command.arg("--encryption-key-file").arg(file);
+        }
+        command.args(encryption.encrypted_volume.then_some("--encrypted-volume"));
         // Ctrl-C must not reach the child: this process stops it after S3 and the mount.
         command
             .process_group(0)

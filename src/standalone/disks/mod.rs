@@ -48,6 +48,7 @@ struct State {
     /// The factor of new files.
     replication: u32,
     slots: Vec<Slot>,
+    encryption: minfs_daemon::at_rest::Arguments,
     has_leader: bool,
     is_stopping: bool,
 }
@@ -191,9 +192,9 @@ pub(super) async fn serve(
     let Opened {
         state,
         mut home,
-        settings,
+        mut settings,
         credentials,
-    } = start::open(&paths).await?;
+    } = start::open(&paths, &arguments.encryption).await?;
     // `say` has told the operator already. Each disk has the log of its own servers.
     let level = "warn,minfs::standalone=off".to_owned();
     logging::init(&Logging {
@@ -211,6 +212,7 @@ pub(super) async fn serve(
         restore.make_state(&home, &settings).await?;
     }
     home.unlock();
+    drop(std::mem::take(&mut settings.at_rest));
     state.warn();
     let (shared, mut keepers) = (Shared::new(state), JoinSet::new());
     let absent = Vec::from_iter(shared.borrow().absent().cloned());

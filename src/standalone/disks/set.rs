@@ -6,18 +6,17 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use minfs_cli::NEW_DISK;
-use minfs_daemon::durable;
+use minfs_daemon::{at_rest, durable};
 use minfs_proto::address::HostPort;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Peer;
 use crate::standalone::credentials::write_private;
-use crate::standalone::directory::{CONFIG, CREDENTIALS, DATA_SERVER_ID, IDENTITY, LABEL, SECRET};
+use crate::standalone::directory::{CONFIG, CREDENTIALS, DATA_SERVER_ID, Directory, IDENTITY, LABEL, SECRET};
 use crate::standalone::{Result, ports};
 
 /// The files that are the same on all disks, by their names.
@@ -159,8 +158,18 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
 }
 
 impl Found {
-    /// Blocks while the disk hangs.
-    pub fn at(dir: &Path) -> Result<Found> {
+    /// Unlocks the directory first. Blocks while the disk hangs.
+    pub fn at(top: &Path, encryption: &at_rest::Arguments) -> Result<Found> {
+        Ok(match Found::of_data(&encryption.unlock(top)?)? {
+            Found::Blank { .. } => Found::Blank {
+                is_new: top.join(NEW_DISK).exists(),
+            },
+            found => found,
+        })
+    }
+
+    /// For a directory that is open.
+    pub fn of_data(dir: &Path) -> Result<Found> {
         if let Some(label) = read(dir, LABEL)? {
             let label =
                 serde_json::from_slice(&label).map_err(|error| format!("{LABEL} is damaged: {error}"))?;
@@ -168,9 +177,7 @@ impl Found {
         }
         Ok(match read(dir, IDENTITY)?.or(read(dir, DATA_SERVER_ID)?) {
             Some(_) => Found::Single,
-            None => Found::Blank {
-                is_new: dir.join(NEW_DISK).exists(),
-            },
+            None => Found::Blank { is_new: false },
         })
     }
 }
@@ -188,8 +195,8 @@ impl Label {
     }
 
     /// Writes the shared files and then the label, as far as they differ. Changed settings stay for the next start.
-    pub fn store(&self, dir: &Path, files: &SharedFiles) -> Result<()> {
-        let before = match Found::at(dir)? {
+    pub fn store(&self, Directory { top, path: dir, .. }: &Directory, files: &SharedFiles) -> Result<()> {
+        let before = match Found::of_data(dir)? {
             Found::Disk(before) => Some(before),
             Found::Single | Found::Blank { .. } => None,
         };
@@ -213,21 +220,7 @@ impl Label {
             durable::replace_file(&dir.join(LABEL), &serde_json::to_vec_pretty(self)?)?;
         }
         // If it stays, it says nothing: the directory is not blank.
-        let _ = fs::remove_file(dir.join(NEW_DISK));
+        let _ = fs::remove_file(top.join(NEW_DISK));
         Ok(())
-    }
-}
-
-/// A name for the device that has `dir`, or would have it. Partitions count as their disk.
-pub(super) fn device_of(dir: &Path) -> Option<PathBuf> {
-    let device = dir.ancestors().find_map(|path| fs::metadata(path).ok())?.dev();
-    let name = PathBuf::from(format!(
-        "/sys/dev/block/{}:{}",
-        rustix::fs::major(device),
-        rustix::fs::minor(device)
-    ));
-    match name.canonicalize() {
-        Ok(found) if found.join("partition").exists() => found.parent().map(Path::to_owned),
-        found => Some(found.unwrap_or(name)),
     }
 }

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
+use minfs_daemon::at_rest::{self, data_in, disk_of};
 use minfs_daemon::durable;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, device_of, read};
+use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, read};
 use super::{HANGS_AFTER, Slot, State};
 use crate::config::NodeSettings;
 use crate::space::{LAST_BYTES, has_room};
@@ -40,16 +41,16 @@ struct Seen {
 }
 
 impl Seen {
-    /// Fails if another server uses the directory.
-    async fn at(path: PathBuf) -> Result<Seen> {
+    /// Fails if another server uses the directory, or if the key does not go with it: that is no lost disk.
+    async fn at(path: PathBuf, encryption: &at_rest::Arguments) -> Result<Seen> {
         let until = Instant::now() + UNLOCKED_WITHIN;
         loop {
-            let dir = path.clone();
+            let (dir, encryption) = (path.clone(), encryption.clone());
             let look = spawn_blocking(move || {
-                let found = Found::at(&dir);
+                let found = Found::at(&dir, &encryption);
                 let lock = matches!(found, Ok(Found::Disk(_) | Found::Single))
-                    .then(|| durable::lock_directory(&dir));
-                (found, lock.and_then(std::io::Result::err), device_of(&dir))
+                    .then(|| durable::lock_directory(&data_in(&dir)));
+                (found, lock.and_then(std::io::Result::err), disk_of(&dir))
             });
             let (found, device) = match timeout(HANGS_AFTER, look).await {
                 Ok(Ok((_, Some(error), _))) if error.kind() == std::io::ErrorKind::WouldBlock => {
@@ -58,6 +59,9 @@ impl Seen {
                     }
                     sleep(UNLOCKED_WITHIN / 40).await;
                     continue;
+                }
+                Ok(Ok((Err(error), ..))) if matches!(error.downcast_ref(), Some(at_rest::Error::Key(_))) => {
+                    return Err(format!("{error}. To start without this disk, unmount it").into());
                 }
                 Ok(Ok((found, error, device))) => (error.map_or(found, |error| Err(error.into())), device),
                 Ok(Err(_)) | Err(_) => (Err("it does not answer".into()), None),
@@ -74,15 +78,15 @@ impl Seen {
     }
 }
 
-pub(super) async fn open(paths: &[PathBuf]) -> Result<Opened> {
-    let seen = join_all(paths.iter().cloned().map(Seen::at)).await;
+pub(super) async fn open(paths: &[PathBuf], encryption: &at_rest::Arguments) -> Result<Opened> {
+    let seen = join_all(paths.iter().map(|path| Seen::at(path.clone(), encryption))).await;
     let seen = seen.into_iter().collect::<Result<Vec<_>>>()?;
     let environment = Credentials::from_environment()?;
     let labels = seen.iter().filter_map(|it| Some((it.label()?, &*it.path)));
     let newest = labels.max_by_key(|(label, _)| (label.set.recoveries.len(), label.set.generation));
     let (home, mut label) = match newest {
-        Some((label, path)) => open_known(&seen, (label, path), environment.is_none())?,
-        None => open_first(&seen, environment.is_none())?,
+        Some((label, path)) => open_known(&seen, (label, path), environment.is_none(), encryption)?,
+        None => open_first(&seen, environment.is_none(), encryption)?,
     };
     let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
     let (mut settings, warnings) = read_settings.map_err(|error| match label.edited_config(&home.path) {
@@ -116,17 +120,18 @@ pub(super) async fn open(paths: &[PathBuf]) -> Result<Opened> {
     set.generation += 1;
     let slots = seen
         .iter()
-        .map(|it| slot_of(it, &seen, set, (&home.path, label.own)))
+        .map(|it| slot_of(it, &seen, set, (&home.top, label.own)))
         .collect();
     // The process of each disk stores it, too. So only the first label must get there now.
     label
-        .store(&home.path, &files)
+        .store(&home, &files)
         .or_else(|error| newest.map(drop).ok_or(error))?;
     let state = State {
         set: label.set,
         files,
         replication: cluster.default_replication,
         slots,
+        encryption: encryption.clone(),
         has_leader: false,
         is_stopping: false,
     };
@@ -164,7 +169,11 @@ fn slot_of(seen: &Seen, all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u6
 }
 
 /// No directory has a label: the first disk is that of a single server, or the first of a new one.
-fn open_first(seen: &[Seen], needs_credentials: bool) -> Result<(Directory, Label)> {
+fn open_first(
+    seen: &[Seen],
+    needs_credentials: bool,
+    encryption: &at_rest::Arguments,
+) -> Result<(Directory, Label)> {
     if let Some((path, Err(error))) = seen
         .iter()
         .map(|it| (&it.path, &it.found))
@@ -173,9 +182,9 @@ fn open_first(seen: &[Seen], needs_credentials: bool) -> Result<(Directory, Labe
         return Err(format!("{}: {error}", path.display()).into());
     }
     let mut singles = seen.iter().filter(|it| matches!(it.found, Ok(Found::Single)));
-    let home = Directory::lock(&singles.next().unwrap_or(&seen[0]).path)?;
+    let home = Directory::lock(&singles.next().unwrap_or(&seen[0]).path, encryption)?;
     if let Some(other) = singles.next() {
-        let (one, other) = (home.path.display(), other.path.display());
+        let (one, other) = (home.top.display(), other.path.display());
         return Err(
             format!("{one} and {other} are two servers: only empty directories can be added to one").into(),
         );
@@ -193,7 +202,7 @@ fn open_first(seen: &[Seen], needs_credentials: bool) -> Result<(Directory, Labe
         replication: if home.has_state()? { 1 } else { u32::MAX },
         ..DiskSet::default()
     };
-    let (own, id) = (set.add(&home.path), home.data_server_id()?);
+    let (own, id) = (set.add(&home.top), home.data_server_id()?);
     set.change(own, |disk| {
         let peer = settings.peer;
         (disk.meta_server, disk.raft_addr, disk.grpc_addr) = (peer.id, peer.raft_addr, peer.grpc_addr);
@@ -218,6 +227,7 @@ fn open_known(
     seen: &[Seen],
     (newest, path): (&Label, &Path),
     needs_credentials: bool,
+    encryption: &at_rest::Arguments,
 ) -> Result<(Directory, Label)> {
     let (set, mut tokens, mut edited) = (&newest.set, BTreeMap::new(), None::<(&Label, &Path, Vec<u8>)>);
     let mut with_room = None;
@@ -241,7 +251,7 @@ fn open_known(
         if has_room(dir, LAST_BYTES) && label.set.recoveries == set.recoveries {
             with_room = with_room.or(Some((label, &**dir)));
         }
-        match (label.edited_config(dir).ok().flatten(), &edited) {
+        match (label.edited_config(&data_in(dir)).ok().flatten(), &edited) {
             (Some(config), Some((_, other, known))) if config != *known => {
                 let (one, other) = (dir.display(), other.display());
                 return Err(format!(
@@ -256,14 +266,14 @@ fn open_known(
     let (label, home) = edited.map_or(with_room.unwrap_or((newest, path)), |(label, dir, _)| {
         (label, dir)
     });
-    let (home, mut files) = (Directory::lock(home)?, SharedFiles::new());
+    let (home, mut files) = (Directory::lock(home, encryption)?, SharedFiles::new());
     for (name, digest) in set
         .digests
         .iter()
         .filter(|(name, _)| SHARED.contains(&name.as_str()))
     {
         let disks = seen.iter().filter(|it| it.label().is_some());
-        let copies = disks.filter_map(|it| read(&it.path, name).ok()?);
+        let copies = disks.filter_map(|it| read(&data_in(&it.path), name).ok()?);
         // A damaged copy must not replace the good ones.
         match copies.min_by_key(|content| xxh3_64(content) != *digest) {
             Some(content) => drop(files.insert(name.clone(), content)),
@@ -272,7 +282,7 @@ fn open_known(
         }
     }
     // Its own label shows whether its settings were changed.
-    label.store(&home.path, &files)?;
+    label.store(&home, &files)?;
     let mut set = set.clone();
     if label.set.recoveries != set.recoveries {
         super::child::set_meta_aside(&home.path)?;

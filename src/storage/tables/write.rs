@@ -6,6 +6,7 @@ use std::ops::Range;
 use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::object_keys;
 use minfs_proto::raft as pb;
 
 use super::codec::be_u64;
@@ -234,7 +235,13 @@ impl Tables for StateTxn<'_> {
             self.changed.push((parent, name.to_owned()));
         }
         let (key, value) = (entry_key(parent, name), codec::encode_entry(entry));
-        self.set_rewrite(&key, entry.needs_rewrite() && parent != HIDDEN)?;
+        // The parts of SSE-C never fill whole blocks. Old clients could not decrypt them, and the past would keep a second copy.
+        let is_exempt = || {
+            let attributes = entry.attributes.extended.get(object_keys::ATTRIBUTES);
+            self.counters.format >= crate::domain::state::WITH_ENCRYPTION
+                && attributes.is_some_and(|json| object_keys::is_sealed(json))
+        };
+        self.set_rewrite(&key, entry.needs_rewrite() && parent != HIDDEN && !is_exempt())?;
         self.txn.put(self.layout.entries, &key, &value)
     }
 

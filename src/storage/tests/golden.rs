@@ -408,6 +408,7 @@ fn the_encoding_of_other_records_does_not_change() {
         zone: String::new(),
         assembles: false,
         assembles_wide: false,
+        encryption: None,
         mode: ServerMode::Normal,
     };
     // 1 id, 2 addr, 3 status

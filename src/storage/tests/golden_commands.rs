@@ -505,6 +505,20 @@ fn upkeep() -> Vec<(UpkeepOp, Vec<u8>)> {
         (UpkeepOp::AddServedTime { ms: 300 }, b"\x70\xac\x02".to_vec()),
         // 18 begin_epoch
         (UpkeepOp::BeginEpoch { skip: 300 }, b"\x90\x01\xac\x02".to_vec()),
+        // 73 require_encryption
+        (UpkeepOp::RequireEncryption(true), b"\xc8\x04\x01".to_vec()),
+        (
+            UpkeepOp::SetDataServerEncryption {
+                server: ServerId(3),
+                encryption: Some(minfs_proto::admin::Encryption {
+                    kind: "a".into(),
+                    key_id: "b".into(),
+                    problem: "c".into(),
+                }),
+            },
+            // 74 set_data_server_encryption { 1 server, 2 encryption { 1 kind, 2 key_id, 3 problem } }
+            b"\xd2\x04\x0d\x08\x03\x12\x09\x0a\x01a\x12\x01b\x1a\x01c".to_vec(),
+        ),
         (
             UpkeepOp::SetErasure("4+2".parse().ok().map(|scheme| Erasure {
                 scheme,
@@ -611,6 +625,7 @@ fn the_encoding_of_log_entries_does_not_change() {
                 ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. },
             ) => 11,
             Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => 15,
+            Op::Upkeep(UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. }) => 15,
             _ => 5,
         };
         let command = Command {

@@ -44,6 +44,7 @@ Operate
 Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory
+  encryption   show or require it         encrypt      convert a server's data
 Type less
   profile      save options by name       shell        run commands in turn
   completions  for bash, zsh and fish     help         help for a command

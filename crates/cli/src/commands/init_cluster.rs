@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use minfs_client::Error;
 use minfs_daemon::addresses::{self, Typed, parse_listen, split_list};
+use minfs_daemon::at_rest;
 use minfs_proto::address::HostPort;
 use minfs_security::{Authority, Identity, Role};
 use serde_json::json;
@@ -57,6 +58,9 @@ pub(crate) struct InitCluster {
     /// for each disk. As root, the command also installs this host
     #[arg(long, value_name = "DIR")]
     grow: Vec<PathBuf>,
+    /// Encrypt the data of all servers with the key that each host has at this path. Put it there yourself, for the account minfs
+    #[arg(long, value_name = "FILE")]
+    encryption_key_file: Option<PathBuf>,
     /// Where the S3 gateway of each host listens [default: port 9000 on all networks]
     #[arg(long, value_name = "ADDRESS")]
     s3_listen: Option<String>,
@@ -122,6 +126,8 @@ struct Plan<'a> {
     authority: Authority,
     valid: Duration,
     former: Option<Former>,
+    /// A line for the variables of each server. Empty: none.
+    encryption: String,
 }
 
 impl InitCluster {
@@ -135,6 +141,8 @@ impl InitCluster {
             .transpose()
             .map_err(|why| Failure::Usage(format!("--s3-listen: {why}")))?;
         let grown = super::server::directories_of(&self.grow, "--grow").map_err(Failure::Usage)?;
+        let encryption = self.encryption(&grown)?;
+        let grown = Vec::from_iter(grown.iter().map(|dir| at_rest::data_in(dir)));
         let former = (!grown.is_empty()).then(|| Former::read(&grown)).transpose()?;
         let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
         if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -161,6 +169,7 @@ impl InitCluster {
             authority: Authority::create(&new.path().join(CA))?,
             valid: self.valid,
             former,
+            encryption,
         };
         if let Some(Former { secret, .. }) = &plan.former {
             fs::copy(secret, new.path().join(CA).join("secrets.key"))
@@ -185,6 +194,31 @@ impl InitCluster {
             }
         }
         Ok(Exit::Ok)
+    }
+
+    /// Checks that the key opens the directories that grow. Returns the line that names it.
+    fn encryption(&self, grown: &[PathBuf]) -> Result<String, Failure> {
+        let arguments = at_rest::Arguments {
+            key_files: Vec::from_iter(self.encryption_key_file.clone()),
+            ..at_rest::Arguments::default()
+        };
+        for dir in grown {
+            arguments
+                .unlock(dir)
+                .map_err(|why| Error::FailedPrecondition(why.to_string()))?;
+        }
+        match self.encryption_key_file.as_deref().map(Path::to_str) {
+            None => Ok(String::new()),
+            Some(Some(path))
+                if path.starts_with('/')
+                    && !path.contains(|c: char| c.is_whitespace() || "$\"'\\".contains(c)) =>
+            {
+                Ok(format!("{}={path}\n", at_rest::KEY_VARIABLE))
+            }
+            Some(_) => Err(Failure::Usage(
+                "--encryption-key-file must be an absolute path without spaces or quotes".to_owned(),
+            )),
+        }
     }
 
     fn hosts(&self) -> Result<Vec<Host>, Failure> {
@@ -293,15 +327,18 @@ impl Plan<'_> {
         }
         if let Some(former) = former {
             units = former.write_servers(self, &dir)?;
+            if !self.encryption.is_empty() {
+                setting("metaserver.env", self.encryption.clone())?;
+            }
         } else if number < self.metaservers {
             setting(
                 "metaserver.env",
-                format!("NODE_ID={}\n", issue(Role::MetaServer, "")?),
+                format!("NODE_ID={}\n{}", issue(Role::MetaServer, "")?, self.encryption),
             )?;
             unit("metaserver.service", META_SERVER)?;
             units.push("metaserver.service".to_owned());
         }
-        let mut common = format!("METASERVERS={servers}\nHOST={address}\n");
+        let mut common = format!("METASERVERS={servers}\nHOST={address}\n{}", self.encryption);
         if self.disks.is_empty() && former.is_none() {
             common += &certificate(Role::DataServer, "-data")?;
             unit("dataserver.service", DATA_SERVER)?;

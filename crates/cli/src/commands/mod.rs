@@ -11,6 +11,7 @@ pub(crate) mod console;
 pub(crate) mod copy;
 pub(crate) mod diff;
 pub(crate) mod edit;
+pub(crate) mod encryption;
 pub(crate) mod erasure;
 pub(crate) mod find;
 pub(crate) mod fsck;

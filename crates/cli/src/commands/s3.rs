@@ -89,6 +89,7 @@ impl S3 {
         let extras = Extras {
             monitoring,
             trusted_proxies: self.proxies.trusted_proxy,
+            allows_sse_c: self.proxies.allow_sse_c,
         };
         serve_with(listener, extras, client.clone(), keys, settings, stop).await;
         record.flush();

@@ -47,6 +47,9 @@ pub struct ServerArguments {
     data: Vec<PathBuf>,
     /// The same as --data
     dir: Vec<PathBuf>,
+    /// The encryption of the directories.
+    #[command(flatten)]
+    pub encryption: minfs_daemon::at_rest::Arguments,
     /// Run the servers of one disk for the parent process
     #[arg(long, hide = true)]
     pub as_disk: bool,
@@ -228,7 +231,7 @@ impl ReplaceDisk {
         let line = match is_taken {
             true => "is used now. `minfs fsck` shows when the server has filled it.",
             false => {
-                "is marked as new, but no server has taken it. If one runs: is this its --data, and may its account write there?"
+                "is marked as new, but no server has taken it. If one runs, its output says why. Is this its --data, may its account write there, and can the disk encrypt if it must?"
             }
         };
         out.result(

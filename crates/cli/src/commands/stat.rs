@@ -115,6 +115,12 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
         field("lock", format!("{name}={value}"));
     }
     let s3 = Described::of(node);
+    if s3.sse_c {
+        field(
+            "sse-c",
+            "the content is encrypted with a customer's key".to_owned(),
+        );
+    }
     if let Some(etag) = s3.etag {
         field("etag", etag);
     }

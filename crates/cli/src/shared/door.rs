@@ -71,12 +71,15 @@ pub(crate) fn announce(
     }))
 }
 
-/// The option `--trusted-proxy`.
+/// The options `--trusted-proxy` and `--allow-sse-c`.
 #[derive(Debug, Clone, Args)]
 pub struct Proxies {
-    /// Address or network of a proxy whose X-Forwarded-For and X-Forwarded-Proto count in bucket policies; may be repeated
+    /// Address or network of a proxy whose X-Forwarded-For and X-Forwarded-Proto count in bucket policies and for SSE-C; may be repeated
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
     pub trusted_proxy: Vec<minfs_s3::IpNet>,
+    /// Accept objects with a customer's key (SSE-C) in each bucket that does not block them. They need TLS
+    #[arg(long, env = "MINFS_ALLOW_SSE_C", hide_env_values = true, value_parser = clap::builder::BoolishValueParser::new())]
+    pub allow_sse_c: bool,
 }
 
 /// The buckets that a gateway makes at its start.

@@ -106,7 +106,9 @@ async fn the_table_also_shows_a_dead_node() {
         ["meta-1", "leader", one.addr.as_str(), "raft:1", "4"]
     );
     assert!(table[3].contains("no: "), "{printed}");
-    let first = ["ds1", "ds1:8001", "a", "alive", "5", "20M", "60M", "25.0%"];
+    let first = [
+        "ds1", "ds1:8001", "a", "alive", "5", "20M", "60M", "25.0%", "none",
+    ];
     assert_eq!(words(table[6]), first);
     assert_eq!(words(table[7])[2..6], ["-", "maintenance,", "1h", "left"]);
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use minfs_proto::admin::{DataServerUpkeep, GetUpkeepResponse};
+use minfs_proto::admin::{DataServerUpkeep, Encryption, GetUpkeepResponse};
 use serde::Serialize;
 
 use super::Statuses;
@@ -29,6 +29,10 @@ pub enum Advice {
         address: String,
         why: String,
     },
+    /// The key file of a server does not open its data directory any more.
+    KeyLost { server: String, why: String },
+    /// A DataServer breaks the rule of encryption.
+    NotEncrypted { id: String },
     /// These MetaServers let everybody do everything.
     Open { meta_servers: Vec<String> },
     /// Everybody in these networks has the rights of `user`.
@@ -79,12 +83,28 @@ impl Advice {
             let why = server.disk_failure.clone();
             advice.push(Advice::DiskFailed { id, address, why });
         }
+        for (server, id, _) in servers(|_| true) {
+            advice.extend(Advice::for_key(&id, server.encryption.as_ref()));
+            advice.extend(
+                (upkeep.encryption_required && server.encryption.is_none())
+                    .then_some(Advice::NotEncrypted { id }),
+            );
+        }
         advice
     }
 
-    /// What is open to everybody. MetaServers with the same settings share one advice.
+    fn for_key(server: &str, encryption: Option<&Encryption>) -> Option<Advice> {
+        let (server, why) = (server.to_owned(), encryption?.problem.clone());
+        (!why.is_empty()).then_some(Advice::KeyLost { server, why })
+    }
+
+    /// What is open to everybody, and keys that are lost. MetaServers with the same settings share one advice.
     pub(super) fn for_security(statuses: &Statuses) -> Vec<Advice> {
-        let mut advice = Vec::new();
+        let mut advice = Vec::from_iter(
+            statuses
+                .answered()
+                .filter_map(|it| Advice::for_key(&it.name, it.encryption.as_ref())),
+        );
         for status in statuses.answered().filter(|it| !it.legacy_networks.is_empty()) {
             let (networks, user) = (status.legacy_networks.clone(), status.legacy_user.clone());
             advice.push(Advice::OldClients { networks, user });
@@ -118,6 +138,11 @@ impl fmt::Display for Advice {
             Advice::DiskFailed { id, address, why } => format!(
                 "DISK FAILED: DataServer {id} at {address} takes no blocks, and its replicas are made again on \
                  others: {why}"
+            ),
+            Advice::KeyLost { server, why } => format!("KEY LOST: {server} will not start again. Put its key back: {why}"),
+            Advice::NotEncrypted { id } => format!(
+                "NOT ENCRYPTED: DataServer {id} breaks the rule of encryption, so it gets no blocks and is drained. Convert it \
+                 with `minfs encrypt`."
             ),
             Advice::Open { meta_servers } => format!(
                 "OPEN: everybody who reaches these MetaServers can read, change and delete all files: {}. See \

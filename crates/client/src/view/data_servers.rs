@@ -1,6 +1,6 @@
 //! The DataServers, as the leader knows them.
 
-use minfs_proto::admin::{DataServerUpkeep, GetUpkeepResponse};
+use minfs_proto::admin::{DataServerUpkeep, Encryption, GetUpkeepResponse};
 use serde::Serialize;
 
 /// One DataServer. Its sizes are out of date unless it is `alive`.
@@ -27,6 +27,8 @@ pub struct DataServer {
     pub free_bytes: u64,
     /// The share of `block_bytes` in both sizes.
     pub used_percent: f64,
+    /// What it has reported last. `None`: it is not encrypted.
+    pub encryption: Option<Encryption>,
 }
 
 /// The state of a DataServer. If several hold, it is the first of them.
@@ -85,6 +87,7 @@ impl From<&DataServerUpkeep> for DataServer {
                 true => Some("the data directory is empty".to_owned()),
                 false => Some(server.disk_failure.clone()).filter(|why| !why.is_empty()),
             },
+            encryption: server.encryption.clone(),
             blocks: server.blocks,
             block_bytes: server.block_bytes,
             free_bytes: server.free_space,

@@ -40,6 +40,8 @@ pub struct MetaServer {
     pub reachable: bool,
     /// Free space on its disk, in bytes.
     pub free_space: Option<u64>,
+    /// `None`: it is not encrypted, or does not answer.
+    pub encryption: Option<admin::Encryption>,
     /// Why it accepts no writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes_refused: Option<String>,
@@ -238,6 +240,7 @@ impl Statuses {
             voter: own.map(|member| member.voter),
             reachable: status.is_some(),
             free_space: status.map(|status| status.free_space),
+            encryption: status.and_then(|status| status.encryption.clone()),
             writes_refused: writes_refused.filter(|why| !why.is_empty()),
             problem: None,
         }

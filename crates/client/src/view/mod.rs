@@ -22,8 +22,8 @@ mod tests;
 mod tolerance;
 
 use futures::future::BoxFuture;
-use minfs_proto::admin::GetUpkeepResponse;
 pub use minfs_proto::admin::Role;
+use minfs_proto::admin::{Encryption, GetUpkeepResponse};
 use serde::{Serialize, Serializer};
 
 pub use self::advice::Advice;
@@ -52,6 +52,8 @@ pub struct ClusterView {
     pub data_servers: Option<Vec<DataServer>>,
     /// The replicas that move to rebalance the DataServers.
     pub relocations: u64,
+    /// Whether all servers must encrypt their data. `None`: the leader did not tell.
+    pub encryption_required: Option<bool>,
     /// What needs an operator.
     pub advice: Vec<Advice>,
 }
@@ -70,6 +72,15 @@ pub enum Health {
 
 fn as_text<S: Serializer>(error: &Error, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(error)
+}
+
+/// The encryption of a server in a word, and the id of its key.
+pub fn encryption_in_words(encryption: Option<&Encryption>) -> String {
+    match encryption {
+        None => "none".to_owned(),
+        Some(Encryption { kind, key_id, .. }) if key_id.is_empty() => kind.clone(),
+        Some(Encryption { kind, key_id, .. }) => format!("{kind}:{key_id}"),
+    }
 }
 
 /// Asks all servers. It also works without a leader, and when most MetaServers do not answer.
@@ -101,6 +112,7 @@ impl ClusterView {
             meta_servers,
             data_servers: upkeep.map(DataServer::all),
             relocations: upkeep.map_or(0, |upkeep| upkeep.relocations),
+            encryption_required: upkeep.map(|upkeep| upkeep.encryption_required),
             advice,
         }
     }

@@ -306,7 +306,10 @@ fn findings(
     let others = cluster.advice.iter().filter(|advice| !of_upkeep.contains(advice));
     for advice in of_upkeep.iter().chain(others) {
         let level = match advice {
-            Advice::DiskFailed { .. } | Advice::EmptyDirectory { .. } | Advice::Conflict { .. } => Level::Bad,
+            Advice::KeyLost { .. }
+            | Advice::DiskFailed { .. }
+            | Advice::EmptyDirectory { .. }
+            | Advice::Conflict { .. } => Level::Bad,
             Advice::ForeignBlocks { .. } | Advice::WaitingForReports => Level::Good,
             _ => Level::Warning,
         };

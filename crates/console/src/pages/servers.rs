@@ -6,7 +6,9 @@ use askama::Template;
 use minfs_client::proto::address::HostPort;
 use minfs_client::proto::admin::Role;
 use minfs_client::proto::admin::change_data_server_request::Change;
-use minfs_client::view::{ClusterView, DataServer, DataServerState, MetaServer, check_stop};
+use minfs_client::view::{
+    ClusterView, DataServer, DataServerState, MetaServer, check_stop, encryption_in_words,
+};
 
 use super::cluster::Level;
 use crate::failure::Result;
@@ -30,6 +32,7 @@ pub(crate) struct Server {
     pub until: Option<Time>,
     pub load: String,
     pub free: String,
+    pub encryption: String,
     /// Labels and URLs.
     pub actions: Vec<(&'static str, String)>,
 }
@@ -53,6 +56,11 @@ impl From<&MetaServer> for Server {
             until: None,
             load: server.lag.map_or(String::new(), |lag| format!("lag {lag}")),
             free: server.free_space.map(size).unwrap_or_default(),
+            encryption: if server.reachable {
+                encryption_in_words(server.encryption.as_ref())
+            } else {
+                String::new()
+            },
             actions: Vec::new(),
         }
     }
@@ -97,6 +105,7 @@ impl From<&DataServer> for Server {
             until,
             load: format!("{}, {}", count(server.blocks, "block"), size(server.block_bytes)),
             free: size(server.free_bytes),
+            encryption: encryption_in_words(server.encryption.as_ref()),
             actions,
         }
     }

@@ -163,13 +163,21 @@ pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result
     }
 }
 
+/// Fails if no ACL can be set in a bucket.
+fn check_has_acls(bucket: &Stored) -> S3Result<()> {
+    match bucket.has_acls() {
+        true => Ok(()),
+        false => Err(s3_error!(
+            AccessControlListNotSupported,
+            "the bucket has the object ownership BucketOwnerEnforced: send no ACL, and use a policy"
+        )),
+    }
+}
+
 /// Checks that the settings of a bucket let it, or one of its objects, have this list.
 fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
-    if acl.names_others() && !bucket.has_acls() {
-        return Err(s3_error!(
-            AccessControlListNotSupported,
-            "the bucket has the object ownership BucketOwnerEnforced: use a policy"
-        ));
+    if acl.names_others() {
+        check_has_acls(bucket)?;
     }
     match acl.is_public() && bucket.block().block_public_acls {
         true => Err(s3_error!(
@@ -262,15 +270,12 @@ pub(crate) async fn put_bucket_acl(
     request: S3Request<PutBucketAclInput>,
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
     let (input, bucket) = (request.input.access_control_policy, &request.input.bucket);
-    let present = buckets::settings_of(&call.session, bucket)
-        .await?
-        .access
-        .stored
-        .acl;
+    let present = buckets::settings_of(&call.session, bucket).await?.access.stored;
+    check_has_acls(&present)?;
     let owner = call.owners(bucket).await?.of_bucket();
     let acl = for_bucket(resolved(call, acl_of(&request.headers, input, &owner)?, &owner).await?);
     // Programs set `private` as a matter of course, also for users who do not administer the bucket.
-    if !(acl.is_private() && present.is_private()) {
+    if !(acl.is_private() && present.acl.is_private()) {
         let set = |stored: &mut Stored| check_allowed(stored, &acl).map(|()| stored.acl = acl.clone());
         access::change(&call.session, bucket, set).await?;
     }
@@ -322,7 +327,9 @@ pub(crate) async fn put_object_acl(
         &owner,
     )
     .await?;
-    let acl = for_object(&call.session.bucket(at.0).await?.access.stored, at, acl)?;
+    let settings = call.session.bucket(at.0).await?;
+    check_has_acls(&settings.access.stored)?;
+    let acl = for_object(&settings.access.stored, at, acl)?;
     if acl != object.attributes.acl {
         fields::set_field(&call.session, at, &object, ("acl", fields::json_of(acl))).await?;
     }

@@ -20,6 +20,7 @@ use crate::handlers::facts::Facts;
 use crate::handlers::fields::text_of;
 use crate::policy::access::Verdict;
 use crate::policy::actions::Action;
+use crate::policy::conditions::{Fact, Key};
 use crate::policy::document::Question;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
@@ -248,14 +249,15 @@ impl InBucket<'_> {
                     return self.check_owner(&call).await.map(|()| (call, object));
                 }
                 Err(failure) if failure.is_denied() => failure.into(),
-                Err(failure) => return Err(self.told(failure, call_for(None).err())),
+                Err(failure) => return Err(self.told(key, failure, call_for(None).err())),
             },
             Err(refusal) => refusal,
         };
-        if !looks_at_tags && !actions().any(|action| access.looks_at_acl(action)) {
+        let may_miss = version.is_none() && self.may_list(key);
+        if !may_miss && !looks_at_tags && !actions().any(|action| access.looks_at_acl(action)) {
             return Err(refusal);
         }
-        // The object itself may allow it.
+        // The object itself may allow it. And who may list its key learns that it is missing.
         let reader = self.with_right_for([Action::GetObject].into_iter());
         match versions::existing(&reader.session, self.name, key, version, what).await {
             Ok(object) => match call_for(Some(&object)) {
@@ -264,20 +266,30 @@ impl InBucket<'_> {
                 }
                 Ok(_) | Err(_) => Err(refusal),
             },
-            Err(failure) if is_passing(&failure) || self.may_list() => Err(failure.into()),
+            Err(failure) if is_passing(&failure) || self.may_list(key) => Err(failure.into()),
             Err(_) => Err(refusal),
         }
     }
 
-    fn may_list(&self) -> bool {
-        self.verdict(Action::ListBucket, None, None) == Verdict::Allow
+    /// Whether the bucket lets the user list with `key` as the prefix.
+    fn may_list(&self, key: &str) -> bool {
+        let question = Question {
+            user: self.user(),
+            action: Action::ListBucket,
+            resource: self.name,
+            facts: &|name| match name {
+                Key::Parameter("prefix") => Fact::of(Some(key)),
+                name => self.asker.facts.of(name, self.user(), None),
+            },
+        };
+        self.settings.access.decide(&question, None) == Verdict::Allow
     }
 
     /// What a client is told about an object that was not found. A stranger who may not list learns of no key, as in AWS.
-    fn told(&self, failure: StoreError, refusal: Option<S3Error>) -> S3Error {
+    fn told(&self, key: &str, failure: StoreError, refusal: Option<S3Error>) -> S3Error {
         match refusal {
             Some(refusal) => refusal,
-            None if self.user().is_some() || is_passing(&failure) || self.may_list() => failure.into(),
+            None if self.user().is_some() || is_passing(&failure) || self.may_list(key) => failure.into(),
             None => not_public(),
         }
     }

@@ -24,6 +24,10 @@ pub(crate) struct Call {
     pub(crate) memory: Reserved,
     /// The host of the request names the bucket: `photos.localhost`.
     pub(crate) is_virtual_host: bool,
+    /// The client has used TLS.
+    pub(crate) is_tls: bool,
+    /// [`Extras::allows_sse_c`](crate::Extras::allows_sse_c).
+    pub(crate) allows_sse_c: bool,
     /// The headers behind the content.
     pub(crate) trailers: Option<Trailers>,
 }

@@ -39,8 +39,6 @@ macro_rules! never_set {
 }
 
 never_set! {
-    get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput,
-        "ServerSideEncryptionConfigurationNotFoundError";
     get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput,
         "ReplicationConfigurationNotFoundError";
     get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput, "NoSuchWebsiteConfiguration";

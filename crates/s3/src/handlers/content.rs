@@ -247,6 +247,10 @@ impl Content for Arriving {
         self.size
     }
 
+    fn needs_md5(&self) -> bool {
+        self.announced.md5.is_some()
+    }
+
     fn verify(self, actual_md5: &str) -> Result<Option<StoredChecksum>, Failed> {
         self.announced.verify(actual_md5).map_err(Failed)
     }

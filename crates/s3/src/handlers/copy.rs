@@ -9,12 +9,14 @@ use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::asker::Asker;
 use crate::handlers::checksums::checksum_fields;
 use crate::handlers::conditions::{check_all, expected_by};
+use crate::handlers::encryption::{encryption_headers, key_of_source, key_to_write};
 use crate::handlers::errors::not_implemented;
 use crate::handlers::fields::time_of_change;
 use crate::handlers::properties::new_object;
 use crate::policy::actions::Action;
 use crate::store::attributes::Attributes;
 use crate::store::objects::{Find, Object};
+use crate::store::sealed::CustomerKey;
 use crate::store::session::ByPolicy;
 use crate::store::{copy, copy_part};
 
@@ -35,11 +37,11 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
 async fn source(
     asker: &Asker,
     source: &CopySource,
-    headers: &HeaderMap,
+    (headers, customer_key): (&HeaderMap, Option<CustomerKey>),
     what: Find,
 ) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    let (call, object) = match asker
+    let (call, mut object) = match asker
         .in_source(bucket)
         .await?
         .object(&[Action::GetObject], key, version, what)
@@ -56,6 +58,7 @@ async fn source(
         found => found?,
     };
     let versioning = call.session.bucket(bucket).await?.versioning;
+    object.unlock(customer_key.as_ref()).await?;
     check_all(headers, "x-amz-copy-source-", &object)?;
     call.reserve_for(&object)?;
     let version = version
@@ -92,10 +95,13 @@ fn attributes_of_copy(
         sent.headers.retain(|name, _| name.starts_with("x-amz-"));
     }
     let is_same = source_of(&input.copy_source)? == (&input.bucket, &input.key, None);
-    if is_same && !has_new_metadata && !has_new_tags && sent.headers.is_empty() {
+    let has_new_encryption = source.unlocked.is_some()
+        || input.sse_customer_algorithm.is_some()
+        || input.server_side_encryption.is_some();
+    if is_same && !has_new_encryption && !has_new_metadata && !has_new_tags && sent.headers.is_empty() {
         return Err(s3_error!(
             InvalidRequest,
-            "an object can only be copied to itself with new metadata, tags or another storage class"
+            "an object can only be copied to itself with new metadata, tags, encryption or storage class"
         ));
     }
     let mut attributes = Attributes {
@@ -127,12 +133,14 @@ pub(crate) async fn copy_object(
         .clone()
         .filter(|_| directive == Some(MetadataDirective::REPLACE));
     let (call, sent, lock) = new_object(&asker, (bucket, key), &request.headers, metadata).await?;
-    let what = input
-        .checksum_algorithm
-        .as_ref()
-        .map_or(Find::Attributes, |_| Find::Content);
+    let (of_copy, of_source) = (
+        key_to_write(&call, bucket, &request.headers).await?,
+        key_of_source(&call, &request.headers)?,
+    );
+    let is_read = input.checksum_algorithm.is_some() || of_copy.is_some() || of_source.is_some();
+    let what = if is_read { Find::Content } else { Find::Attributes };
     let (to_read, source, copy_source_version_id) =
-        source(&asker, &input.copy_source, &request.headers, what).await?;
+        source(&asker, &input.copy_source, (&request.headers, of_source), what).await?;
     let expected = expected_by(&request.headers);
     let attributes = attributes_of_copy(&input, sent, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
@@ -142,7 +150,7 @@ pub(crate) async fn copy_object(
         (bucket, key),
         (attributes, lock),
         &expected,
-        algorithm,
+        (algorithm, of_copy.as_ref()),
     )
     .await?;
     let sums = checksum_fields(stored.checksum);
@@ -156,12 +164,16 @@ pub(crate) async fn copy_object(
         e_tag: Some(ETag::Strong(stored.etag)),
         last_modified: Some(time_of_change(stored.at)),
     };
-    Ok(S3Response::new(CopyObjectOutput {
+    let output = CopyObjectOutput {
         copy_object_result: Some(copied),
         copy_source_version_id,
         version_id: stored.version,
         ..CopyObjectOutput::default()
-    }))
+    };
+    Ok(S3Response::with_headers(
+        output,
+        encryption_headers(&call, bucket, of_copy.as_ref()).await,
+    ))
 }
 
 pub(crate) async fn upload_part_copy(
@@ -173,8 +185,17 @@ pub(crate) async fn upload_part_copy(
     let call = asker
         .allow(Action::PutObject, &input.bucket, Some(&input.key))
         .await?;
-    let (to_read, source, copy_source_version_id) =
-        source(&asker, &input.copy_source, &request.headers, Find::Content).await?;
+    let (of_copy, of_source) = (
+        key_to_write(&call, &input.bucket, &request.headers).await?,
+        key_of_source(&call, &request.headers)?,
+    );
+    let (to_read, source, copy_source_version_id) = source(
+        &asker,
+        &input.copy_source,
+        (&request.headers, of_source),
+        Find::Content,
+    )
+    .await?;
     let size = source.size();
     let range = match &input.copy_source_range {
         None => 0..size,
@@ -199,11 +220,11 @@ pub(crate) async fn upload_part_copy(
         &call.session.with(to_read),
         (&source, range),
         (&input.bucket, &input.key),
-        &input.upload_id,
-        input.part_number,
+        (&input.upload_id, input.part_number),
+        of_copy.as_ref(),
     )
     .await?;
-    Ok(S3Response::new(UploadPartCopyOutput {
+    let output = UploadPartCopyOutput {
         copy_part_result: Some(CopyPartResult {
             e_tag: Some(ETag::Strong(etag)),
             last_modified: Some(SystemTime::now().into()),
@@ -211,5 +232,9 @@ pub(crate) async fn upload_part_copy(
         }),
         copy_source_version_id,
         ..UploadPartCopyOutput::default()
-    }))
+    };
+    Ok(S3Response::with_headers(
+        output,
+        encryption_headers(&call, &input.bucket, of_copy.as_ref()).await,
+    ))
 }

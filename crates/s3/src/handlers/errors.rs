@@ -47,6 +47,7 @@ impl From<StoreError> for S3Error {
             StoreError::InvalidWriteOffset => {
                 return custom_error("InvalidWriteOffset", StatusCode::BAD_REQUEST, failure);
             }
+            StoreError::MissingLength => S3ErrorCode::MissingContentLength,
             StoreError::Unsupported(_) => S3ErrorCode::NotImplemented,
             StoreError::Contended(_) => S3ErrorCode::ServiceUnavailable,
             StoreError::Cluster(failure) => return of_client(failure),

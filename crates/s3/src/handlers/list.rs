@@ -61,7 +61,7 @@ async fn listed(
             continue;
         };
         let attributes = Attributes::of(&node);
-        let size = size_of_object(&node);
+        let size = size_of_object(&node, &attributes);
         let class = attributes.header("x-amz-storage-class");
         objects.push(Object {
             e_tag: Some(ETag::Strong(etag_of(&node, &attributes))),

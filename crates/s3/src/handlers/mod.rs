@@ -9,22 +9,23 @@
 //! 5. `conditions`: conditions and ranges
 //! 6. `facts`: the values of condition keys
 //! 7. `content`: what arrives from a client
-//! 8. `asker`: the one place that applies policies and ACLs
-//! 9. `acl`: access control lists
-//! 10. `policy`: bucket policies, the public access block and ownership controls
-//! 11. `lock`: object lock
-//! 12. `tags`: tags of objects and buckets
-//! 13. `properties`: the headers and metadata of an object
-//! 14. `read`: gets objects
-//! 15. `rename`: renames objects
-//! 16. `write`: puts objects
-//! 17. `copy`: copies objects and parts
-//! 18. `delete`: deletes objects and versions
-//! 19. `list`: lists objects
-//! 20. `versions`: lists versions
-//! 21. `multipart`: multipart uploads
-//! 22. `buckets`: buckets and their versioning
-//! 23. `configuration`: CORS rules and lifecycle rules
+//! 8. `encryption`: server-side encryption, of objects and of buckets
+//! 9. `asker`: the one place that applies policies and ACLs
+//! 10. `acl`: access control lists
+//! 11. `policy`: bucket policies, the public access block and ownership controls
+//! 12. `lock`: object lock
+//! 13. `tags`: tags of objects and buckets
+//! 14. `properties`: the headers and metadata of an object
+//! 15. `read`: gets objects
+//! 16. `rename`: renames objects
+//! 17. `write`: puts objects
+//! 18. `copy`: copies objects and parts
+//! 19. `delete`: deletes objects and versions
+//! 20. `list`: lists objects
+//! 21. `versions`: lists versions
+//! 22. `multipart`: multipart uploads
+//! 23. `buckets`: buckets and their versioning
+//! 24. `configuration`: CORS rules and lifecycle rules
 
 pub(crate) mod acl;
 pub(crate) mod asker;
@@ -36,6 +37,7 @@ pub(crate) mod configuration;
 pub(crate) mod content;
 pub(crate) mod copy;
 pub(crate) mod delete;
+pub(crate) mod encryption;
 pub(crate) mod errors;
 pub(crate) mod facts;
 pub(crate) mod fields;

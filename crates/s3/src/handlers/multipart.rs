@@ -11,9 +11,11 @@ use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in, checksums_of_part};
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::Arriving;
+use crate::handlers::encryption::{encryption_headers, key_to_read, key_to_write};
 use crate::handlers::fields::{Encoding, key_of_marker, limit, owner, time_of_change};
 use crate::handlers::properties::new_object;
 use crate::store::complete::{self, Completion, NamedPart};
+use crate::store::sealed::Unlocked;
 use crate::store::uploads::{self, Upload};
 
 pub(crate) async fn create_multipart_upload(
@@ -28,6 +30,7 @@ pub(crate) async fn create_multipart_upload(
         input.metadata,
     )
     .await?;
+    let key = key_to_write(&call, &input.bucket, &request.headers).await?;
     let upload = Upload {
         key: input.key.clone(),
         algorithm: input
@@ -40,16 +43,19 @@ pub(crate) async fn create_multipart_upload(
             .map(|name| name.as_str().to_ascii_uppercase()),
         attributes,
         lock,
+        sealed: key.as_ref().map(|key| Unlocked::new(key).sealed(0, None::<()>)),
     };
     let id = uploads::create_upload(&call.session, &input.bucket, &upload).await?;
-    Ok(S3Response::new(CreateMultipartUploadOutput {
+    let headers = encryption_headers(&call, &input.bucket, key.as_ref()).await;
+    let output = CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(id),
         checksum_algorithm: input.checksum_algorithm,
         checksum_type: input.checksum_type,
         ..CreateMultipartUploadOutput::default()
-    }))
+    };
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(crate) async fn upload_part(
@@ -57,13 +63,14 @@ pub(crate) async fn upload_part(
     request: S3Request<UploadPartInput>,
 ) -> S3Result<S3Response<UploadPartOutput>> {
     let input = request.input;
+    let key = key_to_write(call, &input.bucket, &request.headers).await?;
     let content = Arriving::new(call, input.body, input.content_length, &request.headers)?;
     let stored = uploads::put_part(
         &call.session,
         (&input.bucket, &input.key),
         &input.upload_id,
         input.part_number,
-        content,
+        (content, key.as_ref()),
     )
     .await;
     let stored = stored.map_err(|failed| failed.0)?;
@@ -71,10 +78,9 @@ pub(crate) async fn upload_part(
         e_tag: Some(ETag::Strong(stored.etag)),
         ..UploadPartOutput::default()
     };
-    Ok(S3Response::with_headers(
-        output,
-        checksum_headers(stored.checksum),
-    ))
+    let mut headers = checksum_headers(stored.checksum);
+    headers.extend(encryption_headers(call, &input.bucket, key.as_ref()).await);
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(crate) async fn complete_multipart_upload(
@@ -88,7 +94,9 @@ pub(crate) async fn complete_multipart_upload(
         checksums: checksums_of_part(&part),
         etag: part.e_tag.map(ETag::into_value),
     });
+    let key = key_to_write(call, &input.bucket, &request.headers).await?;
     let wanted = Completion {
+        customer_key: key.clone(),
         parts: parts.collect(),
         size: input.mpu_object_size,
         checksum_type: input.checksum_type.map(|name| name.as_str().to_ascii_uppercase()),
@@ -103,7 +111,11 @@ pub(crate) async fn complete_multipart_upload(
     )
     .await?;
     let sums = checksum_fields(stored.checksum);
-    Ok(S3Response::new(CompleteMultipartUploadOutput {
+    let headers = match stored.is_sealed && key.is_none() {
+        true => http::HeaderMap::new(),
+        false => encryption_headers(call, &input.bucket, key.as_ref()).await,
+    };
+    let output = CompleteMultipartUploadOutput {
         location: call.url_of(&request.headers, &input.bucket, &input.key),
         bucket: Some(input.bucket),
         key: Some(input.key),
@@ -116,7 +128,8 @@ pub(crate) async fn complete_multipart_upload(
         checksum_sha256: sums.checksum_sha256,
         checksum_type: sums.checksum_type,
         ..CompleteMultipartUploadOutput::default()
-    }))
+    };
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(crate) async fn list_parts(
@@ -132,7 +145,8 @@ pub(crate) async fn list_parts(
         .of_object(node.uid, &upload.attributes);
     let after = input.part_number_marker.unwrap_or(0);
     let most = limit(input.max_parts)?;
-    let parts = uploads::parts(&call.session, &path).await?;
+    let unlocked = upload.unlock(key_to_read(&request.headers, call.is_tls)?.as_ref())?;
+    let parts = uploads::parts(&call.session, &path, unlocked.as_ref()).await?;
     let mut behind = parts.range(after.saturating_add(1)..);
     let mut listed = Vec::new();
     for (number, part) in behind.by_ref().take(usize::try_from(most).unwrap_or(0)) {

@@ -76,11 +76,10 @@ pub(crate) async fn new_object(
         lock::check_enabled(&call.session, bucket).await?;
     }
     let settings = call.session.bucket(bucket).await?;
+    let is_for_owner = acl == Acl::canned("bucket-owner-full-control");
     let (stored, mut acl) = (&settings.access.stored, acl.unwrap_or_default());
     let mut owner = call.session.user.clone();
-    if stored.ownership == Some(Ownership::BucketOwnerPreferred)
-        && Some(&acl) == Acl::canned("bucket-owner-full-control").as_ref()
-    {
+    if stored.ownership == Some(Ownership::BucketOwnerPreferred) && is_for_owner {
         (owner, acl) = (call.owners(bucket).await?.of_bucket(), Acl::default());
     }
     attributes.acl = for_object(stored, (bucket, key), resolved(&call, acl, &owner).await?)?;
@@ -119,11 +118,8 @@ fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
 
 /// `aws-chunked` says how the content was sent, not what it is.
 fn without_chunks(encoding: &str) -> Option<String> {
-    let others = encoding
-        .split(',')
-        .map(str::trim)
-        .filter(|name| *name != "aws-chunked");
-    Some(others.collect::<Vec<_>>().join(",")).filter(|others| !others.is_empty())
+    let others = Vec::from_iter(encoding.split(',').filter(|name| name.trim() != "aws-chunked"));
+    Some(others.join(",").trim().to_owned()).filter(|others| !others.is_empty())
 }
 
 /// The user's metadata, if there is not too much.

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::Stream;
 use futures::stream::BoxStream;
+use futures::{Stream, TryStreamExt};
 use http::{HeaderMap, HeaderValue, Uri, header};
 use minfs_client::files::{TransferError, time_of};
 use s3s::dto::*;
@@ -18,6 +18,7 @@ use crate::handlers::asker::Asker;
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers};
 use crate::handlers::conditions::{expected_range, is_modified, range_of};
+use crate::handlers::encryption::{encryption_headers, key_to_read};
 use crate::handlers::fields::{last_modified, limit, parameters_of};
 use crate::handlers::lock::lock_headers;
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
@@ -25,6 +26,7 @@ use crate::memory::Reserved;
 use crate::policy::actions::Action;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object, last_modified_ms};
+use crate::store::sealed::CustomerKey;
 use crate::store::settings::Versioning;
 use crate::store::uploads::part_number;
 
@@ -172,7 +174,35 @@ fn wanted_checksum(
         (None, Some(_)) => None,
         (None, None) => object.checksum(),
     };
-    checksum_headers(checksum.filter(|_| is_wanted))
+    let mut headers = checksum_headers(checksum.filter(|_| is_wanted));
+    // The type is that of the object, also for a part.
+    if !headers.is_empty() && object.checksum().is_some_and(|whole| whole.is_composite()) {
+        headers.insert(
+            "x-amz-checksum-type",
+            HeaderValue::from_static(ChecksumType::COMPOSITE),
+        );
+    }
+    headers
+}
+
+/// Finds an object, allows the actions, and checks the customer's key.
+async fn unlocked(
+    asker: &Asker,
+    actions: &[Action],
+    (bucket, key): (&str, &str),
+    version: Option<&str>,
+    what: Find,
+) -> S3Result<(Call, Object, Option<CustomerKey>)> {
+    let customer_key = key_to_read(&asker.facts.headers, asker.facts.peer.is_encrypted)?;
+    // A range of the plaintext is elsewhere in the file.
+    let what = customer_key.as_ref().map_or(what, |_| Find::Content);
+    let (call, mut object) = asker
+        .in_bucket(bucket)
+        .await?
+        .object(actions, key, version, what)
+        .await?;
+    object.unlock(customer_key.as_ref()).await?;
+    Ok((call, object, customer_key))
 }
 
 pub(crate) async fn get_object(
@@ -182,16 +212,19 @@ pub(crate) async fn get_object(
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     let what = expected_range(&request.headers).map_or(Find::Content, Find::Range);
-    let version = input.version_id.as_deref();
-    let (call, object) = asker
-        .in_bucket(bucket)
-        .await?
-        .object(&[Action::GetObject], key, version, what)
-        .await?;
+    let (call, object, customer_key) = unlocked(
+        &asker,
+        &[Action::GetObject],
+        (bucket, key),
+        input.version_id.as_deref(),
+        what,
+    )
+    .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
     check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
+    headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
     let wants_checksum = input.checksum_mode.is_some();
     headers.extend(wanted_checksum(
         &object,
@@ -215,13 +248,19 @@ pub(crate) async fn head_object(
 ) -> S3Result<S3Response<HeadObjectOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
-    let (call, object) = asker
-        .object(Action::GetObject, (bucket, key), input.version_id.as_deref())
-        .await?;
+    let (call, object, customer_key) = unlocked(
+        &asker,
+        &[Action::GetObject],
+        (bucket, key),
+        input.version_id.as_deref(),
+        Find::Attributes,
+    )
+    .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
     check_conditions(&request.headers, (&object, versioning), &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
+    headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
     let wants_checksum = input.checksum_mode.is_some();
     headers.extend(wanted_checksum(
         &object,
@@ -243,11 +282,7 @@ pub(crate) async fn get_object_attributes(
         [Action::GetObject, Action::GetObjectAttributes],
         input.version_id.as_deref(),
     );
-    let (call, object) = asker
-        .in_bucket(bucket)
-        .await?
-        .object(&actions, key, version, Find::Attributes)
-        .await?;
+    let (call, object, _) = unlocked(&asker, &actions, (bucket, key), version, Find::Attributes).await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     check_conditions(&request.headers, (&object, versioning), &HeaderMap::new())?;
     let wants = |name: &str| {
@@ -325,6 +360,10 @@ async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<
         }));
     }
     let content = match &object.opened {
+        Some(_) if object.unlocked.is_some() => {
+            let chunks: Vec<_> = object.read(part).try_collect().await.map_err(StoreError::from)?;
+            chunks.concat().into()
+        }
         Some(opened) => opened
             .read_at(part.start, length as usize)
             .await

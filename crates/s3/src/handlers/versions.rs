@@ -8,6 +8,7 @@ use crate::handlers::call::Call;
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_change};
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::Wanted;
+use crate::store::objects::size_of_object;
 use crate::store::versions;
 
 pub(crate) async fn list_object_versions(
@@ -67,7 +68,7 @@ pub(crate) async fn list_object_versions(
                 key: Some(key.clone()),
                 last_modified: Some(last_modified(&node)),
                 owner: Some(owner(&owners.of_object(node.uid, &attributes))),
-                size: i64::try_from(node.size).ok(),
+                size: i64::try_from(size_of_object(&node, &attributes)).ok(),
                 storage_class: Some(ObjectVersionStorageClass::from(
                     attributes
                         .header("x-amz-storage-class")

@@ -11,6 +11,7 @@ use crate::handlers::call::{Call, FormFile, Redirects};
 use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::Arriving;
+use crate::handlers::encryption::{encryption_headers, key_to_write};
 use crate::handlers::errors::Failed;
 use crate::handlers::properties::new_object;
 use crate::handlers::rename::rename_object;
@@ -43,7 +44,16 @@ async fn append(
             ));
         }
         Some(object) => append::append(session, at, (object, offset), content).await,
-        None if offset == 0 => write::put(session, at, (attributes, lock), &Expected::Nothing, content).await,
+        None if offset == 0 => {
+            write::put(
+                session,
+                at,
+                (attributes, lock),
+                &Expected::Nothing,
+                (content, None),
+            )
+            .await
+        }
         None => return Err(versions::missing(session, at.0, at.1).await.into()),
     };
     written.map_err(|Failed(failure)| match failure.code() {
@@ -80,12 +90,20 @@ pub(crate) async fn put_object(
     }
     let at = (input.bucket.as_str(), input.key.as_str());
     let (call, attributes, lock) = new_object(&asker, at, headers, input.metadata).await?;
+    let key = key_to_write(&call, at.0, headers).await?;
     let content = Arriving::new(&call, input.body, input.content_length, headers)?;
     let expected = expected_by(headers);
     let stored = match input.write_offset_bytes {
-        None => write::put(&call.session, at, (attributes, lock), &expected, content)
-            .await
-            .map_err(|failed| failed.0),
+        None => write::put(
+            &call.session,
+            at,
+            (attributes, lock),
+            &expected,
+            (content, key.as_ref()),
+        )
+        .await
+        .map_err(|failed| failed.0),
+        Some(_) if key.is_some() => Err(s3_error!(InvalidRequest, "{}", append::NOT_WITH_KEY)),
         Some(offset) => {
             Box::pin(append(
                 &call,
@@ -104,6 +122,7 @@ pub(crate) async fn put_object(
         ..PutObjectOutput::default()
     };
     let mut answer = checksum_headers(stored.checksum);
+    answer.extend(encryption_headers(&call, at.0, key.as_ref()).await);
     if is_answered_here && let Some(url) = call.url_of(headers, at.0, at.1) {
         answer.extend(url.parse().map(|url| (LOCATION, url)));
     }

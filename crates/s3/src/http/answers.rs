@@ -49,7 +49,8 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&Header
         text = text.replacen("</Message>", &hint, 1);
     }
     // What breaks the policy of a form is forbidden. s3s tells that from a policy that is not valid only by its text.
-    if text.contains("<Code>InvalidPolicyDocument</Code><Message>Policy condition") {
+    let begins = |start: &str| text.contains(&format!("<Code>InvalidPolicyDocument</Code><Message>{start}"));
+    if begins("Policy condition") || begins("Bucket in form field") {
         text = text.replacen("InvalidPolicyDocument", "AccessDenied", 1);
         *answer.status_mut() = StatusCode::FORBIDDEN;
     }

@@ -86,6 +86,8 @@ impl Handlers {
             settings: self.0.settings.clone(),
             memory: admitted.memory,
             is_virtual_host: is_virtual_host(&request.headers, &self.0.settings),
+            is_tls: admitted.peer.is_encrypted,
+            allows_sse_c: self.0.allows_sse_c,
             trailers: admitted.trailers,
         };
         let facts = Facts {
@@ -133,7 +135,6 @@ requests! {
     configuration::delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput if PutBucketCORS,
     configuration::delete_bucket_lifecycle: DeleteBucketLifecycleInput => DeleteBucketLifecycleOutput if PutLifecycleConfiguration,
     configuration::get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput if GetBucketCORS,
-    configuration::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput if GetEncryptionConfiguration,
     configuration::get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput => GetBucketLifecycleConfigurationOutput if GetLifecycleConfiguration,
     configuration::get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput if GetReplicationConfiguration,
     configuration::get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput if GetBucketWebsite,
@@ -143,6 +144,9 @@ requests! {
     copy::upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput,
     delete::delete_object: DeleteObjectInput => DeleteObjectOutput,
     delete::delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
+    encryption::delete_bucket_encryption: DeleteBucketEncryptionInput => DeleteBucketEncryptionOutput if PutEncryptionConfiguration,
+    encryption::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput if GetEncryptionConfiguration,
+    encryption::put_bucket_encryption: PutBucketEncryptionInput => PutBucketEncryptionOutput if PutEncryptionConfiguration,
     list::list_objects: ListObjectsInput => ListObjectsOutput if ListBucket,
     list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output if ListBucket,
     lock::get_object_legal_hold: GetObjectLegalHoldInput => GetObjectLegalHoldOutput,

@@ -6,6 +6,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
@@ -181,6 +183,7 @@ pub(crate) async fn answer(
     let (Some((file, memory)), Some(user)) = (file.get().cloned(), user.get().cloned()) else {
         return Ok(refusal);
     };
+    form.check_expiration()?;
     let admitted = Admitted {
         user,
         peer: caller.peer(),
@@ -208,6 +211,19 @@ pub(crate) async fn answer(
     let second = Request::from_parts(parts, form.body(is_for_s3s, stream::empty()));
     let mut answer = answer_of(dispatcher, second).await?;
     make_well_formed(answer.body_mut());
+    // s3s leaves the quotes of the ETag out. It is the last parameter.
+    let redirect = answer
+        .headers()
+        .get(header::LOCATION)
+        .filter(|_| answer.status().is_redirection());
+    let quoted = redirect.and_then(|url| {
+        let (before, rest) = url.to_str().ok()?.rsplit_once("&etag=")?;
+        let (etag, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
+        HeaderValue::try_from(format!("{before}&etag=%22{etag}%22{fragment}")).ok()
+    });
+    if let Some(url) = quoted {
+        answer.headers_mut().insert(header::LOCATION, url);
+    }
     Ok(answer)
 }
 
@@ -342,6 +358,24 @@ impl Form {
         let [before, behind] = [fields + &head("file"), format!("\r\n{}--\r\n", self.boundary)]
             .map(|text| stream::iter([Ok(Bytes::from(text))]));
         StreamingBlob::wrap(before.chain(file).chain(behind)).into()
+    }
+
+    /// s3s also takes a space between the date and the time, as RFC 3339 does. ISO 8601 does not.
+    fn check_expiration(&self) -> S3Result<()> {
+        let policy = self.fields.iter().find(|(name, _)| name == "policy");
+        let policy = policy.and_then(|(_, policy)| BASE64_STANDARD.decode(policy).ok());
+        let policy: serde_json::Value =
+            serde_json::from_slice(&policy.unwrap_or_default()).unwrap_or_default();
+        match policy["expiration"]
+            .as_str()
+            .is_some_and(|time| time.contains(' '))
+        {
+            true => Err(s3_error!(
+                InvalidPolicyDocument,
+                "the expiration must be in ISO 8601, such as 2030-01-01T12:00:00Z"
+            )),
+            false => Ok(()),
+        }
     }
 
     /// [`Self::headers`], if the gateway understands all of them and of the request.

@@ -30,6 +30,7 @@ pub(crate) struct Gateway {
     /// How connections are secured.
     pub(crate) tls: Tls,
     pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
+    pub(crate) allows_sse_c: bool,
 }
 
 impl Gateway {

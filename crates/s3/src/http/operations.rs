@@ -144,6 +144,28 @@ const ANNOTATIONS: &[&str] = &[
     "x-amz-object-annotation-directive=EXCLUDE",
 ];
 
+/// Those of SSE-KMS are here so that its refusal names it.
+const SSE: &[&str] = &[
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+    "x-amz-server-side-encryption-context",
+    "x-amz-server-side-encryption-customer-algorithm",
+    "x-amz-server-side-encryption-customer-key",
+    "x-amz-server-side-encryption-customer-key-md5",
+];
+const SSE_OF_READS: &[&str] = &[
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-customer-algorithm",
+    "x-amz-server-side-encryption-customer-key",
+    "x-amz-server-side-encryption-customer-key-md5",
+];
+const SSE_OF_SOURCE: &[&str] = &[
+    "x-amz-copy-source-server-side-encryption-customer-algorithm",
+    "x-amz-copy-source-server-side-encryption-customer-key",
+    "x-amz-copy-source-server-side-encryption-customer-key-md5",
+];
+
 const BYPASS: &[&str] = &["x-amz-bypass-governance-retention"];
 
 /// No object is being restored.
@@ -243,13 +265,13 @@ macro_rules! operations {
 pub(crate) static OPERATIONS: &[Operation] = operations! {
     GetObjectAcl: GET Object ["acl"] .parameters(VERSION);
     GetObjectAttributes: GET Object ["attributes"] .parameters(VERSION)
-        .headers(&[READ_CONDITIONS, &["x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"]]);
+        .headers(&[READ_CONDITIONS, SSE_OF_READS, &["x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"]]);
     GetObjectLegalHold: GET Object ["legal-hold"] .parameters(VERSION);
     GetObjectRetention: GET Object ["retention"] .parameters(VERSION);
     GetObjectTagging: GET Object ["tagging"] .parameters(VERSION);
-    ListParts: GET Object ["uploadId"] .parameters(&["max-parts", "part-number-marker"]);
-    GetObject: GET Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
-    HeadObject: HEAD Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS]);
+    ListParts: GET Object ["uploadId"] .parameters(&["max-parts", "part-number-marker"]) .headers(&[SSE_OF_READS]);
+    GetObject: GET Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS, SSE_OF_READS]);
+    HeadObject: HEAD Object [] .parameters(OF_READS) .headers(&[READ_CONDITIONS, SSE_OF_READS]);
 
     PutObjectAcl: PUT Object ["acl"] .parameters(VERSION) .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
     PutObjectLegalHold: PUT Object ["legal-hold"] .parameters(VERSION) .headers(&[CHECKSUMS]) .elements(&["Status"]);
@@ -258,17 +280,17 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     RenameObject: PUT Object ["renameObject"] .headers(&[OF_RENAMES, WRITE_CONDITIONS]);
     PutObjectTagging: PUT Object ["tagging"] .parameters(VERSION) .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
     UploadPartCopy: PUT Object ["partNumber", "uploadId", "x-amz-copy-source"]
-        .headers(&[PROPERTIES, SOURCE_CONDITIONS, &["x-amz-copy-source-range"]]);
-    UploadPart: PUT Object ["partNumber", "uploadId"] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES]);
+        .headers(&[PROPERTIES, SOURCE_CONDITIONS, SSE, SSE_OF_SOURCE, &["x-amz-copy-source-range"]]);
+    UploadPart: PUT Object ["partNumber", "uploadId"] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, SSE]);
     CopyObject: PUT Object ["x-amz-copy-source"]
-        .headers(&[ACL, ANNOTATIONS, LOCK, PROPERTIES, SOURCE_CONDITIONS, WRITE_CONDITIONS, &["x-amz-checksum-algorithm"]]);
-    PutObject: PUT Object [] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS, &["x-amz-write-offset-bytes"]]);
+        .headers(&[ACL, ANNOTATIONS, LOCK, PROPERTIES, SOURCE_CONDITIONS, SSE, SSE_OF_SOURCE, WRITE_CONDITIONS, &["x-amz-checksum-algorithm"]]);
+    PutObject: PUT Object [] .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, SSE, WRITE_CONDITIONS, &["x-amz-write-offset-bytes"]]);
 
-    CreateMultipartUpload: POST Object ["uploads"] .headers(&[ACL, LOCK, PROPERTIES, &[
+    CreateMultipartUpload: POST Object ["uploads"] .headers(&[ACL, LOCK, PROPERTIES, SSE, &[
         "x-amz-checksum-algorithm", "x-amz-checksum-type=COMPOSITE", "x-amz-checksum-type=FULL_OBJECT",
     ]]);
     CompleteMultipartUpload: POST Object ["uploadId"]
-        .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS, &["x-amz-mp-object-size"]])
+        .headers(&[ACL, CHECKSUMS, LOCK, PROPERTIES, SSE, WRITE_CONDITIONS, &["x-amz-mp-object-size"]])
         .elements(PART_ELEMENTS);
 
     DeleteObjectTagging: DELETE Object ["tagging"] .parameters(VERSION);
@@ -305,6 +327,10 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
 
     PutBucketAcl: PUT Bucket ["acl"] .headers(&[ACL, CHECKSUMS]) .elements(ACL_ELEMENTS);
     PutBucketCors: PUT Bucket ["cors"] .headers(&[CHECKSUMS]) .elements(CORS_ELEMENTS);
+    PutBucketEncryption: PUT Bucket ["encryption"] .headers(&[CHECKSUMS]) .elements(&[
+        "Rule/ApplyServerSideEncryptionByDefault/KMSMasterKeyID", "Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm",
+        "Rule/BlockedEncryptionTypes/EncryptionType", "Rule/BucketKeyEnabled",
+    ]);
     PutBucketLifecycleConfiguration: PUT Bucket ["lifecycle"] .elements(LIFECYCLE_ELEMENTS).headers(&[CHECKSUMS, &[
         "x-amz-transition-default-minimum-object-size=all_storage_classes_128K",
         "x-amz-transition-default-minimum-object-size=varies_by_storage_class",
@@ -323,6 +349,7 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     CreateBucket: PUT Bucket [] .headers(&[ACL, CHECKSUMS, NEW_BUCKET]) .elements(&["LocationConstraint"]);
 
     DeleteBucketCors: DELETE Bucket ["cors"];
+    DeleteBucketEncryption: DELETE Bucket ["encryption"];
     DeleteBucketLifecycle: DELETE Bucket ["lifecycle"];
     DeleteBucketOwnershipControls: DELETE Bucket ["ownershipControls"];
     DeleteBucketPolicy: DELETE Bucket ["policy"];
@@ -340,7 +367,7 @@ pub(crate) static FORM: Operation = Operation {
     level: Bucket,
     selectors: &[],
     parameters: &[],
-    headers: &[ACL, CHECKSUMS, LOCK, PROPERTIES, WRITE_CONDITIONS],
+    headers: &[ACL, CHECKSUMS, LOCK, PROPERTIES, SSE, WRITE_CONDITIONS],
     elements: &[],
 };
 

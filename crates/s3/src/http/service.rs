@@ -16,6 +16,7 @@ use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::asker::not_public;
 use crate::handlers::call::Trailers;
 use crate::handlers::content::{Announced, whole_body};
+use crate::handlers::encryption::BLOCKED_TYPES;
 use crate::handlers::fields::text_of;
 use crate::handlers::properties::STORED_HEADERS;
 use crate::http::admission::{add_headers_of_query, admit, is_of_signature};
@@ -230,6 +231,9 @@ impl S3Route for Verified {
             }
             (body, _of_body) = self.service.xml_body((&user, operation), body, announced).await?;
         }
+        if operation.name == "PutBucketEncryption" {
+            headers.insert(BLOCKED_TYPES, xml::take_blocked_types(&mut body));
+        }
         let memory = gateway
             .memory
             .work
@@ -262,6 +266,7 @@ impl S3Route for Verified {
             "GetBucketPolicy" => {
                 drop(headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json")))
             }
+            "GetBucketEncryption" => xml::add_blocked_type(&mut body, headers.remove(BLOCKED_TYPES)),
             "GetObjectAttributes" => xml::unquote_etag(&mut body),
             _ => xml::make_well_formed(&mut body),
         }

@@ -151,9 +151,16 @@ fn check_covered(signed: &HashSet<String>, uri: &Uri, headers: &HeaderMap) -> S3
     let in_query: HashSet<_> = parameters_of(uri)
         .map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes().to_vec()))
         .collect();
+    // As at AWS, a URL may sign only the algorithm of SSE-C. So its signer need not know the key.
+    let algorithm = "x-amz-server-side-encryption-customer-algorithm";
+    let is_sse_c = uri
+        .query()
+        .is_some_and(|query| query.contains("X-Amz-Signature="))
+        && (signed.contains(algorithm) || in_query.iter().any(|(name, _)| name == algorithm));
     for (name, value) in headers {
         let name = name.as_str();
-        let is_covered = !name.starts_with("x-amz-")
+        let is_covered = is_sse_c && name.starts_with("x-amz-server-side-encryption-customer-key")
+            || !name.starts_with("x-amz-")
             || signed.contains(name)
             || NEED_NO_SIGNATURE.contains(&name)
             || in_query.contains(&(name.to_owned(), value.as_bytes().to_vec()));

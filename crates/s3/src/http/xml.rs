@@ -59,6 +59,41 @@ pub(crate) fn unquote_etag(answer: &mut Body) {
         .into();
 }
 
+/// Cuts `BlockedEncryptionTypes` out of the result of [`plain_xml`], and returns them with commas.
+pub(crate) fn take_blocked_types(body: &mut Body) -> http::HeaderValue {
+    let bytes = body.bytes().unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let cut = text.split_once("<BlockedEncryptionTypes>");
+    let Some((before, (types, behind))) =
+        cut.and_then(|(before, rest)| Some((before, rest.split_once("</BlockedEncryptionTypes>")?)))
+    else {
+        return http::HeaderValue::from_static("");
+    };
+    *body = format!("{before}{behind}").into();
+    let types = types
+        .replace("<EncryptionType>", "")
+        .replace("</EncryptionType>", ",");
+    types
+        .trim_end_matches(',')
+        .try_into()
+        .unwrap_or(http::HeaderValue::from_static("?"))
+}
+
+/// The reverse, for an answer.
+pub(crate) fn add_blocked_type(answer: &mut Body, blocked: Option<http::HeaderValue>) {
+    if let Some((bytes, name)) = answer
+        .bytes()
+        .zip(blocked.as_ref().and_then(|name| name.to_str().ok()))
+    {
+        let end = format!(
+            "<BlockedEncryptionTypes><EncryptionType>{name}</EncryptionType></BlockedEncryptionTypes></Rule>"
+        );
+        *answer = String::from_utf8_lossy(&bytes)
+            .replacen("</Rule>", &end, 1)
+            .into();
+    }
+}
+
 /// The same document with only elements and plain text, if it has only these `elements` (see `Operation::elements`).
 ///
 /// # Errors

@@ -30,6 +30,17 @@ pub(crate) enum Ownership {
     ObjectWriter,
 }
 
+/// The encryption configuration of a bucket.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Encryption {
+    /// It names `AES256` as the default.
+    pub(crate) has_default: bool,
+    /// It has a meaning only with SSE-KMS.
+    pub(crate) bucket_key: Option<bool>,
+    /// `None`: the gateway's setting holds.
+    pub(crate) allows_sse_c: Option<bool>,
+}
+
 /// The JSON in `Node::access`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -43,6 +54,8 @@ pub(crate) struct Stored {
     pub(crate) block: Option<Block>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ownership: Option<Ownership>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) encryption: Option<Encryption>,
     /// Keys and folders that were made private, each with a rising number. The public grants of older ACLs of objects have
     /// ended there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

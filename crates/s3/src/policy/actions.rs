@@ -44,7 +44,7 @@ actions! {
         ListBucketMultipartUploads ListBucketVersions;
     Bucket Write: DeleteBucket PutBucketCORS PutBucketTagging;
     Bucket Administer: DeleteBucketPolicy PutBucketAcl PutBucketObjectLockConfiguration PutBucketOwnershipControls
-        PutBucketPolicy PutBucketPublicAccessBlock PutBucketVersioning PutLifecycleConfiguration;
+        PutBucketPolicy PutBucketPublicAccessBlock PutBucketVersioning PutEncryptionConfiguration PutLifecycleConfiguration;
 }
 
 /// Actions of AWS and MinIO on what the gateway refuses anyway, or on more than one bucket. A policy may name them.
@@ -60,7 +60,7 @@ pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
          GetBucketNotification GetBucketRequestPayment GetIntelligentTieringConfiguration GetInventoryConfiguration \
          GetMetricsConfiguration ListAllMyBuckets ListenBucketNotification PutAccelerateConfiguration \
          PutAnalyticsConfiguration PutBucketLogging PutBucketNotification PutBucketRequestPayment PutBucketWebsite \
-         PutEncryptionConfiguration PutIntelligentTieringConfiguration PutInventoryConfiguration \
+         PutIntelligentTieringConfiguration PutInventoryConfiguration \
          PutMetricsConfiguration PutReplicationConfiguration",
     ),
 ];

@@ -13,6 +13,8 @@ use crate::store::objects::{self, Find, Object};
 use crate::store::session::Session;
 use crate::store::write::{Content, Stored};
 
+pub(crate) const NOT_WITH_KEY: &str = "nothing can be appended to an object with a customer's key (SSE-C)";
+
 /// Appends to an `object` that must have `offset` bytes.
 pub(crate) async fn append<C: Content>(
     session: &Session,
@@ -23,6 +25,9 @@ pub(crate) async fn append<C: Content>(
     let versioning = session.bucket(bucket).await?.versioning;
     if object.node.kind() == Kind::Directory {
         return Err(StoreError::InvalidRequest(format!("nothing can be appended to a folder: {key}")).into());
+    }
+    if object.attributes.sealed().is_some() {
+        return Err(StoreError::InvalidRequest(NOT_WITH_KEY.to_owned()).into());
     }
     if object.size() != offset {
         return Err(StoreError::InvalidWriteOffset.into());

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::acl::ObjectAcl;
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
+use crate::store::sealed::{Sealed, Unlocked, plain_size};
 
 /// The most entries of [`OfContent::parts`] in JSON.
 const MAX_LISTED_SIZES: usize = 500;
@@ -26,6 +27,9 @@ pub(crate) const MAX_PARTS: i32 = 10_000;
 const MAX_OWNER: usize = 256;
 
 const STORAGE_CLASS: &str = "x-amz-storage-class";
+
+/// Among the headers of an object with a customer's key. An edit keeps the headers and drops the rest, so it leaves this trace.
+const SSE_C: &str = "x-amz-server-side-encryption-customer-algorithm";
 
 /// Whether a text can be an ETag, a version id or a storage class. s3s writes ETags into XML without escaping them.
 pub(crate) fn is_token(text: &str) -> bool {
@@ -71,6 +75,9 @@ pub struct Described {
     /// The ETag, if it is not the MD5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
+    /// Its content is encrypted with a customer's key (SSE-C).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sse_c: bool,
     /// Such as `content-type`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
@@ -85,8 +92,10 @@ pub struct Described {
 impl Described {
     /// Reads it from the extended attributes of a file.
     pub fn of(node: &Node) -> Self {
-        let attributes = Attributes::of(node);
+        let mut attributes = Attributes::of(node);
+        attributes.headers.remove(SSE_C);
         Self {
+            sse_c: attributes.sealed().is_some(),
             etag: attributes.content.and_then(|content| content.etag),
             headers: attributes.headers,
             metadata: attributes.metadata,
@@ -130,6 +139,9 @@ pub(crate) struct OfContent {
     /// Of a part: where it was copied from, without moving it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) copied: Option<Copied>,
+    /// With a customer's key. The sizes above are those of the ciphertext then, and the checksums are in here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed: Option<Sealed>,
 }
 
 /// A piece of another object.
@@ -153,6 +165,21 @@ impl OfContent {
         let count: u64 = self.parts.iter().map(|(count, _)| u64::from(*count)).sum();
         if count > u64::from(MAX_PARTS.unsigned_abs()) {
             self.parts.clear();
+        }
+    }
+
+    /// Marks it as the ciphertext of so many bytes, and encrypts its checksums.
+    pub(crate) fn seal(&mut self, unlocked: &Unlocked, size: u64) {
+        let of_parts = std::mem::take(&mut self.part_checksums);
+        self.sealed = Some(unlocked.sealed(size, self.checksum.take().map(|checksum| (checksum, of_parts))));
+    }
+
+    /// Decrypts the checksums. It must not be stored afterwards.
+    pub(crate) fn unseal(&mut self, unlocked: &Unlocked) {
+        if let Some((checksum, of_parts)) = self.sealed.as_ref().and_then(|sealed| unlocked.checksums(sealed))
+        {
+            (self.checksum, self.part_checksums) = (Some(checksum), of_parts);
+            self.remove_invalid();
         }
     }
 
@@ -214,6 +241,7 @@ impl Attributes {
                 crc32c: content.crc32c,
                 mtime_ms: content.mtime_ms,
                 etag: content.etag,
+                sealed: content.sealed.map(Sealed::shortened),
                 ..OfContent::default()
             }),
             ..Self::default()
@@ -251,11 +279,29 @@ impl Attributes {
     pub(crate) fn part_sizes(&self) -> Vec<u64> {
         let adds_up =
             |content: &&OfContent| content.sizes().try_fold(0, u64::checked_add) == Some(content.size);
-        self.content
-            .iter()
-            .filter(adds_up)
-            .flat_map(OfContent::sizes)
-            .collect()
+        let sizes = self.content.iter().filter(adds_up).flat_map(OfContent::sizes);
+        match self.sealed() {
+            Some(_) => sizes.map(plain_size).collect::<Option<_>>().unwrap_or_default(),
+            None => sizes.collect(),
+        }
+    }
+
+    /// For an object that gets new content.
+    pub(crate) fn set_content(&mut self, content: Option<OfContent>) {
+        self.content = content;
+        self.headers.remove(SSE_C);
+        self.headers
+            .extend(self.sealed().map(|_| (SSE_C.to_owned(), "AES256".to_owned())));
+    }
+
+    /// Whether another program has changed a part of its encrypted content. Whole parts could be missing unnoticed.
+    pub(crate) fn is_edited_ciphertext(&self) -> bool {
+        self.content.is_none() && self.headers.contains_key(SSE_C)
+    }
+
+    /// `None`: the content is not encrypted with a customer's key.
+    pub(crate) fn sealed(&self) -> Option<&Sealed> {
+        self.content.as_ref()?.sealed.as_ref()
     }
 
     /// The checksum of a part of a multipart upload. The first one has the number 1.

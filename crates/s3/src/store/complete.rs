@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
-use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
 use minfs_client::{AttributeChange, Error, Operation, Reason};
-use minfs_security::hex;
+use minfs_security::{from_hex, hex};
 
-use crate::store::attributes::{Attributes, Copied, OfContent, stored_at};
+use crate::store::attributes::{Copied, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
 use crate::store::conditions::Expected;
@@ -18,6 +17,7 @@ use crate::store::directories;
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
 use crate::store::objects::{self, Find};
+use crate::store::sealed::{self, CustomerKey};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
@@ -38,6 +38,7 @@ pub(crate) struct Completion {
     pub(crate) checksum_type: Option<String>,
     pub(crate) checksums: Vec<StoredChecksum>,
     pub(crate) expected: Expected,
+    pub(crate) customer_key: Option<CustomerKey>,
 }
 
 /// What a client says about a part.
@@ -78,17 +79,11 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>
     }
 }
 
-fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes().chunks(2);
-    let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-    digits.map(byte).collect()
-}
-
 /// The MD5 of the MD5s of all parts, and their number.
 fn etag_of_parts(parts: &[Part]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
-        match bytes_of_hex(&part.etag) {
+        match from_hex(&part.etag) {
             Some(digest) => md5.update(digest),
             None => md5.update(part.etag.as_bytes()),
         }
@@ -98,13 +93,13 @@ fn etag_of_parts(parts: &[Part]) -> String {
 
 /// The CRC-32C of the whole object, if those of the parts tell it.
 fn crc32c_of_parts(parts: &[Part]) -> Option<u32> {
-    let mut parts = parts.iter().filter(|part| part.size > 0).peekable();
+    let mut parts = parts.iter().filter(|part| part.stored_size > 0).peekable();
     if let Some(copied) = parts.peek()?.copied.clone() {
         return whole_copy(&copied, parts);
     }
     let mut whole = 0;
     for part in parts {
-        let length = usize::try_from(part.size).ok()?;
+        let length = usize::try_from(part.stored_size).ok()?;
         whole = crc32c::crc32c_combine(whole, part.crc32c?, length);
     }
     Some(whole)
@@ -189,8 +184,8 @@ fn sizes_of(parts: &[Part]) -> Vec<(u32, u64)> {
     let mut sizes: Vec<(u32, u64)> = Vec::new();
     for part in parts {
         match sizes.last_mut() {
-            Some((count, size)) if *size == part.size => *count += 1,
-            _ => sizes.push((1, part.size)),
+            Some((count, size)) if *size == part.stored_size => *count += 1,
+            _ => sizes.push((1, part.stored_size)),
         }
     }
     sizes
@@ -243,15 +238,39 @@ pub(crate) async fn complete(
         Err(failure) => match objects::find(session, bucket, key, Find::Attributes).await? {
             // The answer to the first request may have been lost.
             Some(object) if object.attributes.upload() == Some(id) => {
+                let stored = stored_at(&object.node);
                 return Ok(Stored {
-                    version: object.version_id(versioning),
-                    ..completed(object.attributes, versioning, stored_at(&object.node))
+                    version: object
+                        .version_id(versioning)
+                        .filter(|_| versioning == Versioning::Enabled),
+                    ..completed(object.attributes.content.unwrap_or_default(), versioning, stored)
                 });
             }
             _ => return Err(failure),
         },
     };
-    let parts = chosen(&wanted.parts, &uploads::parts(session, &path).await?)?;
+    let unlocked = upload.unlock(wanted.customer_key.as_ref())?;
+    let names_checksums =
+        !wanted.checksums.is_empty() || wanted.parts.iter().any(|part| !part.checksums.is_empty());
+    if names_checksums {
+        sealed::unlock(upload.sealed.as_ref(), wanted.customer_key.as_ref())?;
+    }
+    let parts = chosen(
+        &wanted.parts,
+        &uploads::parts(session, &path, unlocked.as_ref()).await?,
+    )?;
+    // An older gateway, or another program, may have stored one.
+    let is_foreign = |part: &&Part| match (&upload.sealed, &part.sealed) {
+        (Some(upload), Some(part)) => !upload.goes_with(part),
+        (upload, part) => upload.is_some() != part.is_some(),
+    };
+    if let Some(part) = parts.iter().find(is_foreign) {
+        let why = format!(
+            "part {} is not encrypted like its upload (SSE-C)",
+            part.name.trim_start_matches('0')
+        );
+        return Err(StoreError::InvalidPart(why));
+    }
     // To combine the checksums of thousands of parts takes long.
     let id_of_upload = id.to_owned();
     let described = move || {
@@ -264,13 +283,15 @@ pub(crate) async fn complete(
     };
     let died = |died: tokio::task::JoinError| StoreError::Contended(died.to_string());
     let (content, upload, parts, wanted) = tokio::task::spawn_blocking(described).await.map_err(died)?;
-    let content = content?;
+    let mut content = content?;
+    let answer = content.clone();
+    if let Some((unlocked, sealed)) = unlocked.as_ref().zip(answer.sealed.as_ref()) {
+        content.seal(unlocked, sealed.size);
+    }
     let condition = condition_for_file(session, (bucket, key), &wanted.expected).await?;
     let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
-    let attributes = Attributes {
-        content: Some(content),
-        ..upload.attributes
-    };
+    let mut attributes = upload.attributes;
+    attributes.set_content(Some(content));
     let mut whole = Compose {
         parts: parts
             .iter()
@@ -296,7 +317,7 @@ pub(crate) async fn complete(
         }
         stored => stored?,
     };
-    Ok(completed(attributes, versioning, stored))
+    Ok(completed(answer, versioning, stored))
 }
 
 /// What is stored about the content that these parts make, if it is what the client says.
@@ -327,7 +348,12 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
         checksum_of_parts(upload, checksum_type, parts),
         crc32c_of_parts(parts),
     );
-    let known = [checksum.clone(), crc32c.map(StoredChecksum::of_crc32c)];
+    let known = [
+        checksum.clone(),
+        crc32c
+            .filter(|_| upload.sealed.is_none())
+            .map(StoredChecksum::of_crc32c),
+    ];
     for StoredChecksum {
         algorithm,
         value: sent,
@@ -347,7 +373,11 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
         }
     }
     Ok(OfContent {
-        size,
+        size: parts
+            .iter()
+            .map(|part| part.stored_size)
+            .fold(0, u64::saturating_add),
+        sealed: upload.sealed.as_ref().map(|sealed| sealed.with_size(size)),
         crc32c,
         mtime_ms: Some(now_ms()),
         etag: Some(etag_of_parts(parts)),
@@ -362,18 +392,12 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
     })
 }
 
-fn completed(attributes: Attributes, versioning: Versioning, stored: u64) -> Stored {
-    let content = attributes.content.unwrap_or_default();
-    let mut completed = Stored::new(
-        (content.etag.unwrap_or_default(), content.size),
-        content.checksum,
-        versioning,
-        stored,
-    );
-    if versioning == Versioning::Suspended {
-        completed.version = Some(NULL.to_owned());
+fn completed(content: OfContent, versioning: Versioning, stored: u64) -> Stored {
+    let etag = content.etag.unwrap_or_default();
+    Stored {
+        is_sealed: content.sealed.is_some(),
+        ..Stored::new((etag, content.size), content.checksum, versioning, stored)
     }
-    completed
 }
 
 /// Makes the object, and removes the upload with this id and path, in one step. Returns the stamp of the object.

@@ -1,6 +1,11 @@
-//! Copies objects. No content is moved: both have the same blocks.
+//! Copies objects. Both have the same blocks, unless one has a customer's key: then the content passes the cipher.
 
-use futures::StreamExt;
+use std::ops::Range;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
 use minfs_client::{Error, Moment, Operation, Reason};
 
@@ -12,8 +17,56 @@ use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
 use crate::store::objects::Object;
+use crate::store::sealed::{Chunks, CustomerKey};
 use crate::store::session::Session;
-use crate::store::write::{MAX_PUT, Stored, compose_with, condition_for_file, put_empty_folder};
+use crate::store::write::{
+    Content, MAX_PUT, Stored, compose_with, condition_for_file, put, put_empty_folder,
+};
+
+/// A range of an object, as the content of another one.
+pub(crate) struct Read {
+    chunks: Chunks,
+    size: u64,
+    summing: Option<Summing>,
+}
+
+impl Read {
+    pub(crate) fn new(source: &Object, range: Range<u64>, algorithm: Option<&str>) -> Self {
+        Read {
+            size: range.end - range.start,
+            chunks: source.read_to_copy(range),
+            summing: algorithm.and_then(Summing::new),
+        }
+    }
+}
+
+impl Stream for Read {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = std::task::ready!(self.chunks.poll_next_unpin(context));
+        if let (Some(Ok(chunk)), Some(summing)) = (&next, &mut self.summing) {
+            summing.add(chunk);
+        }
+        Poll::Ready(next.map(|chunk| Ok(chunk?)))
+    }
+}
+
+impl Content for Read {
+    type Error = StoreError;
+
+    fn size(&self) -> Option<u64> {
+        Some(self.size)
+    }
+
+    fn needs_md5(&self) -> bool {
+        false
+    }
+
+    fn verify(self, _: &str) -> Result<Option<StoredChecksum>> {
+        Ok(self.summing.map(Summing::end))
+    }
+}
 
 /// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. For
 /// that, the source must have been found with its content.
@@ -23,7 +76,7 @@ pub(crate) async fn copy(
     (bucket, key): (&str, &str),
     (attributes, lock): (Attributes, Lock),
     expected: &Expected,
-    algorithm: Option<&str>,
+    (algorithm, customer_key): (Option<&str>, Option<&CustomerKey>),
 ) -> Result<Stored> {
     let versioning = session.bucket(bucket).await?.versioning;
     if source.size() > MAX_PUT {
@@ -40,6 +93,20 @@ pub(crate) async fn copy(
         }),
         ..attributes
     };
+    if customer_key.is_some() || source.attributes.sealed().is_some() {
+        let _turn = session.turn_to_copy().await;
+        let of_source = source.checksum().map(|checksum| checksum.algorithm);
+        let content = Read::new(source, 0..source.size(), algorithm.or(of_source.as_deref()));
+        attributes.content = None;
+        return Box::pin(put(
+            session,
+            (bucket, key),
+            (attributes, lock),
+            expected,
+            (content, customer_key),
+        ))
+        .await;
+    }
     // Without an MD5, the copy would get an ETag of its own.
     if source.node.md5.is_empty() && source.size() > 0 {
         let content = attributes.content.get_or_insert_default();

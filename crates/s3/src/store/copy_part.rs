@@ -12,6 +12,7 @@ use crate::store::clock::now_ms;
 use crate::store::copy;
 use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
+use crate::store::sealed::CustomerKey;
 use crate::store::session::Session;
 use crate::store::uploads::{self, part_number};
 use crate::store::write::MAX_PUT;
@@ -21,15 +22,26 @@ pub(crate) async fn copy_part(
     session: &Session,
     (source, range): (&Object, Range<u64>),
     (bucket, key): (&str, &str),
-    id: &str,
-    number: i32,
+    (id, number): (&str, i32),
+    customer_key: Option<&CustomerKey>,
 ) -> Result<String> {
-    let (directory, ..) = uploads::upload(session, bucket, key, id).await?;
+    let (directory, _, upload) = uploads::upload(session, bucket, key, id).await?;
     let target = format!("{directory}/{}", part_number(number)?);
-    match copy_blocks(session, source, &range, &target).await? {
-        Some(etag) => Ok(etag),
-        None => copy_bytes(session, source, range, &target).await,
+    let is_plain = upload.sealed.is_none() && customer_key.is_none() && source.attributes.sealed().is_none();
+    if is_plain && let Some(etag) = copy_blocks(session, source, &range, &target).await? {
+        return Ok(etag);
     }
+    let size = range.end - range.start;
+    if size > MAX_PUT {
+        return Err(StoreError::InvalidRequest(format!(
+            "a part has {MAX_PUT} bytes at most, not {size}"
+        )));
+    }
+    let _turn = session.turn_to_copy().await;
+    let content = (copy::Read::new(source, range, None), customer_key);
+    Ok(uploads::put_part(session, (bucket, key), id, number, content)
+        .await?
+        .etag)
 }
 
 /// Gives a part whole blocks of another object. `None`: the range does not begin and end with blocks.
@@ -89,26 +101,4 @@ fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
         return whole;
     }
     hex(&Md5::digest(format!("{}:{}:{range:?}", node.inode, node.version)))
-}
-
-/// Writes a part anew.
-async fn copy_bytes(session: &Session, source: &Object, range: Range<u64>, target: &str) -> Result<String> {
-    let size = range.end - range.start;
-    if size > MAX_PUT {
-        return Err(StoreError::InvalidRequest(format!(
-            "a part has {MAX_PUT} bytes at most, not {size}"
-        )));
-    }
-    // Blocks that were read wait for others that are written. So they have limits of their own.
-    let _turn = session.turn_to_copy().await;
-    let content = match &source.opened {
-        Some(opened) => source.files.with_own_permits().stream(opened, range),
-        None => futures::StreamExt::boxed(futures::stream::empty()),
-    };
-    let begun = session.files.begin(target, size).await?;
-    let written = session.files.write_stream(begun, content).await?;
-    let attributes = Attributes::default().change();
-    let finished = session.files.finish(target, &written, attributes, None).await;
-    finished?;
-    Ok(written.md5().to_owned())
 }

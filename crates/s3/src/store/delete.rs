@@ -51,7 +51,7 @@ impl Deletion {
         self.etags.as_ref().is_none_or(|wanted| wanted.includes(&etag()))
             && self
                 .size
-                .is_none_or(|size| u64::try_from(size) == Ok(size_of_object(node)))
+                .is_none_or(|size| u64::try_from(size) == Ok(size_of_object(node, &Attributes::of(node))))
             && self
                 .modified
                 .is_none_or(|second| second == last_modified_ms(node) / 1000)

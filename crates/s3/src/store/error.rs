@@ -47,6 +47,8 @@ pub(crate) enum StoreError {
     InvalidBucketState(String),
     #[error("the offset of an append must be the size of the object")]
     InvalidWriteOffset,
+    #[error("content with a customer's key (SSE-C) must come with its length")]
+    MissingLength,
     /// S3 has this, and MinFS has not.
     #[error("{0}")]
     Unsupported(&'static str),

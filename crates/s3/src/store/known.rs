@@ -12,7 +12,7 @@ use minfs_client::proto::admin::User;
 use crate::store::settings::{BucketSettings, bucket_attributes};
 
 /// How long it takes until all gateways know of a change.
-pub(crate) const KNOWN_FOR: Duration = Duration::from_secs(1);
+pub const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// The most memory for the settings of buckets that are remembered, in bytes.
 const MAX_KNOWN: usize = 32 << 20;

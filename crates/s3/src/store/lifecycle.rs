@@ -222,7 +222,8 @@ fn all_of(filter: &Filter) -> Wanted {
 }
 
 fn is_meant(filter: &Filter, node: &Node) -> bool {
-    filter.includes(&Attributes::of(node).tags, size_of_object(node))
+    let attributes = Attributes::of(node);
+    filter.includes(&attributes.tags, size_of_object(node, &attributes))
 }
 
 fn time_of(version: &ObjectVersion) -> i64 {

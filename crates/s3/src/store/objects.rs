@@ -2,16 +2,16 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::{self, BoxStream};
+use futures::stream;
 use minfs_client::files::{Files, Opened, TransferError};
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
 use minfs_client::{ByteRange, Error, Kind, Moment, Node, Reason};
 
-use crate::store::attributes::{Attributes, etag_of, stored_at};
+use crate::store::attributes::{Attributes, MAX_PARTS, etag_of, stored_at};
 use crate::store::checksums::StoredChecksum;
 use crate::store::error::{Result, StoreError};
+use crate::store::sealed::{self, Chunks, CustomerKey, Prefix, Unlocked};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
@@ -26,6 +26,8 @@ pub(crate) struct Object {
     pub(crate) opened: Option<Opened>,
     /// Through which it is read: those of the present, or those of its version.
     pub(crate) files: Files,
+    /// Its key, after [`Object::unlock`].
+    pub(crate) unlocked: Option<Unlocked>,
 }
 
 impl Object {
@@ -35,22 +37,108 @@ impl Object {
 
     /// In bytes.
     pub(crate) fn size(&self) -> u64 {
-        size_of_object(&self.node)
+        size_of_object(&self.node, &self.attributes)
     }
 
     /// The checksum that the client sent with the object, or else the CRC-32C that MinFS has of each file.
     pub(crate) fn checksum(&self) -> Option<StoredChecksum> {
         let content = self.attributes.content.as_ref();
         let stored = content.and_then(|content| content.checksum.clone());
-        stored.or_else(|| self.node.crc32c.map(StoredChecksum::of_crc32c))
+        let of_file = self.node.crc32c.filter(|_| self.attributes.sealed().is_none());
+        stored.or_else(|| of_file.map(StoredChecksum::of_crc32c))
     }
 
     /// Some bytes of an object that was found with its content.
-    pub(crate) fn read(&self, part: Range<u64>) -> BoxStream<'static, Result<Bytes, TransferError>> {
-        match &self.opened {
-            Some(opened) => opened.stream(part),
-            None => stream::empty().boxed(),
+    pub(crate) fn read(&self, part: Range<u64>) -> Chunks {
+        self.read_with(part, Opened::stream)
+    }
+
+    /// The same for a copy. Blocks that were read wait for others that are written, so they have limits of their own.
+    pub(crate) fn read_to_copy(&self, part: Range<u64>) -> Chunks {
+        self.read_with(part, |opened, range| {
+            self.files.with_own_permits().stream(opened, range)
+        })
+    }
+
+    fn read_with(&self, part: Range<u64>, read: impl Fn(&Opened, Range<u64>) -> Chunks) -> Chunks {
+        match (&self.opened, &self.unlocked) {
+            (None, _) => stream::empty().boxed(),
+            (Some(opened), None) => read(opened, part),
+            (Some(opened), Some(unlocked)) => {
+                unlocked.decrypt(&self.parts(), part, |range| read(opened, range))
+            }
         }
+    }
+
+    fn parts(&self) -> Vec<u64> {
+        Some(self.attributes.part_sizes())
+            .filter(|sizes| !sizes.is_empty())
+            .unwrap_or_else(|| vec![self.size()])
+    }
+
+    /// Checks the customer's key of a request, or that none is needed. With a key, it must have been found with its content.
+    pub(crate) async fn unlock(&mut self, key: Option<&CustomerKey>) -> Result<()> {
+        if key.is_some() && self.attributes.is_edited_ciphertext() {
+            let why = "the encrypted content was edited outside of S3, so it cannot be trusted: restore an earlier version";
+            return Err(StoreError::InvalidRequest(why.to_owned()));
+        }
+        if let Some(key) = key.filter(|_| self.attributes.sealed().is_none()) {
+            self.recognize(key).await?;
+        }
+        self.unlocked = sealed::unlock(self.attributes.sealed(), key)?;
+        if let Some(unlocked) = &self.unlocked {
+            // Each writer can store any attribute.
+            let (parts, sum) = (self.parts(), |sizes: Vec<u64>| {
+                sizes.into_iter().try_fold(0, u64::checked_add)
+            });
+            let stored = parts.iter().copied().map(sealed::stored_size).collect();
+            if (sum(parts), sum(stored)) != (Some(self.size()), Some(self.node.size)) {
+                let why = "the attributes of the encrypted object do not go with its content";
+                return Err(StoreError::InvalidRequest(why.to_owned()));
+            }
+            self.attributes
+                .content
+                .iter_mut()
+                .for_each(|content| content.unseal(unlocked));
+        }
+        Ok(())
+    }
+
+    /// Finds the parts of encrypted content that has lost its attributes, as a copy by another program does.
+    async fn recognize(&mut self, key: &CustomerKey) -> Result<()> {
+        let Some(opened) = &self.opened else { return Ok(()) };
+        let (mut prefixes, mut at) = (Vec::new(), 0);
+        while at < self.node.size && prefixes.len() < MAX_PARTS as usize {
+            let head = opened.read_at(at, sealed::HEAD as usize).await?;
+            let Some(prefix) = Prefix::parse(&head) else {
+                return Ok(());
+            };
+            at = at.saturating_add(sealed::stored_size(prefix.length));
+            prefixes.push(prefix);
+        }
+        let Some(first) = prefixes.first().filter(|_| at == self.node.size) else {
+            return Ok(());
+        };
+        let (unlocked, parts) = (
+            Unlocked::of(key, first.id),
+            Vec::from_iter(prefixes.iter().map(|it| it.length)),
+        );
+        match unlocked
+            .decrypt(&parts, 0..1, |range| opened.stream(range))
+            .next()
+            .await
+        {
+            Some(Err(TransferError::Damaged(_))) => return Err(sealed::wrong_key()),
+            first => drop(first.transpose()?),
+        }
+        let content = self.attributes.content.get_or_insert_default();
+        let stored = parts
+            .iter()
+            .filter(|_| parts.len() > 1)
+            .map(|length| (1, sealed::stored_size(*length)));
+        (content.size, content.parts, content.checksum) = (at, stored.collect(), None);
+        content.seal(&unlocked, parts.iter().sum());
+        Ok(())
     }
 
     /// The id of this version, if the bucket has versions.
@@ -71,10 +159,10 @@ pub(crate) fn last_modified_ms(node: &Node) -> i64 {
 }
 
 /// The size of an object in bytes. A directory has no content.
-pub(crate) fn size_of_object(node: &Node) -> u64 {
+pub(crate) fn size_of_object(node: &Node, attributes: &Attributes) -> u64 {
     match node.kind() {
         Kind::Directory => 0,
-        Kind::File | Kind::Symlink => node.size,
+        Kind::File | Kind::Symlink => attributes.sealed().map_or(node.size, |sealed| sealed.size),
     }
 }
 
@@ -111,6 +199,7 @@ pub(crate) async fn find(session: &Session, bucket: &str, key: &str, what: Find)
             path,
             opened,
             files: files.clone(),
+            unlocked: None,
         })),
         Err(Error::NotFound(_)) => Ok(None),
         // A loop of links is no object, like a link that leads nowhere.

@@ -49,6 +49,8 @@ pub(crate) struct BucketSettings {
     pub(crate) tags: Option<BTreeMap<String, String>>,
     pub(crate) access: Access,
     pub(crate) has_object_lock: bool,
+    /// The cluster has that rule.
+    pub(crate) requires_encryption: bool,
     /// Of its owner.
     pub(crate) uid: u32,
 }
@@ -76,6 +78,7 @@ impl BucketSettings {
             tags: setting(node, bucket_attributes::TAGS),
             access: Access::of_bucket(node),
             has_object_lock: node.bucket_lock.is_some(),
+            requires_encryption: node.encryption_required,
             uid: node.uid,
         }
     }

@@ -22,7 +22,9 @@ use crate::store::clock::new_id;
 use crate::store::directories::{self, create_directory, delete, implicit};
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
+use crate::store::sealed::{self, CustomerKey, Sealed, Unlocked};
 use crate::store::session::Session;
+use crate::store::settings::Versioning;
 use crate::store::write::{self, Content, Stored};
 
 /// The extended attribute of an upload's directory, as JSON.
@@ -39,9 +41,17 @@ pub(crate) struct Upload {
     pub(crate) attributes: Attributes,
     #[serde(default, skip_serializing_if = "Lock::is_none")]
     pub(crate) lock: Lock,
+    /// With a customer's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sealed: Option<Sealed>,
 }
 
 impl Upload {
+    /// For a request that needs no key, and may have one.
+    pub(crate) fn unlock(&self, key: Option<&CustomerKey>) -> Result<Option<Unlocked>> {
+        sealed::unlock(self.sealed.as_ref().filter(|_| key.is_some()), key)
+    }
+
     /// `None`: a gateway cannot have stored it.
     pub(crate) fn of(node: &Node) -> Option<Self> {
         let upload: Self = serde_json::from_slice(node.extended.get(UPLOAD)?).ok()?;
@@ -58,7 +68,10 @@ impl Upload {
 pub(crate) struct Part {
     /// Of its file.
     pub(crate) name: String,
+    /// Of its plaintext, and of its file.
     pub(crate) size: u64,
+    pub(crate) stored_size: u64,
+    pub(crate) sealed: Option<Sealed>,
     pub(crate) crc32c: Option<u32>,
     pub(crate) etag: String,
     pub(crate) checksum: Option<StoredChecksum>,
@@ -69,14 +82,17 @@ pub(crate) struct Part {
 
 impl Part {
     /// With its number. `None`: it is another file.
-    fn of(node: Node) -> Option<(i32, Self)> {
+    fn of(node: Node, unlocked: Option<&Unlocked>) -> Option<(i32, Self)> {
         let number = node.name.parse().ok()?;
         part_number(number).ok().filter(|name| *name == node.name)?;
         let attributes = Attributes::of(&node);
         let etag = etag_of(&node, &attributes);
-        let content = attributes.content.unwrap_or_default();
+        let mut content = attributes.content.unwrap_or_default();
+        unlocked.into_iter().for_each(|unlocked| content.unseal(unlocked));
         let part = Self {
-            size: node.size,
+            size: content.sealed.as_ref().map_or(node.size, |sealed| sealed.size),
+            stored_size: node.size,
+            sealed: content.sealed,
             crc32c: node.crc32c,
             etag,
             checksum: content.checksum,
@@ -230,13 +246,20 @@ pub(crate) async fn put_part<C: Content>(
     (bucket, key): (&str, &str),
     id: &str,
     number: i32,
-    content: C,
+    (content, customer_key): (C, Option<&CustomerKey>),
 ) -> Result<Stored, C::Error> {
     let name = part_number(number)?;
     // A policy is about keys, so the upload must be one of this key.
-    let (directory, ..) = upload(session, bucket, key, id).await?;
-    let path = format!("{directory}/{name}");
-    let begun = match session.files.begin_sized(&path, content.size()).await {
+    let (directory, _, upload) = upload(session, bucket, key, id).await?;
+    let unlocked = sealed::unlock(upload.sealed.as_ref(), customer_key)?;
+    let sealing = unlocked
+        .as_ref()
+        .map(|unlocked| (unlocked, number.unsigned_abs()));
+    let (path, size) = (
+        format!("{directory}/{name}"),
+        write::stored_size(&content, sealing)?,
+    );
+    let begun = match session.files.begin_sized(&path, size).await {
         Ok(begun) => begun,
         Err(Error::NotFound(_)) => {
             session.bucket_node(bucket).await?;
@@ -244,33 +267,31 @@ pub(crate) async fn put_part<C: Content>(
         }
         Err(failure) => return Err(StoreError::from(failure).into()),
     };
-    let (written, content) = write::receive(session, begun, content).await?;
+    let mut received = write::receive(session, begun, content, sealing).await?;
     let attributes = Attributes {
-        content,
+        content: received.about.take(),
         ..Attributes::default()
     };
     match session
         .files
-        .finish(&path, &written, attributes.change(), None)
+        .finish(&path, &received.written, attributes.change(), None)
         .await
     {
-        Ok(at) => Ok(Stored {
-            etag: written.md5().to_owned(),
-            size: written.size(),
-            checksum: attributes.content.and_then(|content| content.checksum),
-            version: None,
-            at,
-        }),
+        Ok(at) => Ok(received.stored(Versioning::Never, at)),
         Err(Error::NotFound(_)) => Err(no_such_upload(id).into()),
         Err(failure) => Err(StoreError::from(failure).into()),
     }
 }
 
-/// The parts of an upload by their numbers.
-pub(crate) async fn parts(session: &Session, path: &str) -> Result<BTreeMap<i32, Part>> {
+/// The parts of an upload by their numbers. Encrypted ones have their checksums only if the upload is `unlocked`.
+pub(crate) async fn parts(
+    session: &Session,
+    path: &str,
+    unlocked: Option<&Unlocked>,
+) -> Result<BTreeMap<i32, Part>> {
     let (mut pages, mut parts) = (session.client().pages(path, "")?, BTreeMap::new());
     while let Some(page) = pages.next().await? {
-        parts.extend(page.into_iter().filter_map(Part::of));
+        parts.extend(page.into_iter().filter_map(|node| Part::of(node, unlocked)));
     }
     Ok(parts)
 }

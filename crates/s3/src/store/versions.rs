@@ -93,6 +93,7 @@ async fn find_version(
             path,
             opened,
             files,
+            unlocked: None,
         }));
     }
     Err(StoreError::Contended(format!(

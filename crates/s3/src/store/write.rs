@@ -1,11 +1,17 @@
 //! Puts objects.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryStreamExt};
+use md5::{Digest, Md5};
 use minfs_client::files::{Begun, TransferError, Written};
 use minfs_client::proto::object_keys::version_id;
 use minfs_client::proto::v1::{Compose, Condition};
 use minfs_client::{Error, Operation, Outcome, Reason};
+use minfs_security::cipher::Sealer;
+use minfs_security::hex;
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
@@ -14,6 +20,7 @@ use crate::store::directories::{self, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
 use crate::store::lock::Lock;
+use crate::store::sealed::{self, CustomerKey, Unlocked};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
@@ -28,8 +35,45 @@ pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Se
     /// The length that the client has announced, in bytes.
     fn size(&self) -> Option<u64>;
 
+    /// Whether [`Self::verify`] looks at the MD5.
+    fn needs_md5(&self) -> bool;
+
     /// Compares the checksums of what has arrived, and its `md5`, with those that the client sent. Returns the one to keep.
     fn verify(self, md5: &str) -> Result<Option<StoredChecksum>, Self::Error>;
+}
+
+/// How content is encrypted with a customer's key, and the number of its part.
+pub(crate) type Sealing<'a> = Option<(&'a Unlocked, u32)>;
+
+/// Content that was written, and is not part of an object yet.
+pub(crate) struct Received {
+    pub(crate) written: Written,
+    /// What is stored about it.
+    pub(crate) about: Option<OfContent>,
+    /// Of the plaintext, like the next one.
+    size: u64,
+    checksum: Option<StoredChecksum>,
+}
+
+impl Received {
+    pub(crate) fn stored(self, versioning: Versioning, at: u64) -> Stored {
+        Stored::new(
+            (self.written.md5().to_owned(), self.size),
+            self.checksum,
+            versioning,
+            at,
+        )
+    }
+}
+
+/// The bytes that content will take, if that is known.
+pub(crate) fn stored_size(content: &impl Content, sealing: Sealing<'_>) -> Result<Option<u64>> {
+    match sealing {
+        Some(_) => Ok(Some(sealed::stored_size(
+            content.size().ok_or(StoreError::MissingLength)?,
+        ))),
+        None => Ok(content.size()),
+    }
 }
 
 /// An object or a part that was written.
@@ -41,6 +85,8 @@ pub(crate) struct Stored {
     pub(crate) version: Option<String>,
     /// The stamp at which it was stored.
     pub(crate) at: u64,
+    /// Of a completed upload: it has a customer's key, which the request may lack.
+    pub(crate) is_sealed: bool,
 }
 
 impl Stored {
@@ -56,6 +102,7 @@ impl Stored {
             checksum,
             version: (versioning == Versioning::Enabled).then(|| version_id(at)),
             at,
+            is_sealed: false,
         }
     }
 }
@@ -66,10 +113,12 @@ pub(crate) async fn put<C: Content>(
     (bucket, key): (&str, &str),
     (mut attributes, lock): (Attributes, Lock),
     expected: &Expected,
-    mut content: C,
+    (mut content, customer_key): (C, Option<&CustomerKey>),
 ) -> Result<Stored, C::Error> {
     let versioning = session.bucket(bucket).await?.versioning;
-    let size = content.size();
+    let unlocked = customer_key.map(Unlocked::new);
+    let sealing = unlocked.as_ref().map(|unlocked| (unlocked, 1));
+    let size = stored_size(&content, sealing)?;
     if key.ends_with('/') && size == Some(0) {
         // Checksums and signatures may come behind the content.
         while content.try_next().await?.is_some() {}
@@ -93,17 +142,19 @@ pub(crate) async fn put<C: Content>(
             .await?
         }
     };
-    let (written, about) = receive(session, begun, content).await?;
-    attributes.content = about;
+    let mut received = receive(session, begun, content, sealing).await?;
+    attributes.set_content(received.about.take());
     let then = lock.operation(session, (bucket, key));
-    let stored = finish(session, bucket, path, &written, (&attributes, &then), condition).await?;
-    let checksum = attributes.content.and_then(|content| content.checksum);
-    Ok(Stored::new(
-        (written.md5().to_owned(), written.size()),
-        checksum,
-        versioning,
-        stored,
-    ))
+    let stored = finish(
+        session,
+        bucket,
+        path,
+        &received.written,
+        (&attributes, &then),
+        condition,
+    )
+    .await?;
+    Ok(received.stored(versioning, stored))
 }
 
 /// Puts an empty object whose key ends with a slash. Returns the stamp of that.
@@ -159,20 +210,67 @@ pub(crate) async fn condition_for_file(
     condition_of(session, object, expected).await
 }
 
-/// Writes the content of a request. It is not part of an object yet. Also returns what is stored about it.
+/// Writes the content of a request, for which [`stored_size`] bytes were begun.
 pub(crate) async fn receive<C: Content>(
     session: &Session,
     begun: Begun,
     mut content: C,
-) -> Result<(Written, Option<OfContent>), C::Error> {
-    let written = session.files.write_stream(begun, &mut content).await?;
-    let about = content.verify(written.md5())?.map(|checksum| OfContent {
+    sealing: Sealing<'_>,
+) -> Result<Received, C::Error> {
+    let (written, size, md5) = match sealing.zip(content.size()) {
+        None => {
+            let written = session.files.write_stream(begun, &mut content).await?;
+            let (size, md5) = (written.size(), written.md5().to_owned());
+            (written, size, md5)
+        }
+        Some(((unlocked, number), size)) => {
+            let mut md5 = content.needs_md5().then(Md5::new);
+            let plain = (&mut content).inspect_ok(|piece| md5.iter_mut().for_each(|md5| md5.update(piece)));
+            let written = session
+                .files
+                .write_stream(begun, sealed(plain, unlocked.sealer(number, size)))
+                .await?;
+            (
+                written,
+                size,
+                md5.map(|md5| hex(&md5.finalize())).unwrap_or_default(),
+            )
+        }
+    };
+    let checksum = content.verify(&md5)?;
+    let mut about = (checksum.is_some() || sealing.is_some()).then(|| OfContent {
         size: written.size(),
         crc32c: Some(written.crc32c()),
-        checksum: Some(checksum),
+        checksum: checksum.clone(),
         ..OfContent::default()
     });
-    Ok((written, about))
+    if let (Some(about), Some((unlocked, _))) = (&mut about, sealing) {
+        about.seal(unlocked, size);
+    }
+    Ok(Received {
+        written,
+        about,
+        size,
+        checksum,
+    })
+}
+
+/// The ciphertext of a part, which begins with `prefix`.
+fn sealed<'a, E: Send + 'a>(
+    plain: impl Stream<Item = Result<Bytes, E>> + Unpin + Send + 'a,
+    (prefix, sealer): (Bytes, Sealer),
+) -> BoxStream<'a, Result<Bytes, E>> {
+    let state = (plain, Some(sealer), VecDeque::from([prefix]));
+    let sealed = stream::try_unfold(state, |(mut plain, mut sealer, mut ready)| async move {
+        while let Some(open) = sealer.as_mut().filter(|_| ready.is_empty()) {
+            match plain.try_next().await? {
+                Some(piece) => ready.extend(open.push(&piece)),
+                None => ready.extend(sealer.take().map(Sealer::finish)),
+            }
+        }
+        Ok(ready.pop_front().map(|bytes| (bytes, (plain, sealer, ready))))
+    });
+    sealed.boxed()
 }
 
 /// The object gets its new content. Returns the stamp of that.

@@ -266,3 +266,40 @@ async fn a_blank_directory_registers_nothing_and_takes_no_known_place_without_an
     // The admission was for one directory.
     refused(harness.receive(blank("host-2:8002", 8)).await);
 }
+
+#[actix::test]
+async fn under_the_rule_of_encryption_a_plain_server_gets_no_blocks_and_no_new_one_joins() {
+    let mut harness = Harness::new().with_three();
+    let encryption = minfs_daemon::at_rest::AtRest::of_kind("declared").status();
+    let encrypted = |n| HeartbeatReceived {
+        encryption: encryption.clone(),
+        ..heartbeat(n, vec![])
+    };
+    let set = |n, encryption| {
+        Op::from(UpkeepOp::SetDataServerEncryption {
+            server: ServerId(n),
+            encryption,
+        })
+    };
+    let format = crate::encoding::FORMAT;
+    harness
+        .state
+        .apply(UpkeepOp::RaiseFormat { format }.into())
+        .unwrap();
+    (1..=3).for_each(|n| drop(harness.state.apply(set(n, encryption.clone())).unwrap()));
+    harness
+        .state
+        .apply(UpkeepOp::RequireEncryption(true).into())
+        .unwrap();
+    harness.becomes(1, Role::Leader).await;
+    for n in 1..=3 {
+        harness.receive(encrypted(n)).await.unwrap();
+    }
+    assert!(refused(harness.receive(heartbeat(4, vec![])).await).contains("requires encryption"));
+    assert_eq!(harness.plan(1).unwrap().servers.len(), 3);
+    harness.receive(heartbeat(3, vec![])).await.unwrap_err();
+    assert_eq!(harness.proposed().await, [set(3, None)]);
+    harness.receive(heartbeat(3, vec![])).await.unwrap();
+    assert!(!harness.plan(1).unwrap().servers.contains(&ServerId(3)));
+    assert_eq!(harness.reports().await[2].mode, ServerMode::Draining);
+}

@@ -57,9 +57,10 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
         own_from: ALL_OWN,
         foreign_blocks: 0,
         disk_failure: None,
+        encryption: None,
         blank: false,
         zone: String::new(),
-        mode: crate::domain::state::ServerMode::Normal,
+        mode: ServerMode::Normal,
     };
     assert_eq!(reports, [expected]);
 }

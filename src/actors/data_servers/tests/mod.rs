@@ -168,6 +168,7 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         is_outdated: false,
         of_this_cluster: true,
         disk_failure: None,
+        encryption: None,
         blank: false,
         connection: u64::from(n),
         zone: String::new(),

@@ -67,8 +67,13 @@ pub(super) async fn stat(
         if entry.is_directory() && sight == Some(Sight::Whole) {
             view.note_read(entry.inode, None)?;
         }
+        let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
         let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
-        Ok(v1::Node { arrived, ..node })
+        Ok(v1::Node {
+            arrived,
+            encryption_required,
+            ..node
+        })
     };
     backend.scanner.scan(call, stat).await
 }

@@ -34,6 +34,7 @@ mod block_sizes;
 mod check_files;
 mod check_stop;
 mod data_servers;
+mod encryption;
 mod erasure;
 mod lost_blocks;
 mod mounts;
@@ -179,6 +180,13 @@ impl AdminService for OperatorService {
         self.0.dispatch(request, erasure::get).await
     }
 
+    async fn require_encryption(
+        &self,
+        request: Request<admin::RequireEncryptionRequest>,
+    ) -> Result<Response<admin::RequireEncryptionResponse>, Status> {
+        self.0.dispatch(request, encryption::require).await
+    }
+
     async fn set_erasure_coding(
         &self,
         request: Request<admin::SetErasureCodingRequest>,
@@ -307,6 +315,7 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
         legacy_networks: old.networks.iter().map(ToString::to_string).collect(),
         legacy_user: old.user,
         legacy_data_servers: old.data_servers,
+        encryption: backend.settings.at_rest.status(),
     })
 }
 

@@ -19,6 +19,7 @@ use crate::actors::scheduler::messages::GcSummary;
 use crate::actors::surveyor::GetTolerance;
 use crate::actors::unix_ms;
 use crate::domain::state::{ServerMode, ServerStatus};
+use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::balance::ServerUse;
 use crate::domain::upkeep::gc::UnrecordedBlocks;
 
@@ -64,6 +65,11 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
         conflicts: reports.conflicts,
         stored_bytes: status.fsck.map(|fsck| fsck.bytes),
         relocations: status.relocations as u64,
+        encryption_required: backend
+            .scanner
+            .state
+            .read(|view| view.counters())?
+            .encryption_required,
     })
 }
 
@@ -165,5 +171,6 @@ fn data_server(
         block_bytes: found.held_bytes,
         disk_failure: report.disk_failure.clone().unwrap_or_default(),
         blank: report.blank,
+        encryption: report.encryption.clone(),
     }
 }

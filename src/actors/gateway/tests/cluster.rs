@@ -163,6 +163,7 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         is_outdated: false,
         of_this_cluster: false,
         disk_failure: None,
+        encryption: None,
         blank: false,
         connection: beats[0].connection,
         zone: String::new(),

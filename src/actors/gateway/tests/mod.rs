@@ -340,6 +340,7 @@ impl Handler<GetDataServerReports> for Neighbour {
             conflicts: self.conflicts.clone(),
             written_replicas: None,
             refused_for_space: 0,
+            is_recording: false,
         })
     }
 }
@@ -499,6 +500,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         replication: 3,
         min_write_replicas: 2,
         backup_to: None,
+        at_rest: Default::default(),
         backup_key_file: None,
         max_file_size: LARGEST,
         block_size: BLOCK,
@@ -756,6 +758,7 @@ fn report(server: u32, blocks: &[u64]) -> DataServerReport {
         own_from: crate::domain::state::ALL_OWN,
         foreign_blocks: 0,
         disk_failure: None,
+        encryption: None,
         blank: false,
         zone: String::new(),
         mode: crate::domain::state::ServerMode::Normal,

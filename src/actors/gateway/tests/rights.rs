@@ -293,6 +293,9 @@ impl Secured {
             Rpc::GetErasureCoding => {
                 ask!(admin.get_erasure_coding(minfs_proto::admin::GetErasureCodingRequest {}))
             }
+            Rpc::RequireEncryption => {
+                ask!(admin.require_encryption(minfs_proto::admin::RequireEncryptionRequest::default()))
+            }
             Rpc::SetErasureCoding => {
                 ask!(admin.set_erasure_coding(minfs_proto::admin::SetErasureCodingRequest::default()))
             }

@@ -137,6 +137,7 @@ async fn get_upkeep_returns_the_numbers_of_all_actors() {
         ..DataServerUpkeep::default()
     };
     let expected = GetUpkeepResponse {
+        encryption_required: false,
         waiting_for_reports: true,
         data_servers: vec![beating, silent],
         garbage_runs: 2,

@@ -16,6 +16,7 @@ use crate::actors::raft_node::consensus::WriteError;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::config::Peer;
 use crate::domain::command::Refusal;
+use crate::domain::state::WITH_ENCRYPTION;
 use crate::raft::identity::ClusterId;
 use crate::raft::types::{Leaving, Node, NodeId, TypeConfig};
 
@@ -38,6 +39,8 @@ pub enum MemberRequest {
     },
     /// Asks whether the others can go on while the members of these names are stopped. Changes nothing.
     CheckStop(Vec<String>),
+    /// Asks whether all members keep the rule of encryption. Changes nothing.
+    CheckEncryption,
 }
 
 /// A request to the leader. The answer to a change comes when it is committed.
@@ -78,6 +81,12 @@ impl Membership {
                 let found = self.find_peers().await;
                 let found = self.members(&metrics, found, cluster).await;
                 check_stop(&metrics, &found, &names).map_err(ProposeError::Refused)?;
+                None
+            }
+            MemberRequest::CheckEncryption => {
+                let found = self.find_peers().await;
+                let found = self.members(&metrics, found, cluster).await;
+                check_all_encrypt(&metrics, &found).map_err(ProposeError::Refused)?;
                 None
             }
             MemberRequest::Add(address) => self.addition(&metrics, cluster, &address).await?,
@@ -144,6 +153,8 @@ impl Membership {
         }
         let format = *self.ports.format.borrow();
         check_addition(metrics, (cluster, format), &new).map_err(ProposeError::Refused)?;
+        self.check_encryption(&new)
+            .map_err(|why| ProposeError::Refused(Refusal::about_servers(why)))?;
         self.peers.announced(&new.peer.id, &new.peer.raft_addr);
         match self.claim(&new, cluster).await {
             true => Ok(Some(Change::AddLearner(new.incarnation, new.node()))),
@@ -228,6 +239,22 @@ pub(super) fn check_addition(
         }
     }
     Ok(())
+}
+
+/// Refuses unless each member is among those that answer, and keeps the rule of encryption.
+fn check_all_encrypt(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Result<(), Refusal> {
+    let flaws = metrics.membership_config.nodes().filter_map(|(id, node)| {
+        let why = match found.iter().find(|peer| peer.incarnation == *id) {
+            None => "it does not answer, so nobody knows whether it is encrypted",
+            Some(peer) if peer.format < WITH_ENCRYPTION => "its release knows no encryption",
+            Some(peer) => peer.lacks_encryption.as_deref()?,
+        };
+        Some(format!("MetaServer {}: {why}", node.name))
+    });
+    match Vec::from_iter(flaws).join(". ") {
+        flaws if flaws.is_empty() => Ok(()),
+        flaws => Err(Refusal::about_servers(flaws)),
+    }
 }
 
 /// Refuses if the others have no majority while some members are stopped. `found`: the members that answer.

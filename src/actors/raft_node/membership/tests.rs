@@ -27,6 +27,7 @@ fn found(name: &str, incarnation: NodeId) -> FoundPeer {
         bootstrap: false,
         blank: false,
         excludes_me: false,
+        lacks_encryption: None,
         space: PeerSpace { shortage: None },
     }
 }

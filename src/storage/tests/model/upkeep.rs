@@ -56,6 +56,8 @@ impl Model {
             | UpkeepOp::ResealKey { .. }
             | UpkeepOp::SetReplication { .. }
             | UpkeepOp::SetErasure(_)
+            | UpkeepOp::RequireEncryption(_)
+            | UpkeepOp::SetDataServerEncryption { .. }
             | UpkeepOp::SetStorage { .. }
             | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use minfs_client::view::{DataServer, DataServerState};
+use minfs_client::view::{DataServer, DataServerState, encryption_in_words};
 use serde_json::{Value, json};
 
 use crate::shared::output::{Output, fields, human, printable};
@@ -26,7 +26,7 @@ fn state(server: &DataServer) -> String {
 }
 
 pub(crate) fn document(server: &DataServer) -> Value {
-    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent";
+    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent encryption";
     let mut document = fields(server, shown);
     document["state"] = json!(state(server));
     document
@@ -45,6 +45,7 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
         "SIZE",
         "FREE",
         "USED",
+        "ENCRYPTION",
     ];
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(servers.iter().map(|server| {
@@ -60,6 +61,7 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
             known(human(server.block_bytes)),
             known(human(server.free_bytes)),
             known(format!("{:.1}%", server.used_percent)),
+            printable(&encryption_in_words(server.encryption.as_ref())),
         ]
     }));
     out.table(&rows);

@@ -75,12 +75,13 @@ impl Cluster {
             Health::Unavailable(error) => (exit_of(&error), Some(Failure::from(error))),
         };
         if out.json() {
-            let shown = "name role grpc raft term applied incarnation voter reachable free_space writes_refused problem";
+            let shown = "name role grpc raft term applied incarnation voter reachable free_space writes_refused problem encryption";
             let mut document = json!({
                 "cluster_id": view.cluster_id,
                 "leader": view.leader,
                 "nodes": Vec::from_iter(view.meta_servers.iter().map(|node| fields(node, shown))),
                 "data_servers": view.data_servers.map(|all| Vec::from_iter(all.iter().map(data_servers::document))),
+                "encryption_required": view.encryption_required,
                 "notices": Vec::from_iter(notices),
             });
             if let Some(found) = tolerance {
@@ -120,6 +121,7 @@ fn print_nodes(out: &mut Output, nodes: &[MetaServer]) {
         "TERM",
         "APPLIED",
         "INCARNATION",
+        "ENCRYPTION",
         "REACHABLE",
     ];
     let mut rows = vec![heading.map(str::to_string)];
@@ -136,6 +138,11 @@ fn print_nodes(out: &mut Output, nodes: &[MetaServer]) {
             number(node.term),
             number(node.applied),
             node.incarnation.clone().unwrap_or_else(unknown),
+            if node.reachable {
+                printable(&view::encryption_in_words(node.encryption.as_ref()))
+            } else {
+                unknown()
+            },
             printable(&reachable),
         ]);
     }

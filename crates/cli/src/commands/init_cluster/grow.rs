@@ -178,6 +178,11 @@ impl Former {
         };
         // The later lines of a unit count.
         let mut unit = |name: String, template: &str, (disk, command): (&Path, String)| {
+            // The wrapped keys are above the data.
+            let disk = disk
+                .parent()
+                .filter(|top| minfs_daemon::at_rest::data_in(top) == disk)
+                .unwrap_or(disk);
             let (disk, name) = (disk.display(), format!("{name}.service"));
             let own = format!(
                 "[Service]\nExecStart=\nExecStart=/usr/bin/{command}\nProtectHome=read-only\nReadWritePaths={disk}\n"

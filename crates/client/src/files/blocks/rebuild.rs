@@ -16,6 +16,19 @@ use tokio::time::timeout;
 use super::{StoredRead, Stripe, codec};
 use crate::files::{Files, TransferError};
 
+/// Runs on a thread of its own with a low priority, so that clients of the DataServer need not wait for the processor.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, TransferError> {
+    let (sender, done) = tokio::sync::oneshot::channel();
+    let _ = std::thread::Builder::new().spawn(move || {
+        let _ = rustix::process::nice(10);
+        sender.send(work()).is_ok()
+    });
+    done.await
+        .map_err(|_| TransferError::DataServers("no thread has coded the block".to_owned()))
+}
+
 impl Files {
     /// The bytes that a DataServer stores as `number`: that of a located `block`, or of one of its shards. The caller limits the
     /// memory, which is up to three times the block.
@@ -37,30 +50,34 @@ impl Files {
             }
             block.content.clear();
             let content = match Stripe::of(&self, &block) {
-                Some(stripe) => stripe.decode(&[]).await?.chunks.concat(),
+                Some(stripe) => {
+                    let chunks = stripe.decode(&[]).await?.chunks;
+                    in_background(move || chunks.concat()).await?
+                }
                 None => self.agreed_content(&block).await?,
             };
             let Some(shard) = number.shard() else {
                 return Ok(content.into());
             };
-            let made = tokio::task::spawn_blocking(move || codec::encode(shard.scheme, shard.index, content));
+            let made = in_background(move || codec::encode(shard.scheme, shard.index, content));
             let failed = || {
                 TransferError::Damaged(format!(
                     "block {id}: the parity is wrong: check this machine's memory"
                 ))
             };
-            made.await.ok().flatten().ok_or_else(failed)
+            made.await?.ok_or_else(failed)
         })
     }
 
     /// Reads one replica, and compares the checksums of all.
     async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<Vec<u8>, TransferError> {
         let read = || StoredRead::new(self.clone(), block.clone(), 0..block.size).within_memory();
-        let content = read().rest().await?.data.chunks.concat();
-        let (id, checksums) = (
-            block.id,
-            Vec::from_iter(content.chunks(CHUNK).map(crc32c::crc32c)),
-        );
+        let (id, chunks) = (block.id, read().rest().await?.data.chunks);
+        let (checksums, content) = in_background(move || {
+            let content = chunks.concat();
+            (Vec::from_iter(content.chunks(CHUNK).map(crc32c::crc32c)), content)
+        })
+        .await?;
         for addr in &block.locations {
             let is_same = match self.checksums_at(addr, block).await {
                 Some(stored) => stored == checksums,

@@ -1,0 +1,162 @@
+//! `encryption` and `encrypt`: encryption at rest.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use minfs_client::view::{self, Health, encryption_in_words};
+use minfs_client::{Client, Error};
+use minfs_daemon::at_rest;
+use serde_json::json;
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, printable};
+
+/// Show how each server encrypts its data, or make encryption at rest a rule
+///
+/// Under the rule, a server that is not encrypted cannot join and gets no data, and S3 accepts server-side encryption (SSE-S3).
+/// Without an argument, the exit code is 1 while a server's key is lost or unknown, or the rule is broken.
+#[derive(Debug, Args)]
+pub(crate) struct Encryption {
+    #[arg(value_name = "RULE")]
+    rule: Option<Rule>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Rule {
+    /// All servers must encrypt
+    #[value(alias = "required", alias = "on")]
+    Require,
+    /// End that rule. What is encrypted stays so
+    #[value(alias = "off")]
+    Optional,
+}
+
+fn in_words(is_required: bool) -> &'static str {
+    match is_required {
+        true => "Encryption at rest is required.",
+        false => "Encryption at rest is optional, so S3 refuses SSE-S3.",
+    }
+}
+
+impl Encryption {
+    pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let Some(is_required) = self.rule.map(|rule| rule == Rule::Require) else {
+            return show(client, out).await;
+        };
+        client
+            .require_encryption(is_required)
+            .await
+            .map_err(|error| match error {
+                Error::Server {
+                    code: tonic::Code::Unimplemented,
+                    ..
+                } => Error::FailedPrecondition("the MetaServers know no encryption: upgrade them".to_owned()),
+                other => other,
+            })?;
+        // Until then a gateway may answer by the former rule.
+        tokio::time::sleep(minfs_s3::KNOWN_FOR).await;
+        out.result(&json!({"required": is_required}), in_words(is_required));
+        Ok(Exit::Ok)
+    }
+}
+
+async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+    let view = view::cluster(client).await;
+    if let Health::Unavailable(error) = view.health {
+        return Err(error.into());
+    }
+    if view.data_servers.is_none() {
+        // Its error names the cause, such as a missing right.
+        client.upkeep().await?;
+    }
+    let unknown = || Error::Unavailable("the leader does not answer".to_owned());
+    let (is_required, data_servers) = view
+        .encryption_required
+        .zip(view.data_servers)
+        .ok_or_else(unknown)?;
+    // A DataServer's last report is in the replicated state. Of a MetaServer that is away, nothing is known.
+    let of_meta = view.meta_servers.into_iter();
+    let of_meta = of_meta.map(|it| (it.name.unwrap_or(it.grpc), it.reachable, it.encryption));
+    let servers =
+        Vec::from_iter(of_meta.chain(data_servers.into_iter().map(|it| (it.id, true, it.encryption))));
+    let keys = servers.iter().filter_map(|(.., it)| Some(&*it.as_ref()?.key_id));
+    let keys = BTreeSet::from_iter(keys.filter(|id| !id.is_empty()));
+    let (mut rows, mut is_well) = (vec![["SERVER", "ENCRYPTION", "PROBLEM"].map(str::to_owned)], true);
+    let mut documents = Vec::new();
+    for (name, is_known, encryption) in &servers {
+        let problem = match encryption {
+            _ if !is_known => "it does not answer",
+            None if is_required => "it breaks the rule",
+            None => "",
+            Some(encryption) => &encryption.problem,
+        };
+        is_well &= problem.is_empty();
+        let words = if *is_known {
+            encryption_in_words(encryption.as_ref())
+        } else {
+            "unknown".to_owned()
+        };
+        let (kind, key_id) = words
+            .split_once(':')
+            .map_or((&*words, None), |(kind, id)| (kind, Some(id)));
+        documents.push(json!({"name": name, "kind": kind, "key_id": key_id, "problem": Some(problem).filter(|it| !it.is_empty())}));
+        rows.push([name, &words, problem].map(printable));
+    }
+    if out.json() {
+        out.document(&json!({"required": is_required, "keys": keys, "servers": documents}));
+    } else {
+        out.table(&rows);
+        out.line(format!("\n{}", in_words(is_required)));
+        match Vec::from_iter(keys).as_slice() {
+            [] => {}
+            _ if !is_well => out.line("Keep all keys until no server has a problem."),
+            [only] => out.line(format!("Only the key {} is in use.", printable(only))),
+            several => out.line(format!("{} keys are in use: keep them all.", several.len())),
+        }
+    }
+    Ok(if is_well { Exit::Ok } else { Exit::Differences })
+}
+
+/// Copy the data directory of a stopped server into a new, encrypted one
+///
+/// It compares the copy, and then disables OLD, so that only NEW can start. It deletes nothing: the plaintext stays on the old
+/// disk until you wipe that. If it is interrupted, run it again. It also moves an encrypted directory to another disk.
+#[derive(Debug, Args)]
+pub(crate) struct Encrypt {
+    /// The data directory of `minfs server`, `metaserver` or `dataserver`
+    old: PathBuf,
+    /// An empty directory on ext4 or F2FS with the feature `encrypt`; it is created if it is missing
+    new: PathBuf,
+    /// The file with the key: 32 random bytes, raw or as a line of hex or Base64
+    #[arg(long, value_name = "FILE", env = at_rest::KEY_VARIABLE, hide_env_values = true, required = true)]
+    encryption_key_file: Vec<PathBuf>,
+}
+
+impl Encrypt {
+    pub(crate) async fn run(self, out: &mut Output) -> Result<Exit, Failure> {
+        minfs_daemon::private::set_umask();
+        let (old, new) = (self.old.clone(), self.new.clone());
+        // Elsewhere, so that a signal ends the command.
+        let converted =
+            tokio::task::spawn_blocking(move || at_rest::convert(&old, &new, &self.encryption_key_file))
+                .await;
+        let warnings = converted.unwrap_or_else(|died| Err(std::io::Error::other(died).into()));
+        let warnings = warnings.map_err(|error| match error {
+            at_rest::Error::Key(why) => Error::FailedPrecondition(why).into(),
+            at_rest::Error::Disk(source) => Failure::Local {
+                path: self.old.clone(),
+                source,
+            },
+        })?;
+        for warning in warnings {
+            out.remark(printable(&format!("warning: {warning}")));
+        }
+        let (old, new) = (self.old.to_string_lossy(), self.new.to_string_lossy());
+        let line = format!(
+            "{new} has the data now: start the server there, with the key. {old} is disabled, and still has them: wipe it."
+        );
+        out.result(&json!({"old": old, "new": new}), printable(&line));
+        Ok(Exit::Ok)
+    }
+}

@@ -1,0 +1,277 @@
+//! `minfs encrypt OLD NEW`: copies the data directory of a stopped server into an encrypted one.
+//!
+//! The copy is made in `NEW/converting`, and compared. Then OLD is disabled, and then one rename enables NEW.
+//!
+//! Invariants: at most one of the two can start. No data of OLD are deleted. The same call goes on after a kill at any step.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, ErrorKind};
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, fadvise, syncfs};
+
+use super::directory::{CONVERTING, DATA, LOCK, MOVED, Top, data_in, has_server, parts};
+use super::key::Keys;
+use super::{Error, Result, fscrypt};
+use crate::durable::{self, with_path};
+
+/// In the `lock` of NEW: the path of OLD.
+const SOURCE: &str = "source";
+
+/// Deeper than any data directory. A link that leads in a circle gets there.
+const MAX_DEPTH: usize = 16;
+
+fn refused(why: String) -> Error {
+    Error::Key(why)
+}
+
+/// Converts, and returns warnings for the operator.
+///
+/// # Errors
+/// OLD is in use or is no data directory; NEW has other data or cannot be encrypted; those of both disks.
+pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Vec<String>> {
+    let from = Top(old.canonicalize().map_err(|error| with_path(old, &error))?);
+    let (whole, existed) = (std::path::absolute(new)?, new.exists());
+    let above = whole.ancestors().find_map(|path| path.canonicalize().ok());
+    if above.is_some_and(|above| above.starts_with(&from.0) || existed && from.0.starts_with(above)) {
+        let (old, new) = (old.display(), new.display());
+        return Err(refused(format!(
+            "{old} and {new} are the same directory, or inside each other"
+        )));
+    }
+    Keys::read(key_files, old)?;
+    let (keys, data) = (Keys::read(key_files, new)?, data_in(&from.0));
+    if fscrypt::is_encrypted(&data) && data != from.0 {
+        from.unlock(&keys)?;
+    }
+    if !has_server(&data) {
+        return Err(refused(format!(
+            "{} is no data directory of a server",
+            old.display()
+        )));
+    }
+    if let Some(whole) = from
+        .0
+        .parent()
+        .filter(|dir| dir.join(LOCK).exists() && has_server(dir))
+    {
+        let (old, whole) = (old.display(), whole.display());
+        return Err(refused(format!("{old} is only a part of {whole}: convert that")));
+    }
+    // The servers of a grown `minfs server` lock only their own parts.
+    let locked = ["", "meta", "blocks"].map(|part| data.join(part));
+    let locked = Vec::from_iter(
+        locked
+            .into_iter()
+            .filter(|dir| *dir == data || dir.join(LOCK).exists()),
+    );
+    let in_use = locked.iter().filter(|dir| !dir.join(LOCK).is_dir());
+    let _locks: Vec<File> = in_use
+        .map(|dir| durable::lock_directory(dir))
+        .collect::<io::Result<_>>()?;
+
+    durable::create_dir_all(new)?;
+    let to = Top(new.canonicalize()?);
+    let (work, name) = (to.0.join(CONVERTING), to.0.display().to_string());
+    if !is_due(&from, &to)? {
+        return Ok(Vec::new());
+    }
+    // Without support this fails before NEW has anything.
+    fscrypt::add_key(&to.0, &[0; 64])?;
+    durable::create_dir_all(&work)?;
+    let (_turn, identifier) = to.prepare(&keys)?;
+    durable::replace_file(
+        &to.0.join(LOCK).join(SOURCE),
+        from.0.as_os_str().as_encoded_bytes(),
+    )?;
+    to.make_encrypted(CONVERTING, identifier)?;
+    let is_lock = |path: &Path| locked.iter().any(|dir| dir.join(LOCK) == path);
+    for is_check in [false, true] {
+        Copy {
+            is_check,
+            is_lock: &is_lock,
+        }
+        .directory(&data, &work, 0)?;
+        syncfs(File::open(&work)?).map_err(io::Error::from)?;
+    }
+    // After `sudo`, the account of the server must still own everything.
+    let owner = fs::metadata(&from.0)?;
+    for entry in fs::read_dir(&to.0)?
+        .flatten()
+        .map(|entry| entry.path())
+        .chain([to.0.clone()])
+    {
+        if !entry.ends_with("lost+found") {
+            own_like(&entry, &owner)?;
+        }
+    }
+    for dir in [&from.0]
+        .into_iter()
+        .chain(locked.iter().filter(|_| data == from.0))
+    {
+        disable(dir, &name)?;
+    }
+    fs::rename(work, to.0.join(DATA))?;
+    durable::sync_dir(&to.0)?;
+    let elsewhere = parts(&data)
+        .into_iter()
+        .filter(|part| part.is_symlink())
+        .filter_map(|part| part.canonicalize().ok());
+    let elsewhere =
+        elsewhere.map(|part| format!("a part of the old data is in {}: wipe that, too", part.display()));
+    Ok(keys.warnings(&to.0).into_iter().chain(elsewhere).collect())
+}
+
+/// Whether NEW may get the data of OLD. `false`: it has them already.
+fn is_due(from: &Top, to: &Top) -> Result<bool> {
+    let (old, new) = (from.0.display(), to.0.display());
+    let source = fs::read(to.0.join(LOCK).join(SOURCE)).ok();
+    let is_ours = source.map(|source| source == from.0.as_os_str().as_encoded_bytes());
+    let is_begun = to.0.join(CONVERTING).exists();
+    match (from.moved_to(), is_ours) {
+        (Some(moved), Some(true)) if moved == new.to_string() && (is_begun || to.0.join(DATA).exists()) => {
+            Ok(is_begun)
+        }
+        (Some(moved), _) => Err(refused(format!(
+            "{old} was converted to {moved} already, and may be out of date. If that never ran, remove each directory named {LOCK} to use it again"
+        ))),
+        (None, None | Some(true)) if is_begun => Ok(true),
+        (None, _) if is_begun || to.is_encrypted() || to.check_empty().is_err() => {
+            Err(refused(format!("{new} is not empty: name a new directory")))
+        }
+        (None, _) => Ok(true),
+    }
+}
+
+/// Puts a directory in the place of the lock file, so that no release can start there.
+fn disable(dir: &Path, moved_to: &str) -> io::Result<()> {
+    let (lock, new) = (dir.join(LOCK), dir.join("lock.new"));
+    let place = if lock.is_dir() { &lock } else { &new };
+    durable::create_dir_all(place)?;
+    own_like(place, &fs::metadata(dir)?)?;
+    durable::replace_file(&place.join(MOVED), format!("{moved_to}\n").as_bytes())?;
+    own_like(&place.join(MOVED), &fs::metadata(dir)?)?;
+    if !lock.is_dir() {
+        fs::remove_file(&lock)
+            .and_then(|()| fs::rename(new, &lock))
+            .map_err(|error| with_path(&lock, &error))?;
+    }
+    durable::sync_dir(dir)
+}
+
+/// Only root can, and needs to.
+fn own_like(path: &Path, original: &fs::Metadata) -> io::Result<()> {
+    match rustix::process::geteuid().is_root() {
+        true => {
+            lchown(path, Some(original.uid()), Some(original.gid())).map_err(|error| with_path(path, &error))
+        }
+        false => Ok(()),
+    }
+}
+
+/// One pass over a tree. It makes the copy equal to the original, whatever an earlier run has left.
+struct Copy<'a> {
+    /// Instead, it fails at the first file that differs on the disk.
+    is_check: bool,
+    is_lock: &'a dyn Fn(&Path) -> bool,
+}
+
+impl Copy<'_> {
+    fn directory(&self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
+        if depth > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "{}: links lead in a circle",
+                from.display()
+            )));
+        }
+        let names = |dir: &Path| {
+            let entries = fs::read_dir(dir).map_err(|error| with_path(dir, &error))?;
+            entries
+                .map(|entry| Ok(entry?.file_name()))
+                .collect::<io::Result<Vec<_>>>()
+        };
+        // The server may have run since an earlier try.
+        for name in names(to)? {
+            if fs::symlink_metadata(from.join(&name)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            {
+                remove(&to.join(name))?;
+            }
+        }
+        for name in names(from)? {
+            let (from, to) = (from.join(&name), to.join(&name));
+            if name == "lost+found" || name == "lock.new" || (self.is_lock)(&from) {
+                continue;
+            }
+            let found = fs::metadata(&from).map_err(|error| with_path(&from, &error))?;
+            if found.is_dir() {
+                // Also a part that is a link to another disk: it would stay plaintext there.
+                fs::create_dir_all(&to).map_err(|error| with_path(&to, &error))?;
+                self.directory(&from, &to, depth + 1)?;
+                own_like(&to, &found)?;
+                fs::set_permissions(&to, found.permissions())?;
+            } else {
+                let copied = self.file(&from, &to, &found);
+                copied.map_err(|error| {
+                    io::Error::new(
+                        error.kind(),
+                        format!("{} to {}: {error}", from.display(), to.display()),
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn file(&self, from: &Path, to: &Path, found: &fs::Metadata) -> io::Result<()> {
+        // Such as settings in /etc, or a log that is /dev/stdout.
+        if let Some(target) = fs::read_link(from).ok().filter(|target| target.is_absolute()) {
+            let _ = fs::remove_file(to);
+            return symlink(target, to);
+        }
+        if !found.is_file() {
+            return Err(io::Error::other("it is no regular file: move it away"));
+        }
+        if !is_same(from, to)? {
+            if self.is_check {
+                return Err(io::Error::other(
+                    "the copy differs: check both disks, and run the command again",
+                ));
+            }
+            let _ = fs::remove_file(to);
+            io::copy(&mut File::open(from)?, &mut File::create_new(to)?)?;
+        }
+        if !self.is_check {
+            File::open(to)?.set_modified(found.modified()?)?;
+            own_like(to, found)?;
+            fs::set_permissions(to, found.permissions())?;
+        }
+        Ok(())
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    let removed = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
+    removed.map_err(|error| with_path(path, &error))
+}
+
+/// Reads the copy from its disk, not from the page cache.
+fn is_same(original: &Path, copy: &Path) -> io::Result<bool> {
+    let (original, Ok(copy)) = (File::open(original)?, File::open(copy)) else {
+        return Ok(false);
+    };
+    if original.metadata()?.len() != copy.metadata()?.len() {
+        return Ok(false);
+    }
+    fadvise(&copy, 0, None, Advice::DontNeed)?;
+    let [mut original, mut copy] = [original, copy].map(|file| BufReader::with_capacity(256 << 10, file));
+    loop {
+        let (one, other) = (original.fill_buf()?, copy.fill_buf()?);
+        let length = one.len().min(other.len());
+        if length == 0 || one[..length] != other[..length] {
+            return Ok(one.is_empty() && other.is_empty());
+        }
+        original.consume(length);
+        copy.consume(length);
+    }
+}

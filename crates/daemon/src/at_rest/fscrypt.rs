@@ -1,0 +1,88 @@
+//! The calls of the kernel's file system encryption, with the structs of `linux/fscrypt.h`. None needs a privilege.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::io::Errno;
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+
+/// The master key of a directory.
+pub(super) type DirectoryKey = [u8; 64];
+
+/// The name that the kernel derives from a [`DirectoryKey`].
+pub(super) type Identifier = [u8; 16];
+
+const SET_POLICY: Opcode = opcode::read::<[u8; 12]>(b'f', 19);
+const GET_POLICY: Opcode = opcode::read_write::<[u8; 9]>(b'f', 22);
+const ADD_KEY: Opcode = opcode::read_write::<[u8; 80]>(b'f', 23);
+
+/// `fscrypt_add_key_arg`.
+#[repr(C)]
+struct AddKey {
+    kind: [u32; 2],
+    identifier: Identifier,
+    padding: [u8; 16],
+    size: u32,
+    reserved: [u32; 9],
+    key: DirectoryKey,
+}
+
+/// `fscrypt_policy_v2`.
+#[repr(C)]
+#[derive(Default)]
+struct Policy {
+    modes: [u8; 8],
+    identifier: Identifier,
+}
+
+/// `fscrypt_get_policy_ex_arg`.
+#[repr(C)]
+struct GetPolicy(u64, Policy);
+
+/// Lets the file system of `dir` use the key, until it is unmounted.
+pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> {
+    const BY_IDENTIFIER: u32 = 2;
+    let mut argument = AddKey {
+        kind: [BY_IDENTIFIER, 0],
+        identifier: [0; 16],
+        padding: [0; 16],
+        size: 64,
+        reserved: [0; 9],
+        key: *key,
+    };
+    // SAFETY: the struct is the one of this call, with the `size` bytes of the key behind it.
+    match unsafe { ioctl(File::open(dir)?, Updater::<ADD_KEY, _>::new(&mut argument)) } {
+        Ok(()) => Ok(argument.identifier),
+        Err(Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) => Err(super::volume::cannot_encrypt(dir)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Encrypts all that is made in an empty directory.
+pub(super) fn set_policy(dir: &Path, identifier: Identifier) -> io::Result<()> {
+    // Version 2; AES-256-XTS for content; AES-256-CTS for names, which are padded to 32 bytes.
+    let modes = [2, 1, 4, 3, 0, 0, 0, 0];
+    let (mut policy, dir) = (Policy { modes, identifier }, File::open(dir)?);
+    // SAFETY: the kernel reads the struct of the version that its first byte names.
+    unsafe { ioctl(&dir, Updater::<SET_POLICY, _>::new(&mut policy)) }?;
+    dir.sync_all()
+}
+
+/// The key that a directory is encrypted with. `None`: it is not.
+pub(super) fn key_of(dir: &Path) -> io::Result<Option<Identifier>> {
+    let mut argument = GetPolicy(size_of::<Policy>() as u64, Policy::default());
+    // SAFETY: the kernel writes at most as many bytes of a policy as the first field says.
+    match unsafe { ioctl(File::open(dir)?, Updater::<GET_POLICY, _>::new(&mut argument)) } {
+        Ok(()) => Ok(Some(argument.1.identifier)),
+        Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether fscrypt encrypts a file or directory, with whichever key.
+pub(super) fn is_encrypted(path: &Path) -> bool {
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::ENCRYPTED))
+}

@@ -1,0 +1,244 @@
+//! The operator's keys, and the key of a directory as they wrap it.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use minfs_proto::text_file;
+use minfs_security::{from_hex, hex};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use ring::digest::{SHA256, digest};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::hmac;
+
+use super::fscrypt::DirectoryKey;
+use super::{Error, Result};
+
+/// How the file with a wrapped key begins. The number is its format.
+const TITLE: &str = "minfs-wrapped-key 1";
+
+/// No file with keys is longer.
+pub(super) const MAX_BYTES: u64 = 64 << 10;
+
+/// A key of the operator.
+#[derive(PartialEq, Eq)]
+pub(super) struct Key([u8; 32]);
+
+/// All keys that a server was given. The first one is current.
+pub(super) struct Keys {
+    all: Vec<Key>,
+    files: Vec<PathBuf>,
+}
+
+/// The key of a directory, encrypted with a [`Key`].
+pub(super) struct Wrapped {
+    pub key_id: String,
+    sealed: Vec<u8>,
+}
+
+impl Key {
+    /// Names the key, and tells nothing about it.
+    pub fn id(&self) -> String {
+        hex(&hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"key id").as_ref()[..8])
+    }
+
+    fn cipher(&self) -> LessSafeKey {
+        let (extracted, info) = (Salt::new(HKDF_SHA256, &[]).extract(&self.0), [TITLE.as_bytes()]);
+        LessSafeKey::new(
+            extracted
+                .expand(&info, &AES_256_GCM)
+                .expect("HKDF gives 32 bytes")
+                .into(),
+        )
+    }
+
+    /// The text of a file with the wrapped key. Its checksum tells damage from a wrong key.
+    pub fn wrap(&self, key: &DirectoryKey) -> String {
+        let (nonce, mut sealed): ([u8; NONCE_LEN], _) = (rand::random(), key.to_vec());
+        self.cipher()
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+            .expect("AES-GCM takes 64 bytes");
+        let line = format!("{TITLE} {} {}{}", self.id(), hex(&nonce), hex(&sealed));
+        format!("{line} {}\n", checksum(&line))
+    }
+}
+
+fn checksum(line: &str) -> String {
+    hex(&digest(&SHA256, line.as_bytes()).as_ref()[..8])
+}
+
+impl Wrapped {
+    /// `None`: it is damaged.
+    pub fn parse(bytes: &[u8]) -> Option<Wrapped> {
+        let (line, sum) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(' ')?;
+        let (key_id, sealed) = line.strip_prefix(TITLE)?.trim_start().split_once(' ')?;
+        Some(Wrapped {
+            key_id: key_id.to_owned(),
+            sealed: from_hex(sealed).filter(|_| sum == checksum(line))?,
+        })
+    }
+}
+
+/// The keys in a file: lines of hex or Base64, or else one key as it is.
+fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
+    let of_line = |line: &str| {
+        let base64 = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
+        let decoded =
+            from_hex(line.trim_start_matches("0x")).or_else(|| BASE64_STANDARD_NO_PAD.decode(base64).ok())?;
+        Some(Key(decoded.try_into().ok()?))
+    };
+    let text = text_file::decode(bytes).unwrap_or_default();
+    let lines = text.lines().map(str::trim);
+    let of_text: Option<Vec<Key>> = lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(of_line)
+        .collect();
+    of_text.filter(|keys| !keys.is_empty()).or_else(|| {
+        let (raw, _) = bytes
+            .split_first_chunk::<32>()
+            .filter(|(_, rest)| matches!(*rest, b"" | b"\n" | b"\r\n"))?;
+        // Such as a password, or the 16 bytes of `openssl rand -hex 16`.
+        let is_text = raw
+            .iter()
+            .all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+        (!is_text).then(|| vec![Key(*raw)])
+    })
+}
+
+impl Keys {
+    /// Reads at least one file, for the data directory `dir`.
+    pub fn read(files: &[PathBuf], dir: &Path) -> Result<Keys> {
+        let mut all = Vec::new();
+        for file in files {
+            let refused =
+                |why: &dyn std::fmt::Display| Error::Key(format!("the key file {}: {why}", file.display()));
+            let mut bytes = Vec::new();
+            let real = file.canonicalize().and_then(|real| match real.is_file() {
+                true => File::open(&real)?
+                    .take(MAX_BYTES)
+                    .read_to_end(&mut bytes)
+                    .map(|_| real),
+                false => Err(io::Error::other(
+                    "it must be a regular file, because it is read again and again",
+                )),
+            });
+            let real = real.map_err(|error| refused(&error))?;
+            if dir.canonicalize().is_ok_and(|dir| real.starts_with(dir)) {
+                return Err(refused(
+                    &"it is inside the data directory, so whoever has the disk has the key",
+                ));
+            }
+            let why = "it must have 32 random bytes: raw, or as a line of hex or Base64. A password is no key. For a new \
+                       server, `openssl rand -hex 32` makes one";
+            all.extend(parse(&bytes).ok_or_else(|| refused(&why))?);
+        }
+        match all.is_empty() {
+            true => Err(Error::Key("no key is given (--encryption-key-file)".to_owned())),
+            false => Ok(Keys {
+                all,
+                files: files.to_vec(),
+            }),
+        }
+    }
+
+    pub fn current(&self) -> &Key {
+        &self.all[0]
+    }
+
+    /// `None`: none of these keys has wrapped it.
+    pub fn unwrapped(&self, wrapped: &Wrapped) -> Option<DirectoryKey> {
+        let key = self.all.iter().find(|key| key.id() == wrapped.key_id)?;
+        let (nonce, sealed) = wrapped.sealed.split_first_chunk()?;
+        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        (*key
+            .cipher()
+            .open_in_place(nonce, Aad::empty(), &mut sealed)
+            .ok()?)
+        .try_into()
+        .ok()
+    }
+
+    /// What makes the encryption of `dir` worth less.
+    pub fn warnings(&self, dir: &Path) -> Vec<String> {
+        let (mut warnings, disk) = (Vec::new(), super::volume::disk_of(dir));
+        for file in &self.files {
+            let shown = file.display();
+            if super::volume::disk_of(file) == disk {
+                warnings.push(format!(
+                    "the key file {shown} is on the same disk as the data: whoever has the disk can read them"
+                ));
+            }
+            if fs::metadata(file).is_ok_and(|found| found.mode() & 0o004 != 0) {
+                warnings.push(format!(
+                    "every account can read the key file {shown}: run chmod o-r"
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+impl std::fmt::Display for Keys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let ids = Vec::from_iter(self.all.iter().map(Key::id));
+        let files = Vec::from_iter(self.files.iter().map(|file| file.display().to_string()));
+        write!(f, "{} ({})", ids.join(", "), files.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
+
+    use super::*;
+
+    const KEY: [u8; 32] = [0xfb; 32];
+
+    #[test]
+    fn a_key_is_the_same_however_it_was_saved() {
+        let utf16 = format!("\u{feff}{}\r\n", hex(&KEY));
+        for saved in [
+            KEY.to_vec(),
+            [&KEY[..], b"\n"].concat(),
+            hex(&KEY).into(),
+            format!("\u{feff}# disks\r\n {} \r\n\r\n", hex(&KEY).to_uppercase()).into(),
+            utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            (BASE64_STANDARD.encode(KEY) + "\n").into(),
+            BASE64_URL_SAFE.encode(KEY).into(),
+        ] {
+            assert!(parse(&saved) == Some(vec![Key(KEY)]), "{saved:?}");
+        }
+        let two = format!("{}\n{}", hex(&[1; 32]), BASE64_STANDARD.encode(KEY));
+        assert!(parse(two.as_bytes()) == Some(vec![Key([1; 32]), Key(KEY)]));
+        for wrong in [
+            "",
+            "\n",
+            "a password",
+            &hex(&[7; 16]),
+            &hex(&[7; 33]),
+            &format!("{}\nx", hex(&KEY)),
+        ] {
+            assert!(parse(wrong.as_bytes()).is_none(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_copy_is_never_taken_for_one_of_another_key() {
+        let keys = |byte| Keys {
+            all: vec![Key([byte; 32])],
+            files: Vec::new(),
+        };
+        let text = keys(1).current().wrap(&[9; 64]);
+        let wrapped = Wrapped::parse(text.as_bytes()).unwrap();
+        assert_eq!(keys(1).unwrapped(&wrapped), Some([9; 64]));
+        assert_eq!(keys(2).unwrapped(&wrapped), None);
+        for at in 0..text.len() - 1 {
+            let mut changed = text.clone().into_bytes();
+            changed[at] ^= 1;
+            assert!(Wrapped::parse(&changed).is_none(), "{at}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What sysfs says about the device below a directory.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The directory in sysfs of the device that has `path`, or would have it. It is missing for a file system without a device.
+fn device_of(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let device = path.ancestors().find_map(|path| fs::metadata(path).ok())?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let name = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
+    Some(name.canonicalize().unwrap_or(name))
+}
+
+fn whole_disk(device: &Path) -> &Path {
+    device
+        .parent()
+        .filter(|_| device.join("partition").exists())
+        .unwrap_or(device)
+}
+
+/// A name for the disk that has `path`, or would have it. Partitions count as their disk.
+pub fn disk_of(path: &Path) -> Option<PathBuf> {
+    device_of(path).map(|device| whole_disk(&device).to_owned())
+}
+
+/// Whether all that is written there passes dm-crypt: LUKS, also below LVM or RAID.
+pub(super) fn is_dm_crypt(path: &Path) -> bool {
+    device_of(path).is_some_and(|device| encrypts(&device))
+}
+
+fn encrypts(device: &Path) -> bool {
+    let device = whole_disk(device);
+    // cryptsetup also makes devices that only verify.
+    let uuid = fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
+    if ["CRYPT-LUKS", "CRYPT-PLAIN"]
+        .iter()
+        .any(|kind| uuid.starts_with(kind))
+    {
+        return true;
+    }
+    let below = fs::read_dir(device.join("slaves")).into_iter().flatten();
+    let mut below = below.map(|entry| entry?.path().canonicalize()).peekable();
+    below.peek().is_some() && below.all(|device| device.is_ok_and(|device| encrypts(&device)))
+}
+
+/// Says that the file system of `dir` lacks fscrypt, and what to do.
+pub(super) fn cannot_encrypt(dir: &Path) -> io::Error {
+    const EXT4: u64 = 0xef53;
+    let device = device_of(dir).filter(|device| device.exists());
+    let name = device
+        .as_deref()
+        .and_then(Path::file_name)
+        .map(|name| name.to_string_lossy());
+    let is_ext4 = rustix::fs::statfs(dir).is_ok_and(|found| found.f_type as u64 == EXT4);
+    let volume = "put it on an encrypted volume, and start without the key: LUKS is detected, others need --encrypted-volume";
+    let way = match name.filter(|_| is_ext4) {
+        _ if is_dm_crypt(dir) => {
+            "Its volume is encrypted already, by dm-crypt: start without the key".to_owned()
+        }
+        Some(name) => format!(
+            "Run `tune2fs -O encrypt /dev/{name}` as root; if it is busy, unmount the disk first. Or {volume}"
+        ),
+        None => format!("Use ext4 with `tune2fs -O encrypt DEVICE`. Or {volume}"),
+    };
+    let why = format!(
+        "the file system of {} cannot encrypt. First check that its disk is mounted. {way}",
+        dir.display()
+    );
+    io::Error::new(ErrorKind::Unsupported, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_is_encrypted_if_all_below_it_are() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let device = |name: &str, uuid: &str, below: &[&str]| {
+            let dir = sysfs.path().join(name);
+            for part in ["dm", "slaves"] {
+                fs::create_dir_all(dir.join(part)).unwrap();
+            }
+            fs::write(dir.join("dm/uuid"), uuid).unwrap();
+            for name in below {
+                std::os::unix::fs::symlink(sysfs.path().join(name), dir.join("slaves").join(name)).unwrap();
+            }
+            encrypts(&dir)
+        };
+        assert!(!device("sda", "", &[]));
+        assert!(device("luks", "CRYPT-LUKS2-1f-data", &["sda"]));
+        assert!(!device("integrity", "CRYPT-INTEGRITY-data", &["sda"]));
+        assert!(device("lvm", "LVM-x", &["luks"]));
+        assert!(!device("raid", "", &["luks", "sda"]));
+        fs::create_dir(sysfs.path().join("lvm/part1")).unwrap();
+        fs::write(sysfs.path().join("lvm/part1/partition"), "1").unwrap();
+        assert!(encrypts(&sysfs.path().join("lvm/part1")));
+    }
+}

@@ -1,0 +1,211 @@
+//! Encrypts a long message in segments, each of which can be decrypted by itself. For backups, and for SSE-C.
+//!
+//! The format is Tink's AES-GCM-HKDF Streaming with AES-256 and SHA-256, so other libraries can decrypt it. `ring` has the
+//! primitives. Each message has a key of its own, and is bound to its associated data.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
+use ring::hkdf;
+
+/// The bytes that authenticate a segment, at its end.
+pub const TAG: usize = 16;
+
+/// The bytes before the first segment: their own number, a salt, and the beginning of the nonces.
+pub const HEADER: usize = 1 + SALT + 7;
+const SALT: usize = 32;
+
+/// The bytes of an encrypted segment. The first one includes the header.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentSize(pub usize);
+
+impl SegmentSize {
+    fn room(self) -> u64 {
+        (self.0 - TAG) as u64
+    }
+
+    /// The segment that has this byte of the plaintext.
+    pub fn index_of(self, offset: u64) -> u64 {
+        offset.saturating_add(HEADER as u64) / self.room()
+    }
+
+    /// The segments of a plaintext of this length.
+    pub fn count(self, length: u64) -> u64 {
+        length.saturating_add(HEADER as u64).div_ceil(self.room())
+    }
+
+    /// The length of its ciphertext.
+    pub fn sealed_length(self, length: u64) -> u64 {
+        length.saturating_add(HEADER as u64 + self.count(length) * TAG as u64)
+    }
+
+    /// The reverse. `None`: no ciphertext has this length.
+    pub fn plain_length(self, sealed: u64) -> Option<u64> {
+        let length = sealed.checked_sub(HEADER as u64 + sealed.div_ceil(self.0 as u64) * TAG as u64)?;
+        (self.sealed_length(length) == sealed).then_some(length)
+    }
+
+    /// Where a segment is in a plaintext of this length, and where in its ciphertext.
+    pub fn place_of(self, index: u64, length: u64) -> (Range<u64>, Range<u64>) {
+        let begin = |index: u64| (index * self.room()).saturating_sub(HEADER as u64).min(length);
+        let (plain, before) = (begin(index)..begin(index + 1), HEADER as u64 + index * TAG as u64);
+        (
+            plain.clone(),
+            plain.start + before..plain.end + before + TAG as u64,
+        )
+    }
+}
+
+/// The key and the nonces of one message.
+pub struct Message {
+    key: LessSafeKey,
+    nonce: [u8; 12],
+}
+
+impl Message {
+    /// That of the ciphertext that begins with `sealed`. `None`: it has no header.
+    pub fn after(key: &[u8; 32], associated: &[u8], sealed: &[u8]) -> Option<Message> {
+        let header: &[u8; HEADER] = sealed.first_chunk()?;
+        (header[0] == HEADER as u8).then(|| Message::new(key, associated, header))
+    }
+
+    fn new(key: &[u8; 32], associated: &[u8], header: &[u8; HEADER]) -> Message {
+        let (salt, prefix) = header[1..].split_at(SALT);
+        let (extracted, info) = (
+            hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key),
+            [associated],
+        );
+        let key = extracted
+            .expand(&info, &AES_256_GCM)
+            .expect("HKDF gives 32 bytes");
+        let mut nonce = [0; 12];
+        nonce[..prefix.len()].copy_from_slice(prefix);
+        let key = LessSafeKey::new(key.into());
+        Message { key, nonce }
+    }
+
+    fn nonce(&self, index: u64, is_last: bool) -> Nonce {
+        let mut nonce = self.nonce;
+        let index = u32::try_from(index).expect("a message has less than 2^32 segments");
+        nonce[7..11].copy_from_slice(&index.to_be_bytes());
+        nonce[11] = is_last.into();
+        Nonce::assume_unique_for_key(nonce)
+    }
+
+    /// Decrypts a segment in place, and cuts its tag off. The first one comes without the header. `None`: it is not authentic.
+    pub fn open<'s>(&self, index: u64, is_last: bool, segment: &'s mut [u8]) -> Option<&'s [u8]> {
+        let opened = self
+            .key
+            .open_in_place(self.nonce(index, is_last), Aad::empty(), segment);
+        opened.ok().map(|plain| &*plain)
+    }
+}
+
+/// Encrypts a message in pieces.
+pub struct Sealer {
+    message: Message,
+    size: usize,
+    done: u64,
+    /// The segment that is not full yet.
+    waiting: Vec<u8>,
+    /// The most bytes that follow. So a segment is allocated once.
+    expected: usize,
+}
+
+impl Sealer {
+    /// Begins a message of at most `expected` bytes, with a new salt.
+    pub fn new(key: &[u8; 32], associated: &[u8], size: SegmentSize, expected: usize) -> Sealer {
+        let mut header: [u8; HEADER] = rand::random();
+        header[0] = HEADER as u8;
+        Sealer {
+            message: Message::new(key, associated, &header),
+            size: size.0,
+            done: 0,
+            waiting: header.to_vec(),
+            expected,
+        }
+    }
+
+    /// Takes the next bytes. Returns what is encrypted now.
+    pub fn push(&mut self, mut piece: &[u8]) -> Vec<Bytes> {
+        let mut sealed = Vec::new();
+        while !piece.is_empty() {
+            // Only now it is known that a full segment is not the last one.
+            if self.waiting.len() == self.size - TAG {
+                sealed.push(self.seal(false));
+            }
+            let room = self.size - TAG - self.waiting.len();
+            let (part, rest) = piece.split_at(piece.len().min(room));
+            self.waiting.reserve_exact(self.expected.min(room) + TAG);
+            self.expected = self.expected.saturating_sub(part.len());
+            self.waiting.extend_from_slice(part);
+            piece = rest;
+        }
+        sealed
+    }
+
+    /// Returns the rest.
+    pub fn finish(mut self) -> Bytes {
+        self.seal(true)
+    }
+
+    fn seal(&mut self, is_last: bool) -> Bytes {
+        let (mut segment, nonce) = (
+            std::mem::take(&mut self.waiting),
+            self.message.nonce(self.done, is_last),
+        );
+        let start = if self.done == 0 { HEADER } else { 0 };
+        self.done += 1;
+        let tag = self
+            .message
+            .key
+            .seal_in_place_separate_tag(nonce, Aad::empty(), &mut segment[start..]);
+        segment.extend_from_slice(tag.expect("AES-GCM takes a segment").as_ref());
+        segment.into()
+    }
+}
+
+/// Decrypts a whole message. `None`: it is not authentic.
+pub fn open(key: &[u8; 32], associated: &[u8], size: SegmentSize, sealed: &[u8]) -> Option<Vec<u8>> {
+    let (message, length) = (
+        Message::after(key, associated, sealed)?,
+        size.plain_length(sealed.len() as u64)?,
+    );
+    let (mut opened, count) = (Vec::with_capacity(sealed.len()), size.count(length));
+    for index in 0..count {
+        let (plain, place) = size.place_of(index, length);
+        opened.extend_from_slice(&sealed[place.start as usize..place.end as usize]);
+        message.open(index, index + 1 == count, &mut opened[plain.start as usize..])?;
+        opened.truncate(plain.end as usize);
+    }
+    Some(opened)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_and_places_are_those_of_the_ciphertext() {
+        let (size, mut lengths) = (SegmentSize(100), Vec::new());
+        for length in 0..400 {
+            let plain = Vec::from_iter((0..length).map(|at| at as u8));
+            let mut sealer = Sealer::new(&[1; 32], b"a", size, usize::MAX);
+            let mut sealed = sealer.push(&plain).concat();
+            sealed.extend(sealer.finish());
+            assert_eq!(size.sealed_length(length), sealed.len() as u64);
+            assert_eq!(open(&[1; 32], b"a", size, &sealed), Some(plain));
+            assert!((0..length).all(|at| size.place_of(size.index_of(at), length).0.contains(&at)));
+            lengths.push(sealed.len() as u64);
+        }
+        for sealed in 0..400 {
+            let found = lengths.iter().position(|length| *length == sealed);
+            assert_eq!(
+                size.plain_length(sealed),
+                found.map(|length| length as u64),
+                "{sealed}"
+            );
+        }
+    }
+}
