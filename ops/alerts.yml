@@ -62,6 +62,12 @@ groups:
         annotations: { summary: "A certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}" }
 
       # --- the files are safe ---
+      - alert: MinfsEncryptionKeyLost
+        expr: minfs_encryption_key_lost == 1
+        for: 2m
+        labels: { severity: page }
+        annotations: { summary: "The key file of {{ $labels.instance }} does not open its data any more" }
+
       - alert: MinfsBlocksMissing
         expr: minfs_blocks_missing > 0
         for: 1m

@@ -42,6 +42,7 @@ tests:
       - { series: 'minfs_certificate_expiry_timestamp_seconds{certificate="authority"}', values: "5000000x60" }
       - { series: minfs_history_start_timestamp_seconds, values: "0x60" }
       - { series: minfs_history_keep_seconds, values: "604800x60" }
+      - { series: minfs_encryption_key_lost, values: "1x60" }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
@@ -54,6 +55,7 @@ tests:
           - { labels: '{alertname="MinfsDataServersNearlyFull"}', value: 1 }
           - { labels: '{alertname="MinfsDeletesHeldBack"}', value: 1 }
           - { labels: '{alertname="MinfsDiskFailed"}', value: 1 }
+          - { labels: '{alertname="MinfsEncryptionKeyLost"}', value: 1 }
           - { labels: '{alertname="MinfsHeartbeatsRefused"}', value: 1 }
           - { labels: '{alertname="MinfsHistoryShort"}', value: 1 }
           - { labels: '{alertname="MinfsNoBackup"}', value: 3 }

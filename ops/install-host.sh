@@ -28,11 +28,15 @@ while read -r unit; do
 done <units
 
 getent passwd minfs >/dev/null || useradd --system --no-create-home --home-dir /var/lib/minfs --shell /usr/sbin/nologin minfs
+key="$(sed -n 's/^MINFS_ENCRYPTION_KEY_FILE=//p' etc/minfs/dataserver.env)"
+[ -z "$key" ] || runuser -u minfs -- test -r "$key" || fail "the account minfs cannot read the encryption key $key: put it there"
 # The directories of a `minfs server` that becomes this host.
 if [ -e grown ]; then
     while read -r dir; do
-        [ -s "$dir/blocks/id" ] || fail "$dir has no data: run this on the machine of minfs server, with all its disks"
-        runuser -u minfs -- test -x "$dir/.." || fail "the account minfs cannot reach $dir: move it, for example into /srv"
+        [ -s "$dir/blocks/id" ] || fail "$dir has no data, or is locked: run this on the machine of minfs server, with all its disks, after it has run once since the boot"
+        above="$(dirname "$dir")"
+        [ -z "$key" ] || above="$(dirname "$above")"
+        runuser -u minfs -- test -x "$above" || fail "the account minfs cannot reach $dir: move it, for example into /srv"
     done <grown
     systemctl disable --now minfs-server 2>/dev/null || true
     while read -r dir; do
@@ -40,6 +44,8 @@ if [ -e grown ]; then
     done <grown
     while read -r dir; do
         touch "$dir/grown"
+        # The wrapped keys of an encrypted directory are above its data.
+        [ -z "$key" ] || dir="$(dirname "$dir")"
         chown -R -L minfs: "$dir"
     done <grown
 fi

@@ -16,6 +16,14 @@ s3:
   # For virtual-hosted-style requests: s3.example.com for photos.s3.example.com.
   domains: []
   serviceType: ClusterIP
+  # Accept SSE-C in each bucket that does not block it. It needs TLS.
+  allowSseC: false
+
+encryption:
+  # A secret whose entry `key` encrypts all volumes: docs/guides/encryption.md. The chart never makes one.
+  existingSecret: ""
+  # true: the storage class encrypts its volumes.
+  encryptedVolumes: false
 
 # Of all volumes. Empty: the default class. Kubernetes lets no upgrade change it, or a `storage` below.
 storageClass: ""

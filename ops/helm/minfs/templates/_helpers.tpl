@@ -112,8 +112,29 @@ readinessProbe:
   {{- end }}
 {{- end }}
 
+{{/* What a pod with data needs for encryption at rest: its `env`, `volumeMounts` or `volumes`. */}}
+{{- define "minfs.encryption" }}
+{{- $values := (first .).Values.encryption | default dict }}
+{{- if and $values.encryptedVolumes (eq (last .) "env") }}
+- { name: MINFS_ENCRYPTED_VOLUME, value: "true" }
+{{- end }}
+{{- with $values.existingSecret }}
+{{- if eq (last $) "env" }}
+- { name: MINFS_ENCRYPTION_KEY_FILE, value: /etc/minfs/encryption/key }
+{{- else if eq (last $) "volumeMounts" }}
+{{- /* Without subPath, so that a rotation reaches running pods. */}}
+- { name: encryption, mountPath: /etc/minfs/encryption, readOnly: true }
+{{- else }}
+- { name: encryption, secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: key, path: key }] } }
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The variables of a pod that serves S3. */}}
 {{- define "minfs.s3Env" -}}
+{{ if .Values.s3.allowSseC -}}
+- { name: MINFS_ALLOW_SSE_C, value: "true" }
+{{ end -}}
 - name: MINFS_ACCESS_KEY
   valueFrom: { secretKeyRef: { name: {{ include "minfs.keySecret" . | quote }}, key: accessKey } }
 - name: MINFS_SECRET_KEY

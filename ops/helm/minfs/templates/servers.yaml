@@ -74,12 +74,14 @@ spec:
           {{- end }}
           env:
             {{- include "minfs.clusterEnv" $ | nindent 12 }}
+            {{- include "minfs.encryption" (list $ "env") | indent 12 }}
             {{- range $values.env }}
             - {{ toJson . }}
             {{- end }}
           resources: {{ toJson $values.resources }}
           volumeMounts:
             - { name: data, mountPath: /data }
+            {{- include "minfs.encryption" (list $ "volumeMounts") | indent 12 }}
             {{- if $isMeta }}
             - { name: config, mountPath: /etc/minfs/config, readOnly: true }
             {{- end }}
@@ -88,6 +90,7 @@ spec:
             - { name: security, mountPath: /etc/minfs/security, subPathExpr: $(POD), readOnly: true }
             {{- end }}
       volumes:
+        {{- include "minfs.encryption" (list $ "volumes") | indent 8 }}
         {{- if $isMeta }}
         - { name: config, configMap: { name: {{ $name }} } }
         {{- end }}

@@ -33,6 +33,7 @@ spec:
             - {{ print "--domain=" . | quote }}
             {{- end }}
           env: {{- include "minfs.s3Env" . | nindent 12 }}
+            {{- include "minfs.encryption" (list $ "env") | indent 12 }}
           ports:
             - { name: s3, containerPort: 9000 }
             - { name: monitoring, containerPort: 12000 }
@@ -41,5 +42,7 @@ spec:
             {{- range $volumes }}
             - { name: {{ . }}, mountPath: /{{ . }} }
             {{- end }}
+            {{- include "minfs.encryption" (list $ "volumeMounts") | indent 12 }}
+      volumes: {{- include "minfs.encryption" (list $ "volumes") | indent 8 }}
   {{- include "minfs.claim" (concat (list . .Values.standalone.storage) $volumes) | nindent 2 }}
 {{- end }}
