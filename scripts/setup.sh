@@ -8,6 +8,7 @@
 #   scripts/setup.sh network        the command ip, for the tests with network partitions
 #   scripts/setup.sh prometheus     Prometheus and promtool, for the tests of alerts
 #   scripts/setup.sh rsync          rsync, with which the tests compare minfs sync
+#   scripts/setup.sh strace         strace, which kills a conversion at each step
 #   scripts/setup.sh s3             an S3 server (moto) and a client (boto3), for the tests of backups and of the gateway
 #   scripts/setup.sh fuse           fusermount3, Python, git and curl, for the tests of the mount
 #   scripts/setup.sh exercisers     pjdfstest and fsx, which cargo builds
@@ -75,6 +76,7 @@ for what in "$@"; do
     network) need ip iproute2 ;;
     prometheus) need promtool prometheus ;;
     rsync) need rsync rsync ;;
+    strace) need strace strace ;;
     s3)
         need python3 python3
         need faketime faketime

@@ -84,6 +84,13 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse network",
             root=True,
         ),
+        "encryption": Part(
+            "encrypted loop devices: conversion, rotation, power cuts and the cluster's rule; all doors on one",
+            ignored(cluster, "hardware::encryption"),
+            larger(f"MINFS_CROSSINGS='--encrypted --seeds {size(5, 100)} --operations 60'", cluster, "crossings::"),
+            tools="fuse s3 network strace",
+            root=True,
+        ),
         "mount-histories": Part(
             "two mounts and S3, while mounts and servers are killed; a slow link; absent DataServers",
             Step(f"scripts/faults.sh --only mounts --seconds {size(60, 1800)}", "mount::histories mount::outages"),

@@ -7,7 +7,8 @@ use crate::support::mount::MountPoints;
 use crate::support::process::program;
 use crate::support::skip::root_or_skip;
 
-fn run(suite: &str) {
+/// Without `tests`, all of the suite.
+fn run(suite: &str, tests: &[&str]) {
     if !root_or_skip() || MountPoints::new().is_none() {
         return;
     }
@@ -20,6 +21,7 @@ fn run(suite: &str) {
     assert!(
         python
             .arg(program("minfs").with_file_name(""))
+            .args(tests)
             .status()
             .unwrap()
             .success()
@@ -28,17 +30,28 @@ fn run(suite: &str) {
 
 #[test]
 fn bad_days() {
-    run("bad_days");
+    run("bad_days", &[]);
 }
 
 #[test]
 #[ignore = "takes five minutes"]
 fn slow_links() {
-    run("links");
+    run("links", &[]);
 }
 
 #[test]
 #[ignore = "takes two minutes"]
 fn several_disks() {
-    run("disks");
+    run("disks", &[]);
+}
+
+#[test]
+fn an_encrypted_disk() {
+    run("encryption", &["only_the_key_opens_the_disk"]);
+}
+
+#[test]
+#[ignore = "takes three minutes"]
+fn encryption() {
+    run("encryption", &[]);
 }

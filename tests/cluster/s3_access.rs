@@ -21,7 +21,7 @@ use crate::support::s3_gateway::Gateway;
 const MINFS: &str = env!("CARGO_BIN_EXE_minfs");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policies_and_acls_decide_beside_the_grants_of_a_secured_cluster() {
+async fn policies_acls_and_customers_keys_decide_beside_the_grants_of_a_secured_cluster() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
@@ -61,6 +61,13 @@ async fn policies_and_acls_decide_beside_the_grants_of_a_secured_cluster() {
             .arg(&gateway.endpoint)
             .env("AWS_CA_BUNDLE", dir.join("ca.pem")),
     );
+    let mut encryption = python(&gateway, "tests/s3/encryption.py").unwrap();
+    encryption.envs(
+        command
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    succeeds(encryption.arg(&gateway.endpoint));
 }
 
 #[tokio::test(flavor = "multi_thread")]

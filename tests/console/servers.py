@@ -106,10 +106,10 @@ class Servers:
 
 
 class Standalone(Servers):
-    def __init__(self, *options, **environment):
+    def __init__(self, *options, data=None, **environment):
         self.key = KEY
         key = {"MINFS_ACCESS_KEY": KEY[0], "MINFS_SECRET_KEY": KEY[1]}
-        self.process = start("minfs", "server", local_tree({}), "--s3", "127.0.0.1:0", *options, environment=key | environment)
+        self.process = start("minfs", "server", data or local_tree({}), "--s3", "127.0.0.1:0", *options, environment=key | environment)
         self.said = {}
         while not (line := self.process.stdout.readline()).startswith("Try it"):
             assert line, (WORK / "servers.log").read_text()

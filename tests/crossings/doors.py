@@ -279,17 +279,29 @@ class Console(Door):
         return public, bool({*re.findall(r'<li class="undo-\w+"><span>(.*?)<', page)} - {None if deletes else "delete"})
 
 
+def encrypted_disk():
+    """The data directory and the key of a server, on a loop device."""
+    image, key, data = servers.WORK / "disk.img", servers.WORK / "key", servers.local_tree({})
+    key.write_text(os.urandom(32).hex())
+    subprocess.run(["mkfs.ext4", "-q", "-O", "encrypt", image, "8g"], check=True)
+    subprocess.run(["mount", "-o", "loop", image, data], check=True)
+    atexit.register(subprocess.run, ["umount", "--lazy", data])
+    return {"data": data, "MINFS_ENCRYPTION_KEY_FILE": str(key)}
+
+
 class Site:
     """The server. It ends with this process."""
 
-    def __init__(self):
+    def __init__(self, is_encrypted=False):
         point = servers.local_tree({})
         atexit.register(subprocess.run, ["fusermount3", "-uzq", point])
-        self.server = server = servers.Standalone("--mount", point)
+        self.server = server = servers.Standalone("--mount", point, **(encrypted_disk() if is_encrypted else {}))
         # Without any right, the console shows it no page.
         self.endpoint, writer = server.said["S3"], server.add_user(WRITER, "read /elsewhere")
         self.s3, self.console = S3(self.endpoint, server.key), Console(server.url, server.key)
         self.command, self.mount = Command(server), Mount(point)
+        if is_encrypted:
+            self.command.run("encryption", "require")
         self.writers_s3, self.writers_console = S3(self.endpoint, writer, WRITER), Console(server.url, writer, WRITER)
 
     def read_as_stranger(self, path):

@@ -43,8 +43,9 @@ def main():
     parser.add_argument("--seed", type=int, default=4, help="the first one")
     parser.add_argument("--seeds", type=int, default=1, help="how many")
     parser.add_argument("--operations", type=int, default=10, help="for each seed")
+    parser.add_argument("--encrypted", action="store_true", help="the server has an encrypted disk, and requires that")
     arguments = parser.parse_args()
-    site, results = Site(), []
+    site, results = Site(arguments.encrypted), []
     for name in arguments.walks:
         walk, features = WALKS[name]
         results.append(passes(World(site, f"walk-{name}", features), f"--walks {name} --seeds 0", walk))

@@ -1,6 +1,6 @@
 """Measures erasure coding at 4+2 with six directories of one disk, beside replicas and MinIO. All data is in TMPDIR. It needs root.
 
-    unshare --net python3 -B tests/hardware/erasure_bench.py BIN_DIR [MINIO]
+    unshare --net --mount python3 -B tests/hardware/erasure_bench.py BIN_DIR [MINIO]
 """
 
 import http.client
@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from hosts import KEYS, data_server, fetch, meta_server, processes, random_file, run, start, stop, until
+from hosts import KEYS, data_server, fetch, meta_server, mount_loop, processes, random_file, run, start, stop, until
 
 MIB = 1 << 20
 ROUNDS = 5
@@ -113,14 +113,18 @@ def cluster() -> None:
 
 
 def beside_minio(minio: str) -> None:
-    ours = [f"ours/{name}" for name in DISKS]
+    """Both share six loop devices, because `minfs server` counts directories on one device as one disk."""
+    for name in DISKS:
+        os.makedirs(f"loop/{name}")
+        mount_loop(f"loop/{name}", "4g")
+    ours = [f"loop/{name}/ours" for name in DISKS]
     start("ours", f"minfs server {' '.join(ours)} --s3 127.0.0.1:9000 --bucket bench")
     until("MinFS serves", lambda: "is ready" in Path("ours.log").read_text())
     run("minfs erasure 4+2 --yes")
     access, secret = KEYS.values()
     settings = f"MINIO_ROOT_USER={access} MINIO_ROOT_PASSWORD={secret} MINIO_STORAGE_CLASS_STANDARD=EC:2 MINIO_CI_CD=1"
     quiet = "MINIO_UPDATE=off MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off"
-    start("minio", f"env {settings} {quiet} {minio} server --address 127.0.0.1:9200 {os.getcwd()}/minio/d{{1...6}}")
+    start("minio", f"env {settings} {quiet} {minio} server --address 127.0.0.1:9200 {os.getcwd()}/loop/d{{1...6}}/minio")
     until("MinIO serves", lambda: run(f"curl -s {SIGNED} -X PUT -w %{{http_code}} http://127.0.0.1:9200/bench", code=None) == "200")
     random_file("32", 32 * MIB)
     sizes = [(1, 128, 8), (32, 4, 2)]
@@ -152,6 +156,8 @@ def main() -> None:
         finally:
             for process in processes:
                 stop(process)
+            for place in Path().glob("loop/*/"):
+                run(f"umount {place}")
 
 
 main()

@@ -78,6 +78,14 @@ def metric(address, name):
     return next((float(line[1]) for line in lines if line[0] == name), None)
 
 
+def mount_loop(place: str, size: str) -> None:
+    """A new disk for a benchmark. It has no page cache of its own, and goes when it is unmounted."""
+    run(f"mkfs.ext4 -q -O encrypt -E lazy_itable_init=0,lazy_journal_init=0 {place}.img {size}")
+    device = run(f"losetup --find --show --direct-io=on {place}.img").strip()
+    run(f"mount {device} {place}")
+    run(f"losetup --detach {device}")
+
+
 def random_file(name, size):
     Path(name).write_bytes(os.urandom(size))
 

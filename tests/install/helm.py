@@ -134,6 +134,7 @@ def values(user):
     others = (
         "image.pullSecrets={pull},storageClass=fast,nodeSelector.disk=ssd,tolerations[0].operator=Exists,s3.domains={s3.example},"
         "s3.serviceType=NodePort,spread.required=false,metaservers.replicas=5,dataservers.args={--scrub-rate=0},"
+        "encryption.existingSecret=disks,encryption.encryptedVolumes=true,s3.allowSseC=true,"
         "metaservers.env[0].name=AWS_REGION,metaservers.env[0].value=here"
     )
     for mode in ("mode=standalone", "standalone.disks=3", "mode=cluster", "mode=cluster,tls=required"):

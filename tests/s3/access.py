@@ -71,6 +71,7 @@ def test_a_stranger_gets_what_a_policy_names_and_nothing_else(bucket):
     set_policy(bucket, statement(bucket, "GetObject"), statement(bucket, "ListBucket", None, StringLike={"s3:prefix": "public/*"}))
     assert STRANGER.list_objects_v2(Bucket=bucket, Prefix="public/")["KeyCount"] == 2
     denied(STRANGER.list_objects_v2, Bucket=bucket)
+    assert browse("HEAD", f"/{bucket}/public/missing").status == 404
     assert browse("GET", f"/{bucket}/missing?prefix=public/").status == 403
     assert b"private" not in browse("GET", f"/{bucket}?prefix=private/&prefix=public/").body
     set_policy(bucket, statement(bucket, "GetObject"), statement(bucket, "ListBucket", None))
@@ -232,6 +233,10 @@ def test_the_public_access_block_and_ownership_controls(bucket):
         assert S3.get_object_acl(Bucket=bucket, Key="b")["Owner"]["ID"] == owner, name
     assert not reads(STRANGER, bucket, "acl")
     refused("AccessControlListNotSupported", 400, S3.put_object, Bucket=bucket, Key="b", ACL="public-read")
+    # rclone sends this with each upload.
+    S3.put_object(Bucket=bucket, Key="b", ACL="private")
+    for call, at in [(S3.put_object_acl, {"Key": "b"}), (S3.put_bucket_acl, {})]:
+        refused("AccessControlListNotSupported", 400, call, Bucket=bucket, ACL="private", **at)
     CARL.create_bucket(Bucket=f"{bucket}-his", ObjectOwnership="BucketOwnerEnforced")
     assert S3.get_bucket_acl(Bucket=f"{bucket}-his")["Owner"]["ID"] == "carl"
 

@@ -677,7 +677,13 @@ def test_browser_forms(bucket):
     assert send(form, key="other")[0] == 403, "the policy is for another key"
     page = {"success_action_redirect": "http://localhost/done"}
     status, headers = send(S3.generate_presigned_post(bucket, "k", Fields=page, Conditions=[page]))
-    assert status == 303 and headers["Location"].startswith(f"http://localhost/done?bucket={bucket}&key=k&etag="), headers
+    assert status == 303 and headers["Location"].startswith(f"http://localhost/done?bucket={bucket}&key=k&etag=%22"), headers
+    assert send(form, bucket="other")[0] == 403
+
+
+def test_aws_chunked_is_cut_out_of_the_content_encoding(bucket):
+    S3.put_object(Bucket=bucket, Key="k", ContentEncoding="deflate, gzip, aws-chunked")
+    assert S3.head_object(Bucket=bucket, Key="k")["ContentEncoding"] == "deflate, gzip"
 
 
 def test_payloads_are_signed_in_every_way(bucket):

@@ -14,6 +14,7 @@ from botocore.exceptions import ClientError
 
 IMPLEMENTED = """
     AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload DeleteBucket DeleteBucketCors
+    DeleteBucketEncryption PutBucketEncryption
     DeleteBucketLifecycle DeleteBucketOwnershipControls DeleteBucketPolicy DeleteBucketTagging DeleteObject DeleteObjectTagging
     DeleteObjects DeletePublicAccessBlock GetBucketAcl GetBucketCors GetBucketEncryption GetBucketLifecycle
     GetBucketLifecycleConfiguration GetBucketLocation GetBucketOwnershipControls GetBucketPolicy GetBucketPolicyStatus
@@ -43,7 +44,8 @@ ACCEPTED = """
     ResponseContentEncoding ResponseContentLanguage ResponseContentType ResponseExpires SourceIfMatch SourceIfModifiedSince
     SourceIfNoneMatch SourceIfUnmodifiedSince StartAfter StorageClass Tagging TaggingDirective Token
     TransitionDefaultMinimumObjectSize UploadId UploadIdMarker VersionId VersionIdMarker WebsiteRedirectLocation
-    WriteOffsetBytes
+    WriteOffsetBytes BucketKeyEnabled CopySourceSSECustomerAlgorithm CopySourceSSECustomerKey CopySourceSSECustomerKeyMD5
+    SSECustomerAlgorithm SSECustomerKey SSECustomerKeyMD5 SSEKMSEncryptionContext SSEKMSKeyId ServerSideEncryption
 
     AbortIncompleteMultipartUpload.DaysAfterInitiation And.ObjectSizeGreaterThan And.ObjectSizeLessThan And.Prefix
     CORSRules.AllowedHeaders CORSRules.AllowedMethods CORSRules.AllowedOrigins CORSRules.ExposeHeaders CORSRules.ID
@@ -57,13 +59,12 @@ ACCEPTED = """
     PublicAccessBlockConfiguration.BlockPublicAcls PublicAccessBlockConfiguration.BlockPublicPolicy
     PublicAccessBlockConfiguration.IgnorePublicAcls PublicAccessBlockConfiguration.RestrictPublicBuckets Retention.Mode
     Retention.RetainUntilDate Rules.ID Rules.ObjectOwnership Rules.Prefix Rules.Status Tag.Key Tag.Value TagSet.Key TagSet.Value
-    Tags.Key Tags.Value VersioningConfiguration.Status
+    Tags.Key Tags.Value VersioningConfiguration.Status ApplyServerSideEncryptionByDefault.KMSMasterKeyID
+    ApplyServerSideEncryptionByDefault.SSEAlgorithm BlockedEncryptionTypes.EncryptionType Rules.BucketKeyEnabled
 """.split()
 
 REFUSED = """
-    BucketKeyEnabled BucketNamespace CopySourceSSECustomerAlgorithm CopySourceSSECustomerKey CopySourceSSECustomerKeyMD5
-    IfMatchInitiatedTime MFA ObjectLockEventHold ObjectLockEventHoldDurationDays ObjectLockEventHoldDurationYears
-    SSECustomerAlgorithm SSECustomerKey SSECustomerKeyMD5 SSEKMSEncryptionContext SSEKMSKeyId ServerSideEncryption
+    BucketNamespace IfMatchInitiatedTime MFA ObjectLockEventHold ObjectLockEventHoldDurationDays ObjectLockEventHoldDurationYears
 
     Bucket.DataRedundancy Bucket.Type CreateBucket:Tags.Key CreateBucket:Tags.Value Location.Name Location.Type
     NoncurrentVersionTransition.NewerNoncurrentVersions NoncurrentVersionTransition.NoncurrentDays

@@ -55,7 +55,7 @@ def presigned(method, path):
     return request.url
 
 
-def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None, url=None):
+def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None, url=None, sep="T"):
     """Sends a form that was made `age` minutes ago. Its policy has `fields`. `free` is added to them afterwards.
 
     A `url` has the content type in its query.
@@ -64,7 +64,7 @@ def post(bucket, fields, file="f.txt", age=0, minutes=60, free=None, url=None):
     fields = fields | {"x-amz-algorithm": "AWS4-HMAC-SHA256", "x-amz-date": f"{made:%Y%m%dT%H%M%SZ}",
                        "x-amz-credential": f"{KEY.access_key}/{made:%Y%m%d}/us-east-1/s3/aws4_request"}
     conditions = [{name: value.replace("${filename}", file)} for name, value in fields.items()]
-    policy = {"expiration": f"{made + datetime.timedelta(minutes=minutes):%Y-%m-%dT%H:%M:%SZ}",
+    policy = {"expiration": f"{made + datetime.timedelta(minutes=minutes):%Y-%m-%d{sep}%H:%M:%SZ}",
               "conditions": [{"bucket": bucket}, *conditions]}
     fields["policy"] = base64.b64encode(json.dumps(policy).encode()).decode()
     request = AWSRequest()
@@ -105,6 +105,7 @@ def test_what_aws_invents_next_year_is_refused(bucket):
     assert send("PUT", f"{bucket}/k", {"Content-Range": "bytes 1-1/8"}, b"x").status == 400
     assert "x-amz-new" in unsigned("PUT", presigned("PUT", f"{bucket}/k?x-amz-new=8")).message
     assert post(bucket, {"key": "k", "x-amz-new": "1"}).status == 501
+    assert post(bucket, {"key": "k"}, sep=" ").code == "InvalidPolicyDocument"
     assert post(bucket, {"key": "k", "acl": "new"}).code == "InvalidArgument"
     assert send("POST", f"{bucket}?delete", body=b"<Delete><Object><Key>k</Key></Object><DryRun/></Delete>").status == 501
     assert content(bucket, "k") == b"precious"
