@@ -138,9 +138,12 @@ async fn a_node_whose_state_differs_stops_and_names_the_index_and_the_others_go_
     cluster.level().await;
     assert!(list(&cluster, odd, "/").await.contains(&"/only-here".to_owned()));
     assert_verdicts(&cluster, 1, Some((odd, "differs")));
-    // The other nodes had the same hash at that index. So they report "at or before".
-    let differs = format!("index {index}: the hash of this node is ");
-    cluster.logged(leader, &differs).await;
+    // The leader may have gone on to compare with the third node while this one started. So it knows only an upper bound.
+    let differs = "states differ at or before index ";
+    cluster.logged(leader, differs).await;
+    let log = cluster.log(leader);
+    let (bound, _) = log.split_once(differs).unwrap().1.split_once(':').unwrap();
+    assert!(bound.parse::<u64>().unwrap() >= index, "{log}");
     cluster.terminate(odd).await;
 
     cluster.start(odd);
