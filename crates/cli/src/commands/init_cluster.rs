@@ -58,7 +58,7 @@ pub(crate) struct InitCluster {
     /// for each disk. As root, the command also installs this host
     #[arg(long, value_name = "DIR")]
     grow: Vec<PathBuf>,
-    /// Encrypt the data of all servers with the key that each host has at this path. Put it there yourself, for the account minfs
+    /// Encrypt the data of all servers with a key file. You must put it at this path on each host, readable by the account minfs
     #[arg(long, value_name = "FILE")]
     encryption_key_file: Option<PathBuf>,
     /// Where the S3 gateway of each host listens [default: port 9000 on all networks]

@@ -1,4 +1,4 @@
-//! An encrypted data directory: two wrapped copies of its key, and `encrypted/` with everything else.
+//! An encrypted data directory. `key.1` and `key.2` hold its key, wrapped with the operator's key. The data are in `encrypted/`.
 //!
 //! Invariants: `encrypted/` appears with its policy, after both copies were flushed and read back. No key is drawn while it
 //! exists. At least one good copy is there at each moment.

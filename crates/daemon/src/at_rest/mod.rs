@@ -41,7 +41,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Why a data directory cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The key does not go with the directory. That says nothing about the disk.
+    /// The key is missing or wrong, or the directory cannot be used with it. The disk may be healthy.
     #[error("{0}")]
     Key(String),
     /// The disk, or its file system.
