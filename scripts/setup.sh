@@ -25,6 +25,8 @@
 #   scripts/setup.sh package        mmdebstrap and systemd-nspawn, for the test of the Debian package
 #   scripts/setup.sh compose        docker-compose, for the test of the container image; it needs micromamba
 #   scripts/setup.sh helm           Helm, Kubernetes and the AWS CLI, for the test of the chart; it needs micromamba
+#   scripts/setup.sh csi            csi-sanity and the CSI sidecars of Kubernetes, which Go builds
+#   scripts/setup.sh keycloak       Keycloak, which Maven fetches
 #   scripts/setup.sh s3-clients     the Debian packages for scripts/s3-compatibility.sh
 #
 # As root, or if sudo needs no password, it installs Debian packages with apt-get. Otherwise it prints the command for you
@@ -40,6 +42,7 @@ npm=
 crates=()
 conda=()
 unpacked=()
+built=()
 
 # need COMMAND PACKAGE...
 need() {
@@ -147,6 +150,14 @@ for what in "$@"; do
         need openssl openssl
         conda+=("helm:kubernetes-helm kubernetes-client kubernetes-server awscli")
         ;;
+    csi)
+        need go golang-go
+        built+=(csi)
+        ;;
+    keycloak)
+        need mvn maven
+        built+=(keycloak)
+        ;;
     s3-clients)
         for program in rclone restic curl jq docker-registry skopeo; do need "$program" "$program"; done
         need fusermount3 fuse3
@@ -235,6 +246,25 @@ for environment in "${conda[@]}"; do
     else
         problems+=("micromamba (https://mamba.readthedocs.io) could not install ${names[*]}")
     fi
+done
+
+# install_with_its_tool NAME DIRECTORY
+install_with_its_tool() {
+    if [[ "$1" == csi ]]; then
+        cd "$root/tests/install/csi-tools"
+        GOBIN="$2/bin" go install tool &&
+            cp -r --no-preserve mode "$(go list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8)/config/crd" "$2"
+    else
+        mvn --quiet dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:26.7.3:tar.gz -DoutputDirectory="$2" &&
+            tar -xf "$2"/*.tar.gz --strip-components 1 -C "$2"
+    fi
+}
+for name in "${built[@]}"; do
+    dir="$HOME/.cache/minfs/$name"
+    [[ ! -e "$dir/complete" && ${#problems[@]} == 0 ]] || continue
+    echo "setup.sh: installing $name in $dir"
+    mkdir -p "$dir"
+    (install_with_its_tool "$name" "$dir" </dev/null && touch "$dir/complete") || problems+=("could not install $name")
 done
 
 if [[ -n "$npm" && ! "$npm/node_modules/.package-lock.json" -nt "$npm/package-lock.json" && ${#problems[@]} == 0 ]]; then

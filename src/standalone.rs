@@ -162,6 +162,10 @@ async fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     arguments.endpoint()?;
+    if !arguments.as_disk {
+        // A wrong file must not leave a half-made directory.
+        arguments.files()?;
+    }
     let paths = arguments.directories()?;
     let encryption = &arguments.encryption;
     match &*paths {

@@ -144,6 +144,15 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_CROSSINGS='--walks locked-files folders buckets --seeds {size(30, 500)} --operations 60'", cluster, "crossings::"),
             tools="fuse s3", root=True,
         ),
+        "events": Part(
+            "random changes through all doors, while gateways and servers are killed and the webhook fails",
+            Step(f"MINFS_EVENT_SEEDS={size(4, 40)} " + ignored(cluster, "events_give_the_listing").command, "events_give_the_listing"),
+            tools="fuse s3", root=True,
+        ),
+        "keycloak": Part(
+            "single sign-on with Keycloak and Chromium",
+            Step("python3 tests/integrations/keycloak.py"), tools="browser s3 keycloak",
+        ),
         "measurements": Part(
             "the unit tests that print sizes and times; only --full optimizes them",
             ignored(units, "packs_beside_files records_are_read_fast a_large_cluster_takes_seconds"),
@@ -157,6 +166,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         "install-package": install("the Debian package", "package", "package"),
         "install-image": install("the container image and the compose files", "image", "image compose"),
         "install-helm": install("the Helm chart", "helm", "helm"),
+        "install-csi": install("csi-sanity, and the CSI chart with the sidecars of Kubernetes", "csi", "helm csi fuse"),
         "install-cargo": Part("cargo install --locked; a release build", Step(f"{cargo_install} --locked"), root=True),
         "install-newest": Part("cargo install with the newest dependencies", Step(f"{cargo_install} ''"), root=True),
         "s3-clients": Part("the S3 clients of the manual; it builds two", Step("scripts/s3-compatibility.sh"), tools="s3-clients"),

@@ -9,9 +9,6 @@ use super::{DecodeError, invalid};
 use crate::domain::command::{Credential, Limit, Subject, UserChange, UserOp};
 use crate::domain::state::Right;
 
-/// The longest id of a key, in bytes.
-const MAX_KEY_ID_BYTES: usize = 128;
-
 /// Encodes a right at a path.
 pub fn grant_to_proto(path: &str, right: Right) -> pb::Grant {
     let right = match right {
@@ -89,11 +86,7 @@ pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError>
             path: path(&revoked)?,
         },
         Some(P::AddKey(pb::SealedKey { id, sealed })) => {
-            if !(1..=MAX_KEY_ID_BYTES).contains(&id.len()) || !id.chars().all(|c| c.is_ascii_alphanumeric()) {
-                return Err(invalid(format!(
-                    "the id of a key has 1 to {MAX_KEY_ID_BYTES} letters and digits: {id:?}"
-                )));
-            }
+            minfs_proto::limits::check_key_id(&id).map_err(invalid)?;
             UserChange::AddKey { id, sealed }
         }
         Some(P::DeleteKey(id)) => UserChange::DeleteKey { id },

@@ -45,3 +45,56 @@ pub const MAX_DESCRIPTION: usize = 256;
 
 /// Two clocks that differ by more are not both right. AWS allows signed requests the same.
 pub const MAX_CLOCK_SKEW_MS: i64 = 15 * 60_000;
+
+/// The longest name of a user, in bytes.
+pub const MAX_USER_NAME_BYTES: usize = 64;
+
+/// The most grants of one user. Every request of the user reads them.
+pub const MAX_GRANTS: usize = 256;
+
+/// The most keys of one user.
+pub const MAX_KEYS: usize = 16;
+
+/// The most groups of one user.
+pub const MAX_GROUPS: usize = 64;
+
+const MAX_KEY_ID_BYTES: usize = 128;
+
+/// Checks the name of a user. Names stand in certificates, headers, tokens and logs.
+///
+/// # Errors
+/// The text is part of the hashed state: never change it.
+pub fn check_user_name(name: &str) -> Result<(), String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-', '@'].contains(&c);
+    let fits = (1..=MAX_USER_NAME_BYTES).contains(&name.len()) && !name.starts_with(['.', '-']);
+    match fits && name.chars().all(is_plain) {
+        true => Ok(()),
+        false => Err(format!(
+            "the name of a user has 1 to {MAX_USER_NAME_BYTES} letters, digits, and . _ - @, and does not begin with . or -: {name:?}"
+        )),
+    }
+}
+
+/// Checks the id of a key.
+///
+/// # Errors
+/// The message says what is allowed.
+pub fn check_key_id(id: &str) -> Result<(), String> {
+    match (1..=MAX_KEY_ID_BYTES).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric()) {
+        true => Ok(()),
+        false => Err(format!(
+            "the id of a key has 1 to {MAX_KEY_ID_BYTES} letters and digits: {id:?}"
+        )),
+    }
+}
+
+/// Checks the secret of a key.
+///
+/// # Errors
+/// The message says what is allowed.
+pub fn check_secret(secret: &str) -> Result<(), String> {
+    match (32..=128).contains(&secret.len()) && secret.bytes().all(|c| c.is_ascii_graphic()) {
+        true => Ok(()),
+        false => Err("a secret has 32 to 128 printable characters".to_owned()),
+    }
+}

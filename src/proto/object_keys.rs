@@ -45,8 +45,11 @@ pub const CORS: &str = "s3.cors";
 /// The same for its tags.
 pub const BUCKET_TAGS: &str = "s3.tags";
 
+/// The same for its rules for events.
+pub const NOTIFICATION: &str = "s3.notification";
+
 /// The extended attributes that configure a bucket. A copy does not have them.
-pub const BUCKET_SETTINGS: [&str; 4] = [VERSIONING, LIFECYCLE, CORS, BUCKET_TAGS];
+pub const BUCKET_SETTINGS: [&str; 5] = [VERSIONING, LIFECYCLE, CORS, BUCKET_TAGS, NOTIFICATION];
 
 /// `Node::access` of a bucket that a restore has brought back, while it may still have files of a later time. Gateways cannot read
 /// it, so they deny everything.

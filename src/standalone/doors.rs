@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{OptionFuture, join};
-use minfs_cli::ServerArguments;
+use minfs_cli::{Integrations, ServerArguments};
 use minfs_client::Client;
 use minfs_daemon::{addresses, monitoring};
 use minfs_s3::ClusterKeys;
@@ -64,6 +64,13 @@ impl<'a> Doors<'a> {
         let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
         let made = minfs_s3::make_buckets(client, "/", &arguments.buckets()).await;
         made.map_err(|error| format!("a bucket cannot be made: {error} (--bucket)"))?;
+        let (Integrations { sign_on, webhooks }, setup) = arguments.files()?;
+        if let Some(setup) = setup {
+            setup
+                .apply(client, &webhooks)
+                .await
+                .map_err(|error| format!("{error} (--apply)"))?;
+        }
         let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));
         let mut settings = minfs_s3::Settings::default();
         settings.domains.extend_from_slice(&arguments.domain);
@@ -73,12 +80,20 @@ impl<'a> Doors<'a> {
             monitoring: monitoring::listen(monitoring_port, s3_address).await?,
             trusted_proxies: arguments.proxies.trusted_proxy.clone(),
             allows_sse_c: arguments.proxies.allow_sse_c,
+            sign_on: sign_on.clone(),
+            webhooks,
         };
         // It chooses its port last, so that it never takes that of another server.
         let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;
         let start = |port| {
             let (of_s3, stopped) = ((s3_address, public_url), stopped.clone().boxed());
-            console::start(port, (client, keys.clone()), credentials.id(), of_s3, stopped)
+            console::start(
+                port,
+                (client, keys.clone(), sign_on),
+                credentials.id(),
+                of_s3,
+                stopped,
+            )
         };
         let (link, console) = console.map(start).unzip();
         let gateway = minfs_s3::serve_with(

@@ -23,6 +23,8 @@ pub struct ChangedNames {
     pub stamp: Stamp,
     /// A directory and a name in it. It stands for something else now, or for nothing.
     pub names: Vec<(InodeId, String)>,
+    /// Those of them that were directories with content, and are deleted. It may have others, too.
+    pub deleted_trees: Vec<(InodeId, String)>,
 }
 
 /// The last changed names, oldest first.
@@ -87,6 +89,7 @@ mod tests {
         ChangedNames {
             stamp: Stamp(stamp),
             names: vec![(InodeId::ROOT, "a".to_owned()); names],
+            deleted_trees: Vec::new(),
         }
     }
 

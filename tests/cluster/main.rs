@@ -35,6 +35,7 @@ mod golden_data;
 mod hardware;
 mod idle;
 mod inline_content;
+mod integrations;
 mod intruders;
 mod ipv6;
 mod large_files;

@@ -106,10 +106,10 @@ class Servers:
 
 
 class Standalone(Servers):
-    def __init__(self, *options, data=None, **environment):
+    def __init__(self, *options, data=None, s3="127.0.0.1:0", **environment):
         self.key = KEY
         key = {"MINFS_ACCESS_KEY": KEY[0], "MINFS_SECRET_KEY": KEY[1]}
-        self.process = start("minfs", "server", data or local_tree({}), "--s3", "127.0.0.1:0", *options, environment=key | environment)
+        self.process = start("minfs", "server", data or local_tree({}), "--s3", s3, *options, environment=key | environment)
         self.said = {}
         while not (line := self.process.stdout.readline()).startswith("Try it"):
             assert line, (WORK / "servers.log").read_text()
@@ -166,9 +166,9 @@ class Cluster(Servers):
         process.kill()
         process.wait()
 
-    def start_console(self):
+    def start_console(self, *more, listen="127.0.0.1:0"):
         options = ["--server", self.addresses, "--security-dir", self.dir / "security/console", "--record", self.dir / "console.audit"]
-        return start("minfs", "console", "--listen", "127.0.0.1:0", *options).stdout.readline().split()[-1]
+        return start("minfs", "console", "--listen", listen, *options, *more).stdout.readline().split()[-1]
 
     def wait_until_whole(self):
         """Starts what was killed."""

@@ -12,9 +12,9 @@ use minfs_daemon::values::{accept_home, accept_homes};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
-    attributes, backup, cluster, console, copy, diff, edit, encryption, erasure, find, fsck, init_cluster,
-    list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename, replicas, restore, s3,
-    security, server, share, stat, transfer, usage,
+    apply, attributes, backup, cluster, console, copy, csi, diff, edit, encryption, erasure, find, fsck,
+    init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename,
+    replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -66,6 +66,7 @@ pub(crate) enum Command {
     Touch(nodes::Touch),
     Ls(list::Ls),
     Find(find::Find),
+    Watch(watch::Watch),
     Share(share::Share),
     Public(public::Public),
     Stat(stat::Stat),
@@ -119,6 +120,9 @@ pub(crate) enum Command {
     User(UserCommand),
     #[command(subcommand)]
     Token(TokenCommand),
+    Apply(apply::Apply),
+    #[command(subcommand)]
+    Csi(csi::Csi),
     S3(s3::S3),
     Console(console::Console),
     InitCluster(init_cluster::InitCluster),
@@ -209,6 +213,8 @@ impl Command {
             Command::Share(share::Share { path, root, .. }) => vec![path, root],
             Command::Stat(stat::Stat { path, .. })
             | Command::Log(past::Log { path })
+            | Command::Watch(watch::Watch { path })
+            | Command::Apply(apply::Apply { root: path, .. })
             | Command::Truncate(edit::Truncate { path, .. })
             | Command::Quota(usage::QuotaOfDirectory { path, .. })
             | Command::S3(s3::S3 { root: path, .. })
@@ -236,6 +242,7 @@ impl Command {
             | Command::Encrypt(_)
             | Command::Mount(_)
             | Command::Mounts(_)
+            | Command::Csi(_)
             | Command::Security(_)
             | Command::Node(_)
             | Command::User(_)

@@ -32,9 +32,11 @@ use serde_json::json;
 
 pub use self::arguments::Arguments;
 use self::arguments::{Command, parse_words};
+pub use self::commands::apply::Setup;
 pub use self::commands::server::{GROWN, NEW_DISK, ServerArguments};
 use self::commands::{mount, profile, security};
 use self::session::Session;
+pub use self::shared::door::Integrations;
 pub use self::shared::environment::Environment;
 pub use self::shared::failure::{Exit, Failure};
 use self::shared::failure::{print_failure, wait_for_signal};
@@ -145,12 +147,15 @@ fn start_log(is_gateway: bool) {
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
-    let is_gateway = matches!(arguments.command, Command::S3(_) | Command::Console(_));
+    let is_gateway = matches!(
+        arguments.command,
+        Command::S3(_) | Command::Console(_) | Command::Csi(_)
+    );
     start_log(is_gateway);
     if let Command::Backup(backup) = &arguments.command {
         backup.command.set_priority();
     }
-    let mut threads = match is_gateway {
+    let mut threads = match is_gateway && !matches!(arguments.command, Command::Csi(_)) {
         true => tokio::runtime::Builder::new_multi_thread(),
         // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.
         false => tokio::runtime::Builder::new_current_thread(),

@@ -1,5 +1,7 @@
 //! Access keys, for the programs that act for users: the S3 gateway and the console.
 
+mod temporary;
+
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::GetKeyResponse;
 use minfs_proto::{home, text_file};
 
+pub use self::temporary::{TemporaryKey, is_origin};
 use crate::{Client, Error};
 
 /// An access key.
@@ -139,7 +142,7 @@ impl Keys for OneKey {
     }
 }
 
-/// The keys of the cluster's users, which `minfs user key` makes, and one more if there is one. MetaServers give secrets to
+/// The keys of the cluster's users, which `minfs user key` makes, their temporary keys, and one more if there is one. MetaServers give secrets to
 /// gateways with a certificate, and to those in their own process.
 pub struct ClusterKeys {
     client: Client,
@@ -175,6 +178,17 @@ impl ClusterKeys {
     }
 
     async fn ask(&self, access_key: &str) -> crate::Result<Option<Key>> {
+        match TemporaryKey::parse(access_key) {
+            None => self.stored(access_key).await,
+            Some((_, true)) => Ok(None),
+            Some((origin, false)) => Ok(self.stored(origin).await?.map(|Key { secret, user }| Key {
+                secret: TemporaryKey::secret(access_key, &secret),
+                user,
+            })),
+        }
+    }
+
+    async fn stored(&self, access_key: &str) -> crate::Result<Option<Key>> {
         let found = self.known().get(access_key).cloned();
         if let Some((_, key)) = found.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
             return Ok(Some(key));

@@ -66,7 +66,7 @@
 //! - `cluster`: operations on the servers
 //! - `backups`: the whole state, and blocks by their numbers
 //! - [`view`]: the servers, their health and what `fsck` advises, as plain data
-//! - `users`: users, their rights and keys
+//! - `users`: users, their rights and keys. [`grants`]: rights as a file has them
 //! - [`keys`]: finds the user of an access key, for programs that act for users
 //! - [`files`]: reading and writing the content of files
 //! - `endpoints`: the addresses of the MetaServers, given or read from etcd
@@ -89,6 +89,7 @@ pub mod first_release;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gather;
+pub mod grants;
 #[doc(hidden)]
 pub mod hangs;
 pub mod keys;

@@ -117,7 +117,26 @@ impl Client {
         self.stat_node(checked(target)?, 0, true).await
     }
 
-    /// The same, but `None` if nothing is there.
+    /// The directory at `path`, if no symbolic link is on the way to it from `top`. A link could lead anywhere in the cluster.
+    /// Both paths are clean, and `top` is above `path`, or the same.
+    ///
+    /// # Errors
+    /// Those of [`Self::stat`], and [`Reason::NotADirectory`].
+    pub fn directory_below<'a>(&'a self, top: &'a str, path: &'a str) -> BoxFuture<'a, Result<Node>> {
+        Box::pin(async move {
+            let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
+            let mut node = self.stat(top).await?;
+            for part in ends.filter(|end| *end > top.len()).map(|end| &path[..end]) {
+                node = self.stat_link(part).await?;
+                if node.kind() != crate::Kind::Directory {
+                    return Err(refusals::not_a_directory(part).into());
+                }
+            }
+            Ok(node)
+        })
+    }
+
+    /// The same as [`Self::stat_link`], but `None` if nothing is there.
     ///
     /// # Errors
     /// The other errors of [`Self::stat`].

@@ -30,7 +30,7 @@ impl fmt::Debug for NewKey {
 
 impl NewKey {
     /// Draws a key.
-    fn draw() -> Self {
+    pub(crate) fn draw() -> Self {
         const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let id = rand::random::<[u8; 18]>().map(|byte| char::from(LETTERS[usize::from(byte % 32)]));
         NewKey {
@@ -73,12 +73,20 @@ impl Client {
     /// Those of [`Self::change_user`].
     pub async fn add_key(&self, user: &str) -> Result<NewKey> {
         let key = NewKey::draw();
+        self.import_key(user, &key).await.map(|()| key)
+    }
+
+    /// Gives a user a key that the caller has chosen.
+    ///
+    /// # Errors
+    /// Those of [`Self::change_user`].
+    pub async fn import_key(&self, user: &str, key: &NewKey) -> Result<()> {
         let request = AddKeyRequest {
             user: user.to_owned(),
             id: key.id.clone(),
             secret: key.secret.clone(),
         };
-        rpc::add_key(self, request).await.map(|_| key)
+        rpc::add_key(self, request).await.map(drop)
     }
 
     /// A token with all rights of `user`, and the id of the new key behind it: who deletes the key ends the token, and

@@ -10,6 +10,7 @@ use minfs_client::keys::{Key, Keys};
 use minfs_client::view::FileCheck;
 use minfs_daemon::record::Recorder;
 use minfs_security::Guesses;
+use minfs_sign_on::SignOn;
 use tokio::sync::Semaphore;
 
 use crate::cached::Cached;
@@ -40,6 +41,8 @@ pub struct Settings {
     pub s3_root: String,
     /// Gets a line for each refused sign-in.
     pub record: Recorder,
+    /// The providers of single sign-on.
+    pub sign_on: Option<Arc<SignOn>>,
 }
 
 impl Default for Settings {
@@ -49,6 +52,7 @@ impl Default for Settings {
             s3_port: minfs_daemon::addresses::S3,
             s3_root: "/".to_owned(),
             record: Recorder::default(),
+            sign_on: None,
         }
     }
 }

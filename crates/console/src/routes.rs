@@ -1,6 +1,6 @@
 //! Which page answers a request.
 //!
-//! Invariants: a GET changes no file and no user. Every other request needs a sign-in and its token, except the sign-in itself.
+//! Invariants: a GET changes no file, and no user but one that a provider has just signed in. Every other request needs a sign-in and its token, except the sign-in itself.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::failure::{Failure, Result};
 use crate::pages::{
     assets, axis, backups, cluster, content, edit, file, folder, login, mounts, public, restore, servers,
-    share, storage, upload, users,
+    share, sign_on, storage, upload, users,
 };
 use crate::response::{self, Response, redirect};
 use crate::visit::{Request, Visit};
@@ -59,6 +59,7 @@ async fn of_anybody(method: Method, mut request: Request, body: Incoming) -> Res
         ("GET", "") => return Ok(redirect("files")),
         ("GET", "login") => return login::by_link(&request).await,
         ("POST", "login") => return login::by_key(&request).await,
+        ("GET", minfs_sign_on::VIEW) => return sign_on::step(&request).await,
         ("GET", "shared") => return share::download(&request).await,
         ("GET", name) if name.contains('.') => return assets::asset(&request).ok_or_else(no_such_page),
         _ => (),

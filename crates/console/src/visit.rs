@@ -72,7 +72,7 @@ impl Request {
         }
     }
 
-    fn address(&self) -> IpAddr {
+    pub(crate) fn address(&self) -> IpAddr {
         self.peer.connection.address()
     }
 
@@ -117,8 +117,8 @@ impl Request {
         port.map_or("minfs_session".to_owned(), |port| format!("minfs_session_{port}"))
     }
 
-    fn cookie(&self) -> Option<&str> {
-        let start = self.cookie_name() + "=";
+    pub(crate) fn cookie(&self, name: &str) -> Option<&str> {
+        let start = format!("{name}=");
         let lines = self.headers.get_all(header::COOKIE).into_iter();
         // Other programs on this host may have cookies that are not ASCII.
         let mut cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -127,7 +127,7 @@ impl Request {
 
     /// Who is signed in. `None`: nobody, or the sign-in has ended.
     pub(crate) async fn authenticate(&self) -> Result<Option<Identity>> {
-        let cookie = self.cookie().unwrap_or_default();
+        let cookie = self.cookie(&self.cookie_name()).unwrap_or_default();
         let Some(session) = Session::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
             return Ok(None);
         };
@@ -150,7 +150,6 @@ impl Request {
                     token: signer.sign(Purpose::Form, cookie),
                 },
                 key: session.key,
-                signer,
             }
         }))
     }
@@ -161,7 +160,6 @@ pub(crate) struct Identity {
     pub viewer: Viewer,
     /// The id of the key.
     pub key: String,
-    pub signer: Signer,
     /// Whether the request comes from a page of this sign-in.
     pub has_token: bool,
 }

@@ -1,7 +1,7 @@
 //! Code that all servers share: the connection layer ([`connections`]),
 //! logging ([`logging`]), the record of who did what ([`record`]), ports ([`listener`]),
 //! encryption at rest ([`at_rest`]), durable files ([`durable`]) and their modes ([`private`]), full and slow disks ([`free_space`], [`slow_disk`]), copied data directories ([`copies`]), what people type
-//! ([`values`], [`times`], [`addresses`]), and monitoring: an HTTP server
+//! ([`values`], [`times`], [`addresses`], [`yaml`]), requests to other programs ([`outbound`]), and monitoring: an HTTP server
 //! ([`monitoring`]), metrics ([`metrics`]) and the counting of gRPC calls ([`calls`]).
 
 pub mod addresses;
@@ -15,11 +15,13 @@ pub mod listener;
 pub mod logging;
 pub mod metrics;
 pub mod monitoring;
+pub mod outbound;
 pub mod private;
 pub mod record;
 pub mod slow_disk;
 pub mod times;
 pub mod values;
+pub mod yaml;
 
 #[cfg(test)]
 mod forms;

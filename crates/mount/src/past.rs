@@ -143,8 +143,13 @@ impl Fs {
         let mut target = Address::of_directory(Tree { moment, id: 0 }, directory).target;
         let node = match patiently(|| client.stat_link(target.clone())).await {
             Err(Errno::ENOENT) => {
-                target = self.path_above(past).ok_or(Errno::ENOENT)?.as_str().into();
-                patiently(|| client.stat_link(target.clone())).await?
+                let path = self.path_above(past).ok_or(Errno::ENOENT)?;
+                target = path.as_str().into();
+                // A name on the way may have been a link out of the mounted directory.
+                match patiently(|| client.directory_below(&self.path, &path)).await {
+                    Err(Errno::ENOTDIR) => return Err(Errno::ENOENT),
+                    node => node?,
+                }
             }
             node => node?,
         };

@@ -11,15 +11,18 @@
 //! 2. `memory`: the budgets for the memory of requests
 //! 3. `policy`: what the policy and the ACLs of a bucket say about a request
 //! 4. `store`: buckets and objects as directories and files, without a type of s3s
-//! 5. `handlers`: one function for each operation of S3, by subject
-//! 6. `http`: connections, monitoring, hosts and signatures
-//! 7. [`presign`]: signs links, for `minfs share`
-//! 8. [`public`]: shows and switches what is public, for `minfs public` and the console
-//! 9. [`exposure`]: what a restore makes public
-//! 10. `fuzzing`: the fuzz targets, which no server contains
+//! 5. `events`: tells webhooks of changed objects
+//! 6. `handlers`: one function for each operation of S3, by subject
+//! 7. `http`: connections, monitoring, hosts and signatures
+//! 8. [`presign`]: signs links, for `minfs share`
+//! 9. [`public`]: shows and switches what is public, for `minfs public` and the console
+//! 10. [`exposure`]: what a restore makes public
+//! 11. [`setup`]: makes a bucket match a file, for `minfs apply`
+//! 12. `fuzzing`: the fuzz targets, which no server contains
 //!
 //! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
 
+mod events;
 pub mod exposure;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -30,6 +33,7 @@ mod policy;
 pub mod presign;
 pub mod public;
 mod settings;
+pub mod setup;
 mod store;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -37,7 +41,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 pub use ipnet::IpNet;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
@@ -45,6 +49,7 @@ pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
 pub use minfs_client::proto::object_keys::is_bucket_name;
 use tokio::net::TcpListener;
 
+pub use self::events::targets::Webhooks;
 use self::http::gateway::Gateway;
 use self::http::guard::Guard;
 pub use self::settings::Settings;
@@ -102,6 +107,10 @@ pub struct Extras {
     pub trusted_proxies: Vec<IpNet>,
     /// Buckets that neither allow nor block SSE-C allow it.
     pub allows_sse_c: bool,
+    /// The providers whose tokens get temporary keys.
+    pub sign_on: Option<Arc<minfs_sign_on::SignOn>>,
+    /// Where events can go.
+    pub webhooks: Webhooks,
 }
 
 /// The same as [`serve`], with `extras`.
@@ -135,10 +144,24 @@ pub fn serve_with(
         tls,
         trusted_proxies: extras.trusted_proxies,
         allows_sse_c: extras.allows_sse_c,
+        sign_on: extras.sign_on,
+        webhooks: Arc::new(extras.webhooks),
     };
     Box::pin(async move {
         let lifecycle = tokio::spawn(store::lifecycle::run(gateway.store.own_session()));
-        http::server::serve(listener, extras.monitoring, Arc::new(gateway), stop).await;
+        let stop = stop.shared();
+        let events = events::run(
+            gateway.store.own_session(),
+            gateway.webhooks.clone(),
+            gateway.settings.region.clone(),
+        );
+        let requests = http::server::serve(
+            listener,
+            extras.monitoring,
+            Arc::new(gateway),
+            stop.clone().boxed(),
+        );
+        futures::join!(requests, stop.then(|()| events.stop()));
         lifecycle.abort();
     })
 }

@@ -19,6 +19,24 @@ s3:
   # Accept SSE-C in each bucket that does not block it. It needs TLS.
   allowSseC: false
 
+# Users, keys and buckets, as in the file of `minfs apply`: docs/guides/apply.md. The pods that serve S3 apply it when they start.
+setup: {}
+# true: what `setup` does not name is removed. Files and buckets never are.
+prune: false
+# The file of docs/guides/single-sign-on.md. A cluster needs `tls` for it.
+signOn: {}
+# The file of docs/guides/notifications.md.
+webhooks: {}
+# Secrets that these three name. The entry KEY of the secret NAME is the file /etc/minfs/secrets/NAME/KEY.
+secrets: []
+
+console:
+  # Gives the web console a service, RELEASE-console. In a cluster it also starts its pods.
+  enabled: false
+  replicas: 1
+  serviceType: ClusterIP
+  resources: { requests: { cpu: 50m, memory: 64Mi } }
+
 encryption:
   # A secret whose entry `key` encrypts all volumes: docs/guides/encryption.md. The chart never makes one.
   existingSecret: ""

@@ -2,6 +2,7 @@
 //!
 //! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
 
+use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
@@ -9,14 +10,6 @@ use super::rights::{Access, first_user, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
 use crate::domain::state::{Key, Right, User, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
-
-/// The longest name, in bytes.
-const MAX_NAME_BYTES: usize = 64;
-
-/// The most grants, keys and groups of one user. Every request of the user reads them.
-const MAX_GRANTS: usize = 256;
-const MAX_KEYS: usize = 16;
-const MAX_GROUPS: usize = 64;
 
 /// The first number of a user that is given none.
 const FIRST_UID: u32 = 1000;
@@ -106,8 +99,8 @@ fn add<T: Tables>(
     uid: Option<u32>,
     groups: &[u32],
 ) -> Result<Applied, T::Error> {
-    if let Err(refusal) = check_name(name) {
-        return Ok(Err(refusal));
+    if let Err(why) = check_user_name(name) {
+        return Ok(Err(Refusal::invalid_argument(why)));
     }
     if found.is_some() {
         return Ok(Err(Refusal::already_exists(format!(
@@ -136,18 +129,6 @@ fn add<T: Tables>(
         keys: Vec::new(),
     })?;
     Ok(Ok(Outcome::Changed))
-}
-
-/// Names stand in certificates, headers, tokens and logs.
-fn check_name(name: &str) -> Result<(), Refusal> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-', '@'].contains(&c);
-    let fits = (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.starts_with(['.', '-']);
-    match fits && name.chars().all(is_plain) {
-        true => Ok(()),
-        false => Err(Refusal::invalid_argument(format!(
-            "the name of a user has 1 to {MAX_NAME_BYTES} letters, digits, and . _ - @, and does not begin with . or -: {name:?}"
-        ))),
-    }
 }
 
 fn edit(user: &mut User, now_ms: i64, change: &UserChange) -> Result<(), Refusal> {

@@ -4,7 +4,9 @@
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
-use minfs_proto::object_keys::{ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, PART_SIZES};
+use minfs_proto::object_keys::{
+    ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES,
+};
 
 use crate::domain::command::AttributeChange;
 use crate::domain::history::past::Cause;
@@ -53,7 +55,7 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
         Operation::Restore => (&[], &[]),
         Operation::Rescue => {
             attributes.access = without(&attributes.access, &["policy", "acl"]);
-            (&["acl"], &[LIFECYCLE, CORS, BUCKET_TAGS])
+            (&["acl"], &[LIFECYCLE, CORS, BUCKET_TAGS, NOTIFICATION])
         }
     };
     remove(attributes, fields, extended);

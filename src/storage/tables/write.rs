@@ -46,6 +46,8 @@ pub struct StateTxn<'e> {
     old_directories: Vec<(InodeId, Option<ChangedDirectory>)>,
     /// The names that the present log entry has changed.
     changed: Vec<(InodeId, String)>,
+    /// See [`ChangedNames::deleted_trees`].
+    deleted_trees: Vec<(InodeId, String)>,
     /// The names that earlier entries of the transaction have changed.
     changes: Vec<ChangedNames>,
     /// The sessions that have got a recall.
@@ -82,6 +84,7 @@ impl<'e> StateTxn<'e> {
             parts: Vec::new(),
             old_directories: Vec::new(),
             changed: Vec::new(),
+            deleted_trees: Vec::new(),
             changes: Vec::new(),
             recalled: Vec::new(),
             changed_blocks: Vec::new(),
@@ -134,10 +137,12 @@ impl<'e> StateTxn<'e> {
 
     /// Ends a log entry: stores its id as the last applied one, and the state hash after it.
     pub(in crate::storage) fn end_entry(&mut self, log_id: &pb::LogId) -> Result<(), StorageError> {
+        let deleted_trees = std::mem::take(&mut self.deleted_trees);
         if !self.changed.is_empty() {
             self.changes.push(ChangedNames {
                 stamp: self.counters.last_stamp,
                 names: std::mem::take(&mut self.changed),
+                deleted_trees,
             });
         }
         self.put_directories()?;
@@ -256,6 +261,10 @@ impl Tables for StateTxn<'_> {
     }
 
     fn put_directory(&mut self, inode: InodeId, directory: &Directory) -> Result<(), StorageError> {
+        if directory.deleted.is_some_and(|at| at > self.counters.last_stamp) && directory.totals.files > 0 {
+            self.deleted_trees
+                .push((directory.parent, directory.name.clone()));
+        }
         let changed = ChangedDirectory {
             directory: directory.clone(),
             is_newer: true,

@@ -17,7 +17,7 @@ use crate::shared::paths::clean;
 
 /// Run the web console
 ///
-/// People sign in with their S3 key, and can do what their user may. In a secured cluster the console needs the certificate
+/// People sign in with their S3 key or through single sign-on, and can do what their user may. In a secured cluster the console needs the certificate
 /// of a gateway, and serves HTTPS. In an open cluster, the key comes from MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The console is
 /// stateless: run as many as you like, also behind a proxy and below any path.
 #[derive(Debug, Args)]
@@ -35,6 +35,8 @@ pub(crate) struct Console {
     /// Audit log: this file gets a line for each refused connection, sign-in and link; it is rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
+    #[command(flatten)]
+    providers: door::Providers,
 }
 
 impl Console {
@@ -52,6 +54,13 @@ impl Console {
         let mut settings = Settings::default();
         settings.s3_endpoint = Endpoint::public_url(self.endpoint)?;
         settings.s3_root = clean(&self.s3_root)?;
+        settings.sign_on = self.providers.read().map_err(Failure::Usage)?;
+        settings
+            .sign_on
+            .iter()
+            .try_for_each(|it| it.check_console())
+            .map_err(Failure::Usage)?;
+        self.providers.check(client)?;
         let keys = door::keys(client, "console")?;
         let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
         let record = door::record(self.record.as_deref())?;

@@ -18,6 +18,7 @@ Look around
   ls           list directories           find         by name, size or time
   stat         show attributes            cat          print files
   du           sizes of directories       df           space in the cluster
+  watch        print changes as they come
 Transfer
   put          upload a file              get          download a file
   cp           copy files and trees       sync         copy only what differs
@@ -40,11 +41,12 @@ Operate
   fsck         check the files            replicas     show or set replication
   leader       show the leader            ready        health check of a server
   mounts       list mounts, or end one    erasure      files in half the space
-  replace-disk a new disk for a server
+  replace-disk a new disk for a server    csi          volumes for Kubernetes
 Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory
   encryption   show or require it         encrypt      convert a server's data
+  apply        users, buckets from a file
 Type less
   profile      save options by name       shell        run commands in turn
   completions  for bash, zsh and fish     help         help for a command

@@ -4,11 +4,13 @@
 //! `attributes` (chmod, chown), `usage` (du, df, quota), `past` (log, restore, snapshot), `transfer` (put, get, cat), `edit`
 //! (append, truncate, join), `copy` (cp, sync, migrate), `members` (node), `users` (user, token), `help` (completions, man-pages).
 
+pub(crate) mod apply;
 pub(crate) mod attributes;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod console;
 pub(crate) mod copy;
+pub(crate) mod csi;
 pub(crate) mod diff;
 pub(crate) mod edit;
 pub(crate) mod encryption;
@@ -38,3 +40,4 @@ pub(crate) mod stat;
 pub(crate) mod transfer;
 pub(crate) mod usage;
 pub(crate) mod users;
+pub(crate) mod watch;

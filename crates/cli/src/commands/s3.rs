@@ -9,7 +9,8 @@ use minfs_s3::{Extras, Settings, serve_with};
 use minfs_security::Mode;
 use serde_json::json;
 
-use crate::shared::door::{self, ADMINISTRATOR, Buckets, Proxies};
+use crate::commands::apply::Setup;
+use crate::shared::door::{self, ADMINISTRATOR, Buckets, GatewayFiles, Integrations, Proxies};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::Output;
 
@@ -30,6 +31,8 @@ pub(crate) struct S3 {
     pub(crate) root: String,
     #[command(flatten)]
     buckets: Buckets,
+    #[command(flatten)]
+    files: GatewayFiles,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
@@ -50,6 +53,9 @@ pub(crate) struct S3 {
 impl S3 {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let security = client.options().tls.mode();
+        let Integrations { sign_on, webhooks } = self.files.read().map_err(Failure::Usage)?;
+        let setup = Setup::of_gateway(&self.files, &self.root).map_err(Failure::Usage)?;
+        self.files.providers.check(client)?;
         let keys = door::keys(client, "gateway")?;
         let (listener, address) = door::listen(&self.listen, addresses::S3).await?;
         let monitoring = monitoring::listen(self.monitoring_port, address).await;
@@ -73,6 +79,9 @@ impl S3 {
             client.acting_for(ADMINISTRATOR)
         };
         minfs_s3::make_buckets(&maker, &self.root, &self.buckets.names()).await?;
+        if let Some(setup) = setup {
+            setup.apply(&maker, &webhooks).await?;
+        }
         let mut settings = Settings {
             record: record.clone(),
             root: self.root,
@@ -90,6 +99,8 @@ impl S3 {
             monitoring,
             trusted_proxies: self.proxies.trusted_proxy,
             allows_sse_c: self.proxies.allow_sse_c,
+            sign_on,
+            webhooks,
         };
         serve_with(listener, extras, client.clone(), keys, settings, stop).await;
         record.flush();

@@ -10,7 +10,8 @@ use clap::Args;
 use minfs_client::Error;
 use serde_json::json;
 
-use crate::shared::door::{Buckets, Proxies};
+use crate::commands::apply::Setup;
+use crate::shared::door::{Buckets, GatewayFiles, Integrations, Proxies};
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, printable};
@@ -77,6 +78,8 @@ pub struct ServerArguments {
     endpoint: Option<String>,
     #[command(flatten)]
     buckets: Buckets,
+    #[command(flatten)]
+    files: GatewayFiles,
     /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
     /// [default: localhost]
     #[arg(long, value_name = "NAME")]
@@ -132,6 +135,21 @@ impl ServerArguments {
     /// It is no URL of a server.
     pub fn endpoint(&self) -> Result<Option<String>, String> {
         Endpoint::public_url(self.endpoint.clone()).map_err(|why| format!("{why} (--endpoint)"))
+    }
+
+    /// Reads the files of `--sign-on`, `--webhooks` and `--apply`.
+    ///
+    /// # Errors
+    /// The message names the file and the option.
+    pub fn files(&self) -> Result<(Integrations, Option<Setup>), String> {
+        let integrations = self.files.read()?;
+        if self.console.as_deref() != Some("off") {
+            integrations
+                .sign_on
+                .iter()
+                .try_for_each(|it| it.check_console())?;
+        }
+        Ok((integrations, Setup::of_gateway(&self.files, "/")?))
     }
 
     /// The buckets to make at the start.

@@ -196,9 +196,9 @@ pub(crate) struct QuotaOfDirectory {
 
 /// A number, or `none`.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Limit(Option<u64>);
+pub(crate) struct Limit(pub(crate) Option<u64>);
 
-fn limit(text: &str) -> Result<Limit, String> {
+pub(crate) fn limit(text: &str) -> Result<Limit, String> {
     match text.eq_ignore_ascii_case("none") {
         true => Ok(Limit(None)),
         false => parse_bytes(text).map(|number| Limit(Some(number))),

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{self, Grant, NewUser, User};
 use minfs_client::proto::path::CleanPath;
-use minfs_client::{Client, NewKey, Token, TokenLimit};
+use minfs_client::{Client, NewKey, Token, TokenLimit, grants};
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure, local_failure};
@@ -159,14 +159,6 @@ pub(crate) enum Right {
     Administer,
 }
 
-fn right_name(right: admin::Right) -> &'static str {
-    match right {
-        admin::Right::Read => "read",
-        admin::Right::Write => "write",
-        admin::Right::Administer => "administer",
-    }
-}
-
 /// Runs `user`.
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
@@ -228,7 +220,7 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let grants = user
             .grants
             .iter()
-            .map(|grant| format!("{} {}", right_name(grant.right()), grant.path));
+            .map(|grant| format!("{} {}", grants::word(grant.right()), grant.path));
         let keys = user.keys.iter().map(|key| key.id.clone());
         let (grants, keys) = (
             grants.collect::<Vec<_>>().join(", "),
@@ -249,7 +241,7 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
 
 fn document(user: &User) -> serde_json::Value {
     let grants = user.grants.iter();
-    let grants = grants.map(|grant| json!({"path": grant.path, "right": right_name(grant.right())}));
+    let grants = grants.map(|grant| json!({"path": grant.path, "right": grants::word(grant.right())}));
     let keys = user.keys.iter();
     let keys = keys.map(|key| json!({"id": key.id, "since": time(key.since_ms)}));
     json!({

@@ -1,7 +1,7 @@
 //! The start of `s3` and `console`: both are servers that act for the users of keys.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
@@ -11,8 +11,10 @@ use minfs_client::keys::{AccessKey, ClusterKeys, MINIO_VARIABLES, OneKey, VARIAB
 use minfs_daemon::addresses::{parse_listen, split_list};
 use minfs_daemon::listener::bind_named;
 use minfs_daemon::record::{self, Recorder};
+use minfs_s3::Webhooks;
 use minfs_security::Mode;
 use minfs_security::old_clients::parse_network;
+use minfs_sign_on::SignOn;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
@@ -80,6 +82,72 @@ pub struct Proxies {
     /// Accept objects with a customer's key (SSE-C) in each bucket that does not block them. They need TLS
     #[arg(long, env = "MINFS_ALLOW_SSE_C", hide_env_values = true, value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_sse_c: bool,
+}
+
+/// The option `--sign-on`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Providers {
+    /// Single sign-on: a YAML file with providers of OpenID Connect, and the rules for whom they admit
+    #[arg(long, value_name = "FILE", env = "MINFS_SIGN_ON", hide_env_values = true)]
+    sign_on: Option<PathBuf>,
+}
+
+impl Providers {
+    pub(crate) fn read(&self) -> Result<Option<Arc<SignOn>>, String> {
+        let read = self.sign_on.as_deref().map(SignOn::read).transpose();
+        read.map(|found| found.map(Arc::new))
+            .map_err(|why| format!("{why} (--sign-on)"))
+    }
+
+    /// Only a secured cluster knows who is a gateway, and gives it the keys of users.
+    pub(crate) fn check(&self, client: &Client) -> Result<(), Failure> {
+        let is_gateway = client
+            .options()
+            .tls
+            .identity()
+            .is_some_and(|it| it.role == minfs_security::Role::Gateway);
+        let why = "--sign-on needs `minfs server`, or a secured cluster and the certificate of a gateway";
+        (is_gateway || self.sign_on.is_none())
+            .then_some(())
+            .ok_or_else(|| Failure::Usage(why.to_owned()))
+    }
+}
+
+/// The files that a gateway reads at its start.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct GatewayFiles {
+    #[command(flatten)]
+    pub(crate) providers: Providers,
+    /// A YAML file with the webhooks to which buckets can send events
+    #[arg(long, value_name = "FILE", env = "MINFS_WEBHOOKS", hide_env_values = true)]
+    webhooks: Option<PathBuf>,
+    /// Make users and buckets match this file at the start, as `minfs apply` does
+    #[arg(long, value_name = "FILE", env = "MINFS_APPLY", hide_env_values = true)]
+    pub(crate) apply: Option<PathBuf>,
+    /// With --apply: also remove the users, grants, keys and settings that it does not name
+    #[arg(long, requires = "apply")]
+    pub(crate) prune: bool,
+}
+
+/// What they say.
+#[derive(Debug)]
+pub struct Integrations {
+    /// `--sign-on`
+    pub sign_on: Option<Arc<SignOn>>,
+    /// `--webhooks`
+    pub webhooks: Webhooks,
+}
+
+impl GatewayFiles {
+    pub(crate) fn read(&self) -> Result<Integrations, String> {
+        let webhooks = self.webhooks.as_deref().map(Webhooks::read).transpose();
+        Ok(Integrations {
+            sign_on: self.providers.read()?,
+            webhooks: webhooks
+                .map_err(|why| format!("{why} (--webhooks)"))?
+                .unwrap_or_default(),
+        })
+    }
 }
 
 /// The buckets that a gateway makes at its start.

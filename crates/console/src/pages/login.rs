@@ -13,7 +13,7 @@ use crate::text::Time;
 use crate::visit::Request;
 
 /// How long a sign-in lasts, in seconds.
-const LIFETIME: i64 = 12 * 3600;
+pub(super) const LIFETIME: i64 = 12 * 3600;
 
 #[derive(Template)]
 #[template(path = "login.html")]
@@ -21,6 +21,8 @@ struct Login<'a> {
     next: String,
     key: &'a str,
     problem: Option<&'a str>,
+    /// Their labels and URLs.
+    providers: Vec<(&'a str, String)>,
 }
 
 /// The form. `returns`: the request is repeated after the sign-in.
@@ -30,7 +32,25 @@ pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> R
         false => request.params.get("next").to_owned(),
     };
     let (next, key) = (encode(&next), request.params.get("key"));
-    let mut response = response::page(None, "", "Sign in", &Login { next, key, problem }.render()?)?;
+    let providers = request
+        .console
+        .settings
+        .sign_on
+        .iter()
+        .flat_map(|it| it.links())
+        .collect();
+    let mut response = response::page(
+        None,
+        "",
+        "Sign in",
+        &Login {
+            next,
+            key,
+            problem,
+            providers,
+        }
+        .render()?,
+    )?;
     // A health check asks for the form itself.
     if problem.is_some() || request.view != "login" {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
@@ -48,7 +68,7 @@ pub(crate) async fn by_key(request: &Request) -> Result<Response> {
             .any(|typed| signature::is_same(&key.secret, typed))
     };
     match request.judge(request.console.key(id).await?, is_right) {
-        Some(key) => sign_in(request, id, &key).await,
+        Some(key) => sign_in(request, id, &key, request.params.get("next")).await,
         None => form(
             request,
             false,
@@ -64,7 +84,7 @@ pub(crate) async fn by_link(request: &Request) -> Result<Response> {
     if let Some(id) = request.console.use_link(request.params.get("once"))
         && let Some(key) = request.console.key(&id).await?
     {
-        return sign_in(request, &id, &key).await;
+        return sign_in(request, &id, &key, request.params.get("next")).await;
     }
     match request.authenticate().await? {
         Some(_) => Ok(redirect("files")),
@@ -76,18 +96,18 @@ pub(crate) async fn by_link(request: &Request) -> Result<Response> {
     }
 }
 
-async fn sign_in(request: &Request, id: &str, key: &Key) -> Result<Response> {
+pub(super) async fn sign_in(request: &Request, id: &str, key: &Key, next: &str) -> Result<Response> {
     let users = request.console.files_of(&key.user).client().users().await?;
     let session = Session {
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,
         is_administrator: is_administrator(&users, &key.user),
     };
-    let mut response = redirect(own_view(request.params.get("next")));
+    let mut response = redirect(own_view(next));
     set_cookie(
         request,
         &mut response,
-        &session.cookie(&Signer::new(&key.secret)),
+        (&request.cookie_name(), &session.cookie(&Signer::new(&key.secret))),
         LIFETIME,
     );
     Ok(response)
@@ -95,16 +115,22 @@ async fn sign_in(request: &Request, id: &str, key: &Key) -> Result<Response> {
 
 pub(crate) fn sign_out(request: &Request) -> Response {
     let mut response = redirect("login");
-    set_cookie(request, &mut response, "", 0);
+    set_cookie(request, &mut response, (&request.cookie_name(), ""), 0);
     response
 }
 
 /// Without `Path`, the cookie belongs to the path that the browser sees. With `Lax`, a link from elsewhere opens its view.
-fn set_cookie(request: &Request, response: &mut Response, value: &str, seconds: i64) {
+pub(super) fn set_cookie(
+    request: &Request,
+    response: &mut Response,
+    (name, value): (&str, &str),
+    seconds: i64,
+) {
     let secure = if request.is_https() { "; Secure" } else { "" };
-    let name = request.cookie_name();
     let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
-    response::set(response, header::SET_COOKIE, &cookie);
+    if let Ok(cookie) = cookie.try_into() {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
 }
 
 /// `next` if it stays in this console.

@@ -17,6 +17,7 @@ pub(crate) mod public;
 pub(crate) mod restore;
 pub(crate) mod servers;
 pub(crate) mod share;
+pub(crate) mod sign_on;
 pub(crate) mod storage;
 pub(crate) mod upload;
 pub(crate) mod users;

@@ -2,6 +2,7 @@
 
 use askama::Template;
 use http::StatusCode;
+use minfs_client::keys::TemporaryKey;
 use minfs_client::proto::address::HostPort;
 use minfs_client::{Client, Kind, Moment};
 use minfs_s3::public::{Public, place_of};
@@ -99,10 +100,19 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let lifetime = lifetime.filter(|ms| *ms <= MAX_LIFETIME_MS);
     let until =
         Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
-    let url = signed(&place, &visit.identity.key, until);
+    // A link outlives the temporary key of a sign-on.
+    let id =
+        TemporaryKey::parse(&visit.identity.key).map_or(visit.identity.key.as_str(), |(origin, _)| origin);
+    let key = visit
+        .request
+        .console
+        .key(id)
+        .await?
+        .ok_or_else(|| Failure::invalid("your key was deleted"))?;
+    let url = signed(&place, id, until);
     let url = format!(
         "{url}&signature={}",
-        visit.identity.signer.sign(Purpose::Share, &url)
+        Signer::new(&key.secret).sign(Purpose::Share, &url)
     );
     page(visit, &place, Some((url, Time(until)))).await
 }
@@ -157,7 +167,8 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
     if let Some(prefix) = &prefix {
         let key = format!(
             "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY=YOUR_SECRET",
-            quoted(&visit.identity.key)
+            TemporaryKey::parse(&visit.identity.key)
+                .map_or(quoted(&visit.identity.key), |_| "YOUR_KEY".to_owned())
         );
         let aws = format!(
             "aws --endpoint-url {} s3 ls {}",

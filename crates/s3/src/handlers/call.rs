@@ -28,6 +28,7 @@ pub(crate) struct Call {
     pub(crate) is_tls: bool,
     /// [`Extras::allows_sse_c`](crate::Extras::allows_sse_c).
     pub(crate) allows_sse_c: bool,
+    pub(crate) webhooks: Arc<crate::events::targets::Webhooks>,
     /// The headers behind the content.
     pub(crate) trailers: Option<Trailers>,
 }

@@ -1,7 +1,5 @@
 //! The CORS rules and the lifecycle rules of buckets, and the settings that no bucket has.
 
-use std::collections::BTreeSet;
-
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde::Serialize;
@@ -12,11 +10,8 @@ use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
 use crate::store::buckets;
 use crate::store::clock::new_id;
-use crate::store::rules::RawRules;
+use crate::store::rules::{MAX_RULES, RawRules};
 use crate::store::settings::{Cors, bucket_attributes};
-
-/// The rules of one configuration, as in AWS.
-const MAX_RULES: usize = 1000;
 
 const MAX_CORS_RULES: usize = 100;
 
@@ -152,17 +147,7 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             "there can be 1 to {MAX_RULES} lifecycle rules"
         ));
     }
-    let mut ids = BTreeSet::new();
-    for rule in &mut lifecycle.rules {
-        rule.checked()?;
-        let id = rule.id.get_or_insert_with(new_id);
-        if id.len() > 255 || !ids.insert(id.clone()) {
-            return Err(s3_error!(
-                InvalidArgument,
-                "each rule has an id of its own, of up to 255 characters: {id}"
-            ));
-        }
-    }
+    lifecycle.complete(new_id)?;
     buckets::set_lifecycle(&call.session, &input.bucket, Some(&lifecycle)).await?;
     Ok(S3Response::new(PutBucketLifecycleConfigurationOutput {
         transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),

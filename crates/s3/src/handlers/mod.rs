@@ -26,6 +26,7 @@
 //! 22. `multipart`: multipart uploads
 //! 23. `buckets`: buckets and their versioning
 //! 24. `configuration`: CORS rules and lifecycle rules
+//! 25. `notifications`: which events a bucket sends
 
 pub(crate) mod acl;
 pub(crate) mod asker;
@@ -44,6 +45,7 @@ pub(crate) mod fields;
 pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod multipart;
+pub(crate) mod notifications;
 pub(crate) mod policy;
 pub(crate) mod properties;
 pub(crate) mod read;

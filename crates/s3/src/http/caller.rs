@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use minfs_client::keys::{Key, Keys};
+use minfs_client::keys::{Key, Keys, TemporaryKey};
 use minfs_client::proto::metadata::ANONYMOUS;
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
@@ -90,6 +90,9 @@ impl S3Auth for Caller {
         match self.0.key.get() {
             Some((id, key)) if id == access_key => Ok(key.secret.clone().into()),
             Some(_) => Err(s3_error!(AccessDenied, "the request has more than one signature")),
+            None if TemporaryKey::parse(access_key).is_some_and(|(_, has_expired)| has_expired) => {
+                Err(s3_error!(ExpiredToken, "the temporary key has expired"))
+            }
             None => Err(s3_error!(InvalidAccessKeyId, "the access key does not exist")),
         }
     }

@@ -88,6 +88,7 @@ impl Handlers {
             is_virtual_host: is_virtual_host(&request.headers, &self.0.settings),
             is_tls: admitted.peer.is_encrypted,
             allows_sse_c: self.0.allows_sse_c,
+            webhooks: self.0.webhooks.clone(),
             trailers: admitted.trailers,
         };
         let facts = Facts {
@@ -161,6 +162,8 @@ requests! {
     multipart::list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput if ListBucketMultipartUploads,
     multipart::list_parts: ListPartsInput => ListPartsOutput if ListMultipartUploadParts at key,
     multipart::upload_part: UploadPartInput => UploadPartOutput if PutObject at key,
+    notifications::get_bucket_notification_configuration: GetBucketNotificationConfigurationInput => GetBucketNotificationConfigurationOutput if GetBucketNotification,
+    notifications::put_bucket_notification_configuration: PutBucketNotificationConfigurationInput => PutBucketNotificationConfigurationOutput if PutBucketNotification,
     policy::delete_bucket_ownership_controls: DeleteBucketOwnershipControlsInput => DeleteBucketOwnershipControlsOutput if PutBucketOwnershipControls,
     policy::delete_bucket_policy: DeleteBucketPolicyInput => DeleteBucketPolicyOutput if DeleteBucketPolicy,
     policy::delete_public_access_block: DeletePublicAccessBlockInput => DeletePublicAccessBlockOutput if PutBucketPublicAccessBlock,

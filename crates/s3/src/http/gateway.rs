@@ -9,6 +9,7 @@ use s3s::S3Result;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
+use crate::events::targets::Webhooks;
 use crate::handlers::asker::{not_public, settings_of};
 use crate::http::guard::Guard;
 use crate::http::host::{BucketNames, Domains};
@@ -31,6 +32,8 @@ pub(crate) struct Gateway {
     pub(crate) tls: Tls,
     pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
     pub(crate) allows_sse_c: bool,
+    pub(crate) sign_on: Option<Arc<minfs_sign_on::SignOn>>,
+    pub(crate) webhooks: Arc<Webhooks>,
 }
 
 impl Gateway {

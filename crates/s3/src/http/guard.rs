@@ -45,6 +45,11 @@ impl Guard {
         }
     }
 
+    /// Counts a refused token.
+    pub(crate) fn note_guess(&self, address: IpAddr) {
+        self.guesses.add(address);
+    }
+
     /// Records a request that was answered with 403 and this `code`. Returns whether it was a guess.
     pub(crate) async fn forbidden(
         &self,

@@ -20,7 +20,8 @@
 //! 16. `answers`: completes errors
 //! 17. `unread`: content that is refused
 //! 18. `monitoring`: metrics, and whether the gateway can serve
-//! 19. `server`: the ports, and the limits of their connections
+//! 19. `sts`: temporary keys for a token
+//! 20. `server`: the ports, and the limits of their connections
 
 mod admission;
 mod answers;
@@ -39,5 +40,6 @@ mod peer;
 pub(crate) mod server;
 mod service;
 mod signature;
+mod sts;
 mod unread;
 pub(crate) mod xml;

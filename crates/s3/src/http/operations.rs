@@ -305,6 +305,7 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
     GetBucketEncryption: GET Bucket ["encryption"];
     GetBucketLifecycleConfiguration: GET Bucket ["lifecycle"];
     GetBucketLocation: GET Bucket ["location"];
+    GetBucketNotificationConfiguration: GET Bucket ["notification"];
     GetBucketOwnershipControls: GET Bucket ["ownershipControls"];
     GetBucketPolicy: GET Bucket ["policy"];
     GetBucketPolicyStatus: GET Bucket ["policyStatus"];
@@ -335,6 +336,11 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
         "x-amz-transition-default-minimum-object-size=all_storage_classes_128K",
         "x-amz-transition-default-minimum-object-size=varies_by_storage_class",
     ]]);
+    // No test event is sent in any case.
+    PutBucketNotificationConfiguration: PUT Bucket ["notification"] .headers(&[CHECKSUMS, &["x-amz-skip-destination-validation"]]) .elements(&[
+        "QueueConfiguration/Event", "QueueConfiguration/Filter/S3Key/FilterRule/Name", "QueueConfiguration/Filter/S3Key/FilterRule/Value",
+        "QueueConfiguration/Id", "QueueConfiguration/Queue",
+    ]);
     PutBucketOwnershipControls: PUT Bucket ["ownershipControls"] .headers(&[CHECKSUMS]) .elements(&["Rule/ObjectOwnership"]);
     // An administrator can always change the policy.
     PutBucketPolicy: PUT Bucket ["policy"] .headers(&[CHECKSUMS, &["x-amz-confirm-remove-self-bucket-access"]]);

@@ -27,6 +27,7 @@ use crate::http::host::{level_of, other_region};
 use crate::http::monitoring::{Monitor, PORT, Requests};
 use crate::http::peer::peer_of;
 use crate::http::service::Service;
+use crate::http::sts;
 use crate::http::unread::close_if_unread;
 
 const LIMITS: http1::Limits = http1::Limits {
@@ -136,6 +137,7 @@ impl Handler {
         let level = level_of(uri, headers, &self.server.gateway.settings);
         let operation = match operation_of(method, level, uri, headers) {
             _ if method == Method::OPTIONS => "Preflight",
+            _ if sts::is_for_sts(&request, &self.server.gateway) => sts::ACTION,
             _ if is_form(&request) => "PostObject",
             Some(operation) => operation.name,
             None => "Unknown",
@@ -154,7 +156,10 @@ impl Handler {
         {
             return refused(failure);
         }
-        let began = Instant::now();
+        let (began, id) = (Instant::now(), format!("{:016X}", rand::random::<u64>()));
+        if sts::is_for_sts(&request, gateway) {
+            return Box::pin(sts::answer(request, gateway, address, &id)).await;
+        }
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let host = request.headers().get(http::header::HOST).cloned();
         let caller = Caller::new(
@@ -173,7 +178,6 @@ impl Handler {
             }
             answer
         };
-        let id = format!("{:016X}", rand::random::<u64>());
         answers::complete(&mut answer, &id, host.as_ref());
         log::debug!("{method} {path}: {}", answer.status());
         if answer.status() == http::StatusCode::FORBIDDEN {

@@ -38,11 +38,11 @@ actions! {
     Object Write: AbortMultipartUpload DeleteObject DeleteObjectTagging DeleteObjectVersionTagging PutObject PutObjectAcl
         PutObjectRetention PutObjectTagging PutObjectVersionAcl PutObjectVersionTagging;
     Object Administer: BypassGovernanceRetention DeleteObjectVersion PutObjectLegalHold;
-    Bucket Read: GetBucketAcl GetBucketCORS GetBucketLocation GetBucketObjectLockConfiguration GetBucketOwnershipControls
+    Bucket Read: GetBucketAcl GetBucketCORS GetBucketLocation GetBucketNotification GetBucketObjectLockConfiguration GetBucketOwnershipControls
         GetBucketPolicy GetBucketPolicyStatus GetBucketPublicAccessBlock GetBucketTagging GetBucketVersioning
         GetBucketWebsite GetEncryptionConfiguration GetLifecycleConfiguration GetReplicationConfiguration ListBucket
         ListBucketMultipartUploads ListBucketVersions;
-    Bucket Write: DeleteBucket PutBucketCORS PutBucketTagging;
+    Bucket Write: DeleteBucket PutBucketCORS PutBucketNotification PutBucketTagging;
     Bucket Administer: DeleteBucketPolicy PutBucketAcl PutBucketObjectLockConfiguration PutBucketOwnershipControls
         PutBucketPolicy PutBucketPublicAccessBlock PutBucketVersioning PutEncryptionConfiguration PutLifecycleConfiguration;
 }
@@ -57,9 +57,9 @@ pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
     (
         Subject::Bucket,
         "CreateBucket DeleteBucketWebsite GetAccelerateConfiguration GetAnalyticsConfiguration GetBucketLogging \
-         GetBucketNotification GetBucketRequestPayment GetIntelligentTieringConfiguration GetInventoryConfiguration \
+         GetBucketRequestPayment GetIntelligentTieringConfiguration GetInventoryConfiguration \
          GetMetricsConfiguration ListAllMyBuckets ListenBucketNotification PutAccelerateConfiguration \
-         PutAnalyticsConfiguration PutBucketLogging PutBucketNotification PutBucketRequestPayment PutBucketWebsite \
+         PutAnalyticsConfiguration PutBucketLogging PutBucketRequestPayment PutBucketWebsite \
          PutIntelligentTieringConfiguration PutInventoryConfiguration \
          PutMetricsConfiguration PutReplicationConfiguration",
     ),

@@ -191,7 +191,7 @@ async fn remove_directories_below(session: &Session, path: &str) -> Result<()> {
     Ok(())
 }
 
-fn versioning_steps(path: &str, is_enabled: bool) -> Vec<Operation> {
+pub(crate) fn versioning_steps(path: &str, is_enabled: bool) -> Vec<Operation> {
     let status = if is_enabled { "Enabled" } else { "Suspended" };
     let change = AttributeChange {
         set_extended: [(bucket_attributes::VERSIONING.to_owned(), status.into())].into(),
@@ -206,7 +206,7 @@ fn versioning_steps(path: &str, is_enabled: bool) -> Vec<Operation> {
     vec![set_attributes(path, change), rules]
 }
 
-fn lock_configuration(path: &str, lock: BucketLock) -> Operation {
+pub(crate) fn lock_configuration(path: &str, lock: BucketLock) -> Operation {
     Operation::ConfigureBucket(ConfigureBucket {
         bucket: Some(path.into()),
         access: None,

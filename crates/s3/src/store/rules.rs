@@ -1,7 +1,7 @@
 //! Lifecycle rules. A bucket stores them as the client wrote them ([`RawRule`]). Only a [`Rule`] is ever applied, and only a raw
 //! rule that is fully understood becomes one. The checks are those of AWS.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,6 +11,9 @@ use time::format_description::well_known::Rfc3339;
 use crate::store::error::{Result, StoreError};
 
 pub(crate) const DAY_MS: i64 = 24 * 3600 * 1000;
+
+/// The rules of one configuration, as in AWS.
+pub(crate) const MAX_RULES: usize = 1000;
 
 /// The most noncurrent versions that a rule can spare, as in AWS.
 const MAX_SPARED: u32 = 100;
@@ -155,6 +158,22 @@ fn positive(name: &str, value: Option<i64>) -> Result<u32> {
     let value = value.ok_or_else(|| StoreError::Malformed(format!("a lifecycle rule lacks {name}")))?;
     let valid = u32::try_from(value).ok().filter(|value| *value > 0);
     valid.ok_or_else(|| StoreError::InvalidArgument(format!("{name} must be more than 0, not {value}")))
+}
+
+impl RawRules {
+    /// Checks all rules, and gives an id to each that has none.
+    pub(crate) fn complete(&mut self, mut new_id: impl FnMut() -> String) -> Result<()> {
+        let mut ids = BTreeSet::new();
+        for rule in &mut self.rules {
+            rule.checked()?;
+            let id = rule.id.get_or_insert_with(&mut new_id);
+            if id.len() > 255 || !ids.insert(id.clone()) {
+                let why = format!("each rule has an id of its own, of up to 255 characters: {id}");
+                return Err(StoreError::InvalidArgument(why));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl RawRule {

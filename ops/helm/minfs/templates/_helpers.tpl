@@ -1,4 +1,4 @@
-{{/* A template that takes a list gets the root first, and then the component: server, meta, data or s3. */}}
+{{/* A template that takes a list gets the root first, and then the component: server, meta, data, s3 or console. */}}
 
 {{/* YAML reads a bare `off` as false. */}}
 {{- define "minfs.tls" }}{{ .Values.tls | default "off" }}{{ end }}
@@ -73,7 +73,7 @@ affinity:
   podAntiAffinity:
     {{- $apart := dict "topologyKey" $.Values.spread.topologyKey }}
     {{- $_ := set $apart "labelSelector" (dict "matchLabels" (include "minfs.selector" . | fromYaml)) }}
-    {{- if and $.Values.spread.required (ne (last .) "s3") }}
+    {{- if and $.Values.spread.required (has (last .) (list "meta" "data")) }}
     requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
     {{- else }}
     preferredDuringSchedulingIgnoredDuringExecution: [{ weight: 100, podAffinityTerm: {{ toJson $apart }} }]
@@ -91,6 +91,11 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 terminationMessagePolicy: FallbackToLogsOnError
+{{- if eq (last .) "console" }}
+readinessProbe:
+  tcpSocket: { port: console }
+  periodSeconds: 2
+{{- else }}
 # Only readiness depends on other pods, so no pod is killed for waiting. A start may verify a large state: it gets an hour.
 startupProbe:
   httpGet: { path: /live, port: monitoring }
@@ -111,6 +116,7 @@ readinessProbe:
   initialDelaySeconds: {{ $.Values.dnsCacheSeconds }}
   {{- end }}
 {{- end }}
+{{- end }}
 
 {{/* What a pod with data needs for encryption at rest: its `env`, `volumeMounts` or `volumes`. */}}
 {{- define "minfs.encryption" }}
@@ -126,6 +132,57 @@ readinessProbe:
 - { name: encryption, mountPath: /etc/minfs/encryption, readOnly: true }
 {{- else }}
 - { name: encryption, secret: { secretName: {{ quote . }}, defaultMode: 288, items: [{ key: key, path: key }] } }
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The files of --apply, --sign-on and --webhooks, by the names of these options. */}}
+{{- define "minfs.files" }}
+{{- range $option, $content := dict "apply" .Values.setup "sign-on" .Values.signOn "webhooks" .Values.webhooks }}
+{{- with $content }}
+{{ $option }}: {{ toPrettyJson . | quote }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* What a pod needs for those files: its `annotations`, `args`, `consoleArgs`, `volumeMounts` or `volumes`. */}}
+{{- define "minfs.withFiles" }}
+{{- $ := first . }}
+{{- $part := last . }}
+{{- $files := include "minfs.files" $ | fromYaml }}
+{{- if not $files }}
+{{- else if eq $part "annotations" }}
+minfs/files: {{ toJson $files | sha256sum | quote }}
+{{- else if eq $part "args" }}
+{{- range $option, $_ := $files }}
+- --{{ $option }}=/etc/minfs/files/{{ $option }}
+{{- end }}
+{{- if and $.Values.prune $.Values.setup }}
+- --prune
+{{- end }}
+{{- else if eq $part "consoleArgs" }}
+{{- if $.Values.signOn }}
+- --sign-on=/etc/minfs/files/sign-on
+{{- end }}
+{{- else if eq $part "volumeMounts" }}
+- { name: files, mountPath: /etc/minfs/files, readOnly: true }
+{{- range $i, $name := $.Values.secrets }}
+- { name: secret-{{ $i }}, mountPath: /etc/minfs/secrets/{{ $name }}, readOnly: true }
+{{- end }}
+{{- if $.Values.signOn }}
+- { name: kubernetes, mountPath: /etc/minfs/kubernetes, readOnly: true }
+{{- end }}
+{{- else }}
+- { name: files, configMap: { name: {{ $.Release.Name }}-files } }
+{{- range $i, $name := $.Values.secrets }}
+- { name: secret-{{ $i }}, secret: { secretName: {{ quote $name }}, defaultMode: 288 } }
+{{- end }}
+{{- if $.Values.signOn }}
+{{- /* Kubernetes shows the keys of its tokens only to who has one. */}}
+- name: kubernetes
+  projected:
+    defaultMode: 288
+    sources: [{ serviceAccountToken: { path: token } }, { configMap: { name: kube-root-ca.crt } }]
 {{- end }}
 {{- end }}
 {{- end }}
@@ -177,4 +234,22 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "minfs.selector" . | nindent 6 }}
+{{- end }}
+
+{{/* The end of the container of a gateway or a console, and the volumes of its pod. */}}
+{{- define "minfs.gatewayVolumes" }}
+{{- $hasTls := ne (include "minfs.tls" .) "off" }}
+    volumeMounts:
+      {{- if $hasTls }}
+      - { name: security, mountPath: /etc/minfs/security, readOnly: true }
+      {{- end }}
+      {{- include "minfs.withFiles" (list . "volumeMounts") | indent 6 }}
+volumes:
+  {{- if $hasTls }}
+  - name: security
+    secret:
+      secretName: {{ .Release.Name }}-s3
+      defaultMode: 288 # 0440
+  {{- end }}
+  {{- include "minfs.withFiles" (list . "volumes") | indent 2 }}
 {{- end }}

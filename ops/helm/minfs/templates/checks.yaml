@@ -8,6 +8,9 @@
 {{- fail "tls and metaservers.config need mode=cluster" }}
 {{- end }}
 {{- end }}
+{{- if and .Values.signOn (eq .Values.mode "cluster") (eq $tls "off") }}
+{{- fail "signOn needs tls in a cluster" }}
+{{- end }}
 {{- range list "raft.peers" "security.tls" "security.dir" "server.grpc_port" "database.dir" "monitoring.port" }}
 {{- $path := splitList "." . }}
 {{- if hasKey (get $.Values.metaservers.config (first $path) | default dict) (last $path) }}

@@ -16,6 +16,7 @@ spec:
   template:
     metadata:
       labels: {{- include "minfs.labels" $c | nindent 8 }}
+      annotations: {{- include "minfs.withFiles" (list $ "annotations") | indent 8 }}
     spec:
       {{- include "minfs.pod" $c | nindent 6 }}
       containers:
@@ -26,6 +27,7 @@ spec:
             {{- range .Values.s3.domains }}
             - {{ print "--domain=" . | quote }}
             {{- end }}
+            {{- include "minfs.withFiles" (list $ "args") | indent 12 }}
           env:
             {{- include "minfs.clusterEnv" . | nindent 12 }}
             {{- include "minfs.s3Env" . | nindent 12 }}
@@ -35,13 +37,5 @@ spec:
           resources: {{ toJson .Values.gateways.resources }}
           # New connections come until every node knows that this pod ends.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
-      {{- if ne (include "minfs.tls" .) "off" }}
-          volumeMounts:
-            - { name: security, mountPath: /etc/minfs/security, readOnly: true }
-      volumes:
-        - name: security
-          secret:
-            secretName: {{ .Release.Name }}-s3
-            defaultMode: 288 # 0440
-      {{- end }}
+      {{- include "minfs.gatewayVolumes" . | nindent 6 }}
 {{- end }}

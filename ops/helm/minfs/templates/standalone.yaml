@@ -19,6 +19,7 @@ spec:
   template:
     metadata:
       labels: {{- include "minfs.labels" $c | nindent 8 }}
+      annotations: {{- include "minfs.withFiles" (list $ "annotations") | indent 8 }}
     spec:
       {{- include "minfs.pod" $c | nindent 6 }}
       containers:
@@ -32,17 +33,21 @@ spec:
             {{- range .Values.s3.domains }}
             - {{ print "--domain=" . | quote }}
             {{- end }}
+            {{- include "minfs.withFiles" (list $ "args") | indent 12 }}
           env: {{- include "minfs.s3Env" . | nindent 12 }}
             {{- include "minfs.encryption" (list $ "env") | indent 12 }}
           ports:
             - { name: s3, containerPort: 9000 }
             - { name: monitoring, containerPort: 12000 }
+            - { name: console, containerPort: 13000 }
           resources: {{ toJson .Values.standalone.resources }}
           volumeMounts:
             {{- range $volumes }}
             - { name: {{ . }}, mountPath: /{{ . }} }
             {{- end }}
             {{- include "minfs.encryption" (list $ "volumeMounts") | indent 12 }}
+            {{- include "minfs.withFiles" (list $ "volumeMounts") | indent 12 }}
       volumes: {{- include "minfs.encryption" (list $ "volumes") | indent 8 }}
+        {{- include "minfs.withFiles" (list $ "volumes") | indent 8 }}
   {{- include "minfs.claim" (concat (list . .Values.standalone.storage) $volumes) | nindent 2 }}
 {{- end }}

@@ -68,9 +68,17 @@ pub(super) async fn stat(
             view.note_read(entry.inode, None)?;
         }
         let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
+        let writer = entry
+            .origin
+            .writer
+            .filter(|_| entry.is_file() && at == Stamp::PRESENT);
+        let hold = writer
+            .map(|writer| view.hold(entry.inode, writer.session))
+            .transpose()?;
         let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
         Ok(v1::Node {
             arrived,
+            is_being_written: hold.flatten().is_some(),
             encryption_required,
             ..node
         })

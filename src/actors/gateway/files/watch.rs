@@ -25,7 +25,7 @@ use crate::actors::gateway::scanner::{MEDIUM, ScanError};
 use crate::actors::gateway::status::{Failure, status_of};
 use crate::connections::{Share, Tenant};
 use crate::domain::command::Target;
-use crate::domain::state::Stamp;
+use crate::domain::state::{Entry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::encoding::target_from_proto;
 use crate::storage::StorageError;
@@ -176,6 +176,11 @@ impl Watched {
         let (mut paths, mut bytes) = (Vec::new(), 0);
         let (mut seen, mut directories) = (HashSet::new(), HashMap::new());
         let work = view.budget().work;
+        let deleted_trees: HashSet<_> = changed
+            .iter()
+            .flat_map(|entry| &entry.deleted_trees)
+            .map(|(parent, name)| (parent, name))
+            .collect();
         'entries: for entry in changed {
             for (parent, name) in entry.names.iter().skip(position.names) {
                 if seen.len() >= PAGE_NAMES
@@ -196,10 +201,15 @@ impl Watched {
                     continue;
                 };
                 let entry = view.entry(*parent, name)?;
+                let had_content = deleted_trees.contains(&(parent, name))
+                    || entry.as_ref().map_or(Ok(false), |entry| {
+                        follows_directory(view, (*parent, name), entry, position.after)
+                    })?;
                 let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
                 let path = v1::ChangedPath {
                     path: format!("{above}{name}"),
                     node: node.transpose()?,
+                    had_content,
                 };
                 bytes += path.encoded_len();
                 paths.push(path);
@@ -237,4 +247,25 @@ fn path_below(
     Ok(Some(
         names.iter().rev().flat_map(|name| [name.as_str(), "/"]).collect(),
     ))
+}
+
+/// Whether a name that has a file now had a directory after the stamp `after`.
+fn follows_directory(
+    view: &StateView<'_>,
+    (parent, name): (InodeId, &str),
+    entry: &Entry,
+    after: Stamp,
+) -> Result<bool, StorageError> {
+    let mut since = entry.is_file().then(|| entry.first());
+    while let Some(before) = since.filter(|since| *since > after)
+        && let Some(past) = view
+            .past_before(parent, name, before)?
+            .filter(|past| past.until > after)
+    {
+        if past.entry.is_directory() {
+            return Ok(true);
+        }
+        since = Some(past.entry.first()).filter(|earlier| *earlier < before);
+    }
+    Ok(false)
 }

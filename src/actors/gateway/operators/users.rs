@@ -17,9 +17,6 @@ use crate::domain::tables::ReadTables;
 use crate::encoding::{grant_to_proto, user_op_from_proto};
 use crate::storage::tables::StateView;
 
-/// The length of a secret, in bytes.
-const SECRET_BYTES: std::ops::RangeInclusive<usize> = 32..=128;
-
 /// Adds, changes or deletes a user.
 pub(super) async fn change_user(
     backend: &Backend,
@@ -41,9 +38,7 @@ pub(super) async fn add_key(
     request: AddKeyRequest,
 ) -> Result<AddKeyResponse, Failure> {
     let AddKeyRequest { user, id, secret } = request;
-    if !SECRET_BYTES.contains(&secret.len()) || !secret.bytes().all(|c| c.is_ascii_graphic()) {
-        return Err(Refusal::invalid_argument("a secret has 32 to 128 printable characters").into());
-    }
+    minfs_proto::limits::check_secret(&secret).map_err(Refusal::invalid_argument)?;
     let sealed = backend.secrets()?.seal(&owner_of(&user, &id), &secret)?;
     let change = minfs_proto::admin::SealedKey { id, sealed };
     let change = minfs_proto::admin::user_change::Change::AddKey(change);

@@ -1,0 +1,245 @@
+//! The file of `minfs apply`. Reading it checks all that needs no cluster, and reads the files and secrets that it names.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use minfs_client::grants::Grants;
+use minfs_client::keys::{TemporaryKey, is_origin};
+use minfs_client::proto::limits::{MAX_GROUPS, check_key_id, check_secret, check_user_name};
+use minfs_client::proto::path::CleanPath;
+use minfs_client::{NewKey, Quota};
+use minfs_daemon::yaml::{self, Secret, or_empty};
+use minfs_s3::setup::{Notification, Wanted};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::commands::usage::limit;
+use crate::shared::door::GatewayFiles;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    #[serde(deserialize_with = "or_empty")]
+    users: BTreeMap<String, Option<UserEntry>>,
+    #[serde(deserialize_with = "or_empty")]
+    buckets: BTreeMap<String, Option<BucketEntry>>,
+    #[serde(deserialize_with = "or_empty")]
+    directories: BTreeMap<String, Option<DirectoryEntry>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct UserEntry {
+    uid: Option<u32>,
+    groups: Option<Vec<u32>>,
+    #[serde(deserialize_with = "or_empty")]
+    grants: Grants,
+    #[serde(deserialize_with = "or_empty")]
+    keys: BTreeMap<String, Option<KeyEntry>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct KeyEntry {
+    secret_file: Option<PathBuf>,
+    secret_env: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct BucketEntry {
+    quota: Option<String>,
+    quota_files: Option<String>,
+    versioning: Option<String>,
+    object_lock: Option<bool>,
+    lifecycle: Option<Value>,
+    lifecycle_file: Option<PathBuf>,
+    policy: Option<Value>,
+    policy_file: Option<PathBuf>,
+    notifications: Option<Vec<Notification>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DirectoryEntry {
+    quota: Option<String>,
+    quota_files: Option<String>,
+}
+
+/// What a file asks for.
+#[derive(Debug)]
+pub struct Setup {
+    pub(super) file: PathBuf,
+    pub(super) prune: bool,
+    pub(super) users: Vec<User>,
+    /// By their paths, so each comes before those below it.
+    pub(super) directories: BTreeMap<String, Directory>,
+}
+
+#[derive(Debug)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) uid: Option<u32>,
+    pub(super) groups: Option<Vec<u32>>,
+    pub(super) grants: Grants,
+    pub(super) keys: Vec<NewKey>,
+}
+
+#[derive(Debug)]
+pub(super) struct Directory {
+    /// `None`: the file does not name it. `Some(None)`: it says `none`.
+    bytes: Option<Option<u64>>,
+    files: Option<Option<u64>>,
+    pub(super) bucket: Option<Wanted>,
+}
+
+impl Directory {
+    fn new(bytes: Option<String>, files: Option<String>, bucket: Option<Wanted>) -> Result<Self, String> {
+        let read = |name, text: Option<String>| {
+            text.map(|it| limit(&it).map(|it| it.0).map_err(|why| format!("{name} {why}")))
+                .transpose()
+        };
+        Ok(Directory {
+            bytes: read("quota", bytes)?,
+            files: read("quota_files", files)?,
+            bucket,
+        })
+    }
+
+    /// Its quota, with `other` for what the file does not name.
+    pub(super) fn quota(&self, other: Quota) -> Quota {
+        Quota {
+            bytes: self.bytes.unwrap_or(other.bytes),
+            files: self.files.unwrap_or(other.files),
+        }
+    }
+}
+
+impl Setup {
+    /// That of `--apply`.
+    pub(crate) fn of_gateway(files: &GatewayFiles, root: &str) -> Result<Option<Self>, String> {
+        let read = files
+            .apply
+            .as_deref()
+            .map(|path| Self::read(path, root, files.prune));
+        read.transpose().map_err(|why| format!("{why} (--apply)"))
+    }
+
+    /// Reads a file whose buckets are the directories below `root`. An error names the file, and the line or the entry.
+    pub(super) fn read(path: &Path, root: &str, prune: bool) -> Result<Self, String> {
+        let File {
+            users,
+            buckets,
+            directories,
+        } = yaml::read(path)?;
+        let in_entry = |kind: &str, name: &str| {
+            let entry = format!("{}: the {kind} {name:?}", path.display());
+            move |why: String| format!("{entry}: {why}")
+        };
+        let mut setup = Setup {
+            file: path.to_owned(),
+            prune,
+            users: Vec::new(),
+            directories: BTreeMap::new(),
+        };
+        for (name, entry) in users {
+            let user = user(path, &name, entry.unwrap_or_default()).map_err(in_entry("user", &name))?;
+            setup.users.push(user);
+        }
+        for (name, entry) in buckets {
+            let added = bucket(path, &name, entry.unwrap_or_default())
+                .and_then(|it| setup.add(&format!("{root}/{name}"), it));
+            added.map_err(in_entry("bucket", &name))?;
+        }
+        for (name, entry) in directories {
+            let DirectoryEntry { quota, quota_files } = entry.unwrap_or_default();
+            let added = Directory::new(quota, quota_files, None).and_then(|it| setup.add(&name, it));
+            added.map_err(in_entry("directory", &name))?;
+        }
+        Ok(setup)
+    }
+
+    fn add(&mut self, path: &str, directory: Directory) -> Result<(), String> {
+        let clean = CleanPath::parse(path)
+            .ok()
+            .filter(|_| path.starts_with('/'))
+            .ok_or("it is no absolute path")?;
+        self.directories
+            .insert(clean.to_string(), directory)
+            .map_or(Ok(()), |_| Err("it is there twice".to_owned()))
+    }
+}
+
+fn user(
+    path: &Path,
+    name: &str,
+    UserEntry {
+        uid,
+        groups,
+        grants,
+        keys,
+    }: UserEntry,
+) -> Result<User, String> {
+    check_user_name(name)?;
+    if groups.as_ref().is_some_and(|groups| groups.len() > MAX_GROUPS) {
+        return Err(format!("it can have {MAX_GROUPS} groups"));
+    }
+    let key = |(id, entry): (String, Option<KeyEntry>)| {
+        check_key_id(&id)?;
+        let KeyEntry {
+            secret_file,
+            secret_env,
+        } = entry.unwrap_or_default();
+        let read = || {
+            if is_origin(&id) || TemporaryKey::parse(&id).is_some() {
+                return Err("such ids are for single sign-on".to_owned());
+            }
+            let place = Secret::of(path, "secret", secret_file.as_deref(), secret_env.as_deref())?;
+            let secret = place.ok_or("it needs secret_file or secret_env")?.read()?;
+            check_secret(&secret).map(|()| secret)
+        };
+        let secret = read().map_err(|why| format!("the key {id}: {why}"))?;
+        Ok::<_, String>(NewKey { id, secret })
+    };
+    let keys = keys.into_iter().map(key).collect::<Result<_, _>>()?;
+    Ok(User {
+        name: name.to_owned(),
+        uid,
+        groups,
+        grants,
+        keys,
+    })
+}
+
+fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, String> {
+    if !minfs_s3::is_bucket_name(name) {
+        return Err(
+            "its name must have only letters, digits, -, _ and ., and begin with a letter or a digit"
+                .to_owned(),
+        );
+    }
+    let document = |name: &str, inline: Option<Value>, file: Option<PathBuf>| match (inline, file) {
+        (Some(_), Some(_)) => Err(format!("{name} and {name}_file exclude each other")),
+        (None, Some(file)) => yaml::read(&yaml::beside(path, &file)).map(Some),
+        (Some(Value::String(text)), None) => {
+            let read = serde_json::from_str(&text).map(Some);
+            read.map_err(|why| format!("{name} is no JSON ({why}). A file is named in {name}_file"))
+        }
+        (inline, None) => Ok(inline),
+    };
+    let versioning = entry
+        .versioning
+        .map(|word| match word.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "enabled" => Ok(true),
+            "false" | "no" | "off" | "suspended" => Ok(false),
+            _ => Err(format!("versioning is true or false, and not {word:?}")),
+        });
+    let wanted = Wanted {
+        versioning: versioning.transpose()?,
+        object_lock: entry.object_lock,
+        lifecycle: document("lifecycle", entry.lifecycle, entry.lifecycle_file)?,
+        policy: document("policy", entry.policy, entry.policy_file)?,
+        notifications: entry.notifications,
+    };
+    Directory::new(entry.quota, entry.quota_files, Some(wanted))
+}

@@ -1,0 +1,204 @@
+//! The changes that make the users match a file.
+//!
+//! Invariant: whoever applies the file can go on to its end. What takes something away comes last, and never hits that user.
+
+use minfs_client::keys::is_origin;
+use minfs_client::proto::admin::user_change::Change;
+use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
+use minfs_client::{Client, Error, NewKey, Options, Source, Token, grants};
+
+use super::file::{self, Setup};
+use super::{Action, Step};
+use crate::shared::door::ADMINISTRATOR;
+use crate::shared::failure::Failure;
+
+fn step(user: &str, change: Change, prunes: bool) -> Step {
+    let what = match &change {
+        Change::Add(_) => "add".to_owned(),
+        Change::Delete(_) => "delete".to_owned(),
+        Change::Grant(grant) => format!("grant {} {}", grants::word(grant.right()), grant.path),
+        Change::Revoke(path) => format!("revoke {path}"),
+        Change::DeleteKey(id) => format!("delete the key {id}"),
+        Change::AddKey(key) => format!("add the key {}", key.id),
+    };
+    Step {
+        subject: format!("user {user}"),
+        what,
+        prunes,
+        action: Action::User(user.to_owned(), change),
+    }
+}
+
+/// Whether a stored key has this secret. Only a gateway can read it; anybody can try a token that is made with it.
+async fn has_secret(client: &Client, user: &str, key: &NewKey) -> Result<bool, Error> {
+    if client.options().token.is_none() && is_gateway(client) {
+        return Ok(client.key(&key.id).await?.secret == key.secret);
+    }
+    let options = Options {
+        token: Some(Token::new(user, &key.id, &key.secret)),
+        ..client.options().clone()
+    };
+    match Client::connect(Source::Servers(client.addresses()), options)
+        .await?
+        .users()
+        .await
+    {
+        Err(Error::Denied(_)) => Ok(false),
+        answer => answer.map(|_| true),
+    }
+}
+
+fn is_gateway(client: &Client) -> bool {
+    client
+        .options()
+        .tls
+        .identity()
+        .is_some_and(|it| it.role == minfs_security::Role::Gateway)
+}
+
+/// The users that a file cannot delete or weaken: the one that applies it, and the one for which the servers act.
+pub(super) fn is_protected(client: &Client, name: &str) -> bool {
+    let Options { token, tls, .. } = client.options();
+    let own = token
+        .as_ref()
+        .map(|token| token.user().to_owned())
+        .or(tls.identity().map(|it| it.name));
+    name == ADMINISTRATOR || own.as_deref() == Some(name)
+}
+
+pub(super) async fn plan(
+    client: &Client,
+    setup: &Setup,
+    present: &[User],
+    prune: bool,
+) -> Result<Vec<Step>, Failure> {
+    let mut steps = Vec::new();
+    for wanted in &setup.users {
+        let refused = |why: String| setup.refused(&format!("user {}", wanted.name), &why);
+        let others = setup
+            .users
+            .iter()
+            .filter(|it| it.name != wanted.name)
+            .flat_map(|it| it.keys.iter().map(|key| (&it.name, &key.id)));
+        let stored = present
+            .iter()
+            .filter(|it| it.name != wanted.name)
+            .flat_map(|it| it.keys.iter().map(|key| (&it.name, &key.id)));
+        if let Some((owner, id)) = others
+            .chain(stored)
+            .find(|(_, id)| wanted.keys.iter().any(|key| key.id == **id))
+        {
+            return Err(refused(format!("{owner} has the key {id}, too")));
+        }
+        let found = present.iter().find(|user| user.name == wanted.name);
+        let mut own = of_user(client, wanted, found).await?;
+        check(client, wanted, found, &mut own, prune).map_err(refused)?;
+        steps.append(&mut own);
+    }
+    let is_named = |user: &&User| setup.users.iter().any(|it| it.name == user.name);
+    let others = present.iter().filter(|user| {
+        !is_named(user) && !minfs_sign_on::is_person(user) && !is_protected(client, &user.name)
+    });
+    steps.extend(others.map(|user| step(&user.name, Change::Delete(true), true)));
+    Ok(steps)
+}
+
+async fn of_user(client: &Client, wanted: &file::User, found: Option<&User>) -> Result<Vec<Step>, Error> {
+    let (name, nobody) = (wanted.name.as_str(), User::default());
+    let new = NewUser {
+        uid: wanted.uid,
+        groups: wanted.groups.clone().unwrap_or_default(),
+    };
+    let mut steps = Vec::from_iter(found.is_none().then(|| step(name, Change::Add(new), false)));
+    let user = found.unwrap_or(&nobody);
+    steps.extend(wanted.grants.grants(user).map(|change| step(name, change, false)));
+    for key in &wanted.keys {
+        let exists = user.keys.iter().any(|it| it.id == key.id);
+        if !exists || !has_secret(client, name, key).await? {
+            steps.push(Step {
+                subject: format!("user {name}"),
+                what: format!(
+                    "{} the key {}",
+                    if exists { "change the secret of" } else { "add" },
+                    key.id
+                ),
+                prunes: false,
+                action: Action::Key {
+                    user: name.to_owned(),
+                    key: key.clone(),
+                    replaces: exists,
+                },
+            });
+        }
+    }
+    steps.extend(wanted.grants.revokes(user).map(|change| step(name, change, true)));
+    let others = user
+        .keys
+        .iter()
+        .filter(|it| !is_origin(&it.id) && wanted.keys.iter().all(|key| key.id != it.id));
+    steps.extend(others.map(|key| step(name, Change::DeleteKey(key.id.clone()), true)));
+    Ok(steps)
+}
+
+/// Refuses what the servers would refuse halfway. Leaves out the steps that would prune a protected user's way in.
+fn check(
+    client: &Client,
+    wanted: &file::User,
+    found: Option<&User>,
+    steps: &mut Vec<Step>,
+    prune: bool,
+) -> Result<(), String> {
+    let Some(user) = found else {
+        return (wanted.keys.len() <= MAX_KEYS)
+            .then_some(())
+            .ok_or(format!("it can have {MAX_KEYS} keys"));
+    };
+    if wanted.uid.is_some_and(|uid| uid != user.uid)
+        || wanted
+            .groups
+            .as_ref()
+            .is_some_and(|groups| *groups != user.groups)
+    {
+        return Err(format!(
+            "it has the uid {} and the groups {:?}, and these cannot change",
+            user.uid, user.groups
+        ));
+    }
+    let (is_protected, in_use) = (
+        is_protected(client, &user.name),
+        client.options().token.as_ref().map(Token::key),
+    );
+    steps.retain(|step| match &step.action {
+        Action::User(_, Change::Revoke(path)) => !(is_protected && path == "/"),
+        Action::User(_, Change::DeleteKey(id)) => in_use != Some(id),
+        _ => true,
+    });
+    let (mut grants, mut keys) = (user.grants.len(), user.keys.len());
+    for step in steps.iter() {
+        match &step.action {
+            Action::User(_, Change::Grant(Grant { path, right })) => {
+                if is_protected && path == "/" && *right != i32::from(Right::Administer) {
+                    return Err("it must go on administering /".to_owned());
+                }
+                grants += usize::from(user.grants.iter().all(|it| it.path != *path));
+            }
+            Action::Key { key, .. } if in_use == Some(&key.id) => {
+                return Err(format!("the key {} applies this file, and cannot change", key.id));
+            }
+            Action::Key { replaces, .. } => keys += usize::from(!replaces),
+            Action::User(..) | Action::Directory { .. } => (),
+        }
+    }
+    let advice = if prune {
+        "prune first, and add then"
+    } else {
+        "--prune removes those that the file does not name"
+    };
+    match grants <= MAX_GRANTS && keys <= MAX_KEYS {
+        true => Ok(()),
+        false => Err(format!(
+            "it can have {MAX_GRANTS} grants and {MAX_KEYS} keys: {advice}"
+        )),
+    }
+}

@@ -1,0 +1,114 @@
+//! `csi`: the driver for volumes of Kubernetes.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use minfs_client::Client;
+use minfs_client::proto::path::CleanPath;
+use minfs_csi::{NodeSettings, Settings};
+
+use crate::shared::failure::{Exit, Failure, wait_for_signal};
+use crate::shared::profiles::Profile;
+
+/// Run the CSI driver, which gives volumes to the pods of Kubernetes
+///
+/// The chart minfs-csi starts it. It runs until SIGTERM or SIGINT.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Csi {
+    /// Create, expand, copy and delete volumes, and their snapshots
+    ///
+    /// Its user must administer /.
+    Controller(Driver),
+    /// Mount volumes on this machine, and mount them again after a crash
+    ///
+    /// It needs root. Its user must write the volumes. Each mount gets a token for its own volume alone.
+    Node {
+        #[command(flatten)]
+        driver: Driver,
+        /// The name of this node in Kubernetes
+        #[arg(long, value_name = "NAME")]
+        node_id: String,
+        /// A local directory for the list of mounted volumes [default: `volumes` beside the socket]
+        #[arg(long, value_name = "DIR")]
+        state_dir: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Driver {
+    /// The Unix socket to serve: unix:///csi/csi.sock, or a path
+    #[arg(long, value_name = "SOCKET", env = "CSI_ENDPOINT", hide_env_values = true)]
+    endpoint: String,
+    /// The directory in the cluster whose directories are the volumes
+    #[arg(long, value_name = "PATH", default_value = "/volumes")]
+    root: String,
+    /// The name of the driver in storage classes
+    #[arg(long, value_name = "NAME", default_value = "csi.minfs")]
+    driver_name: String,
+}
+
+/// The options that give a mount the same cluster.
+fn connection(profile: &Profile, client: &Client) -> Vec<OsString> {
+    let texts = [("--server", &profile.server), ("--timeout", &profile.timeout)];
+    let etcd = (
+        "--etcd",
+        &profile.etcd.clone().filter(|_| profile.server.is_none()),
+    );
+    let tls = ("--tls", &Some(client.options().tls.mode().to_string()));
+    let texts = texts.into_iter().chain([etcd, tls]);
+    let mut words =
+        Vec::from_iter(texts.filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?).into())));
+    words.extend(
+        profile
+            .security_dir
+            .iter()
+            .flat_map(|dir| ["--security-dir".into(), dir.into()]),
+    );
+    words
+}
+
+impl Csi {
+    pub(crate) async fn run(self, client: &Client, profile: &Profile) -> Result<Exit, Failure> {
+        let (Csi::Controller(driver) | Csi::Node { driver, .. }) = &self;
+        let socket = PathBuf::from(match driver.endpoint.split_once(':') {
+            Some(("unix", path)) => path.strip_prefix("//").unwrap_or(path),
+            Some((_, rest)) if rest.starts_with("//") => {
+                return Err(Failure::Usage(
+                    "--endpoint must be a Unix socket: unix:///csi/csi.sock".to_owned(),
+                ));
+            }
+            Some(_) | None => &driver.endpoint,
+        });
+        let node = match &self {
+            Csi::Controller(_) => None,
+            Csi::Node { node_id, .. } if node_id.is_empty() => {
+                return Err(Failure::Usage("--node-id is empty".to_owned()));
+            }
+            Csi::Node {
+                node_id, state_dir, ..
+            } => Some(NodeSettings {
+                id: node_id.clone(),
+                state: state_dir
+                    .clone()
+                    .unwrap_or_else(|| socket.with_file_name("volumes")),
+                connection: connection(profile, client),
+            }),
+        };
+        let root = CleanPath::parse(&driver.root).map_err(|why| Failure::Usage(format!("--root: {why}")))?;
+        let settings = Settings {
+            name: driver.driver_name.clone(),
+            socket,
+            root,
+            node,
+        };
+        let served = minfs_csi::serve(
+            client.clone(),
+            settings,
+            Box::pin(async { _ = wait_for_signal(false).await }),
+        )
+        .await;
+        served.map_err(|error| Failure::Mount(error.to_string()))?;
+        Ok(Exit::Ok)
+    }
+}

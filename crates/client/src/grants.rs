@@ -1,0 +1,86 @@
+//! The grants of a user as a file has them: `{ /photos: write }`. And the changes that give a user those.
+
+use std::collections::BTreeMap;
+
+use minfs_proto::admin::user_change::Change;
+use minfs_proto::admin::{Grant, Right, User};
+use minfs_proto::limits::MAX_GRANTS;
+use minfs_proto::path::CleanPath;
+use serde::Deserialize;
+
+/// Rights by clean paths.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(try_from = "BTreeMap<String, String>")]
+pub struct Grants(BTreeMap<String, Right>);
+
+/// What people call a right.
+pub fn word(right: Right) -> &'static str {
+    match right {
+        Right::Read => "read",
+        Right::Write => "write",
+        Right::Administer => "administer",
+    }
+}
+
+impl TryFrom<BTreeMap<String, String>> for Grants {
+    type Error = String;
+
+    fn try_from(typed: BTreeMap<String, String>) -> Result<Self, String> {
+        let mut grants = BTreeMap::new();
+        for (path, right) in typed {
+            let clean = CleanPath::parse(&path).ok().filter(|_| path.starts_with('/'));
+            let clean = clean
+                .ok_or_else(|| format!("a grant is `/PATH: RIGHT`, and {path:?} is no absolute path"))?;
+            let named = [Right::Read, Right::Write, Right::Administer]
+                .into_iter()
+                .find(|it| word(*it).eq_ignore_ascii_case(&right));
+            let right =
+                named.ok_or_else(|| format!("a right is read, write or administer, and not {right:?}"))?;
+            if grants.insert(clean.to_string(), right).is_some() {
+                return Err(format!("there are two grants at {clean}"));
+            }
+        }
+        match grants.len() <= MAX_GRANTS {
+            true => Ok(Grants(grants)),
+            false => Err(format!("a user can have {MAX_GRANTS} grants")),
+        }
+    }
+}
+
+/// At each path the highest right counts.
+impl<'g> FromIterator<&'g Grants> for Grants {
+    fn from_iter<T: IntoIterator<Item = &'g Grants>>(all: T) -> Self {
+        let mut sum = BTreeMap::new();
+        for (path, right) in all.into_iter().flat_map(|grants| &grants.0) {
+            let highest = sum.entry(path.clone()).or_insert(*right);
+            *highest = (*right).max(*highest);
+        }
+        Grants(sum)
+    }
+}
+
+impl Grants {
+    /// Whether it gives nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The changes that give `user` these rights at these paths.
+    pub fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
+        let all = self.0.iter().map(|(path, right)| Grant {
+            path: path.clone(),
+            right: (*right).into(),
+        });
+        all.filter(|grant| !user.grants.contains(grant))
+            .map(Change::Grant)
+    }
+
+    /// The changes that take its grants at other paths away.
+    pub fn revokes<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
+        let others = user
+            .grants
+            .iter()
+            .filter(|grant| !self.0.contains_key(&grant.path));
+        others.map(|grant| Change::Revoke(grant.path.clone()))
+    }
+}

@@ -1,0 +1,7 @@
+//! Generates the services of `csi.proto`.
+
+fn main() -> std::io::Result<()> {
+    tonic_prost_build::configure()
+        .build_client(false)
+        .compile_protos(&["csi.proto"], &["."])
+}

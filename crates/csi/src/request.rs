@@ -1,0 +1,177 @@
+//! Ids, capabilities and errors, as both services read and write them.
+//!
+//! The id of a volume that the controller has made is its name below the root. That of a static volume is its path.
+
+use std::collections::HashMap;
+
+use minfs_client::proto::path::CleanPath;
+use minfs_client::{Client, Error, Node, Reason};
+use ring::digest::{SHA256, digest};
+use tonic::{Code, Response, Status};
+
+use crate::proto::{Capabilities, Capability, Number, VolumeCapability};
+
+pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
+pub(crate) type Answer<T> = Result<Response<T>>;
+
+/// The options of a mount that a storage class may set. The others would lead to other servers, or to files of the node.
+const MOUNT_OPTIONS: &str = "async at= cache_size= defaults dev dirsync exec no_read_leases no_write_leases noatime nodev \
+                             nodiratime noexec nosuid relatime ro rw suid sync";
+
+/// `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
+const READER_ONLY: [i32; 2] = [2, 3];
+
+/// The one map from errors of the cluster to statuses.
+pub(crate) fn status(error: Error) -> Status {
+    let code = match (&error, error.reason()) {
+        (_, Some(Reason::QuotaExceeded | Reason::NoSpace | Reason::LimitReached)) => Code::ResourceExhausted,
+        (Error::NotFound(_), _) => Code::NotFound,
+        (Error::AlreadyExists(_), _) => Code::AlreadyExists,
+        (Error::InvalidArgument(_) | Error::Address(_), _) => Code::InvalidArgument,
+        (Error::FailedPrecondition(_), _) => Code::FailedPrecondition,
+        (Error::Denied(_), _) => Code::PermissionDenied,
+        // With this code, Kubernetes repeats the call until it knows the outcome.
+        (Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Server { .. }, _) => Code::Unavailable,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// A change that has happened already is no error.
+pub(crate) fn unless_missing<T>(result: minfs_client::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::NotFound(_)) => Ok(None),
+        result => result.map(Some).map_err(status),
+    }
+}
+
+pub(crate) fn capabilities(numbers: &[i32]) -> Capabilities {
+    let capability = |value: &i32| Capability {
+        service_or_rpc: Some(Number { value: *value }),
+        volume_expansion: None,
+    };
+    Capabilities {
+        capabilities: numbers.iter().map(capability).collect(),
+    }
+}
+
+pub(crate) fn required<'t>(field: &str, text: &'t str) -> Result<&'t str> {
+    match text.is_empty() {
+        true => Err(Status::invalid_argument(format!("{field} is missing"))),
+        false => Ok(text),
+    }
+}
+
+pub(crate) fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+pub(crate) fn hash(bytes: &[u8]) -> String {
+    minfs_security::hex(&digest(&SHA256, bytes).as_ref()[..16])
+}
+
+/// Whether it can be an id that the controller has given. Its own directories begin with a dot.
+pub(crate) fn is_own(id: &str) -> bool {
+    id.len() <= 128 && minfs_client::proto::object_keys::is_bucket_name(id)
+}
+
+/// The id of the volume or the snapshot with this name, which can be any text.
+pub(crate) fn id_of(name: &str) -> String {
+    match is_own(name) {
+        true => name.to_owned(),
+        false => format!("csi-{}", hash(name.as_bytes())),
+    }
+}
+
+/// The path of a volume. The attribute `path` lets several static volumes have the same one.
+pub(crate) fn path_of(
+    root: &CleanPath,
+    id: &str,
+    context: Option<&HashMap<String, String>>,
+) -> Result<CleanPath> {
+    let id = required("volume_id", id)?;
+    context.map_or(Ok(()), |context| check_parameters(context, &["path"]))?;
+    match context
+        .and_then(|context| context.get("path"))
+        .map_or(id, String::as_str)
+    {
+        path if path.starts_with('/') => {
+            CleanPath::parse(path).map_err(|why| Status::invalid_argument(why.0))
+        }
+        name if name == id && is_own(name) => Ok(root.child(name)),
+        other => Err(Status::not_found(format!(
+            "there is no volume {other:?}: the path of a static volume begins with /"
+        ))),
+    }
+}
+
+/// The directory of a volume. A pod may have put a link on the way to a static one, and that is not followed.
+pub(crate) async fn directory(client: &Client, path: &CleanPath) -> Result<Node> {
+    client.directory_below("/", path.as_str()).await.map_err(status)
+}
+
+/// Refuses each parameter that is neither `known` nor one of those that Kubernetes adds.
+pub(crate) fn check_parameters(parameters: &HashMap<String, String>, known: &[&str]) -> Result<()> {
+    let is_added =
+        |name: &str| name.starts_with("csi.storage.k8s.io/") || name.starts_with("storage.kubernetes.io/");
+    match parameters
+        .keys()
+        .find(|name| !is_added(name) && !known.contains(&name.as_str()))
+    {
+        Some(name) => Err(Status::invalid_argument(format!(
+            "the driver has no parameter {name:?}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The options of the mount that a capability asks for.
+pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<String>> {
+    let refused = |why: &str| Err(Status::invalid_argument(why));
+    let Some(VolumeCapability {
+        block,
+        mount,
+        access_mode,
+    }) = capability
+    else {
+        return refused("volume_capability is missing");
+    };
+    let (None, Some(mount)) = (block, mount) else {
+        return refused("a volume of MinFS is a file system, and no block device");
+    };
+    let Some(Number { value: mode @ 1..=7 }) = access_mode else {
+        return refused("the access mode is missing or unknown");
+    };
+    if !["", "minfs", "fuse.minfs"].contains(&mount.fs_type.as_str()) {
+        return refused(&format!(
+            "a volume of MinFS cannot have the fsType {:?}",
+            mount.fs_type
+        ));
+    }
+    let flags = mount.mount_flags.iter().flat_map(|list| list.split(','));
+    let mut options = Vec::from_iter(
+        flags
+            .map(str::trim)
+            .filter(|it| !it.is_empty())
+            .map(str::to_owned),
+    );
+    for option in &options {
+        // The value may be a secret.
+        let name = option
+            .split_inclusive('=')
+            .next()
+            .unwrap_or_default()
+            .replace('-', "_");
+        if !MOUNT_OPTIONS.split(' ').any(|known| known == name) {
+            return refused(&format!(
+                "a volume has no mount option {name:?}; it has: {MOUNT_OPTIONS}"
+            ));
+        }
+        if name == "cache_size="
+            && let Err(why) = minfs_daemon::values::parse_bytes(&option[name.len()..])
+        {
+            return refused(&format!("the mount option cache_size {why}"));
+        }
+    }
+    options.extend(READER_ONLY.contains(mode).then(|| "ro".to_owned()));
+    Ok(options)
+}

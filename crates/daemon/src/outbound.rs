@@ -1,0 +1,54 @@
+//! Requests to servers that the operator has named: identity providers and webhooks.
+//!
+//! Invariant: no redirect is followed, so a request reaches only that server.
+
+use std::error::Error;
+use std::path::Path;
+use std::time::Duration;
+
+use minfs_proto::text_file;
+use reqwest::{Certificate, Client, Url, redirect};
+
+/// Reads a URL of HTTP or HTTPS.
+///
+/// # Errors
+/// The message does not repeat the URL, which may have a secret.
+pub fn url(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text.trim())
+        .ok()
+        .filter(|url| ["http", "https"].contains(&url.scheme()));
+    url.ok_or_else(|| "must be a URL that begins with https:// or http://".to_owned())
+}
+
+/// A client that trusts the CAs in `ca_file`, or else those of this machine. A request may take `timeout`.
+///
+/// # Errors
+/// The file cannot be read, or has no certificate.
+pub fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
+    // The other provider, aws-lc, takes minutes to build.
+    #[expect(deprecated)]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut builder = Client::builder()
+        .redirect(redirect::Policy::none())
+        .user_agent(concat!("MinFS/", env!("CARGO_PKG_VERSION")))
+        .timeout(timeout);
+    if let Some(file) = ca_file {
+        let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
+        let text = text_file::read(file).map_err(|why| failed(&why))?;
+        let found = Certificate::from_pem_bundle(text.as_bytes())
+            .ok()
+            .filter(|all| !all.is_empty());
+        builder = builder.tls_certs_only(found.ok_or_else(|| failed(&"has no certificate in PEM"))?);
+    } else if url.scheme() == "http" {
+        // A machine without CAs can still use it.
+        builder = builder.tls_certs_only([]);
+    }
+    builder.build().map_err(cause)
+}
+
+/// Why a request has failed, without its URL.
+pub fn cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let all = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+    all.last().map(ToString::to_string).unwrap_or_default()
+}

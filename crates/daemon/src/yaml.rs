@@ -1,0 +1,102 @@
+//! YAML files that operators write, and the secrets that they name.
+//!
+//! Invariant: no message shows a secret.
+
+use std::path::{Path, PathBuf};
+
+use minfs_proto::{home, text_file};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+
+/// Reads a file of YAML or JSON, in any encoding of [`text_file`].
+///
+/// # Errors
+/// The message names the file, and the line if there is one.
+pub fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
+    let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
+    let text = text_file::read(file).map_err(|why| failed(&why))?;
+    if text.contains('\u{fffd}') {
+        return Err(failed(&"is not UTF-8: save it in that encoding"));
+    }
+    if text
+        .lines()
+        .map(str::trim)
+        .all(|line| matches!(line, "" | "---") || line.starts_with('#'))
+    {
+        return Err(failed(&"is empty"));
+    }
+    let options = serde_saphyr::options! {
+        // It would quote the lines around the error.
+        with_snippet: false,
+        coerce_quoted_scalars: true,
+        reject_unsupported_tags: true,
+    };
+    serde_saphyr::from_str_with_options(&text, options).map_err(|why| failed(&why))
+}
+
+/// For `deserialize_with`: a section whose entries are all commented out is empty.
+///
+/// # Errors
+/// Those of `T`.
+pub fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+/// A path that `file` names. A relative one begins in the directory of that file.
+pub fn beside(file: &Path, named: &Path) -> PathBuf {
+    file.parent().unwrap_or(Path::new("")).join(home::expand(named))
+}
+
+/// Where a secret is: the settings `NAME_file` and `NAME_env`.
+#[derive(Debug, Clone)]
+pub enum Secret {
+    /// In this file.
+    File(PathBuf),
+    /// In this environment variable.
+    Variable(String),
+}
+
+impl Secret {
+    /// The secret `name` of the YAML `file`, if one of its two settings is there.
+    ///
+    /// # Errors
+    /// Both are there, or it cannot be read.
+    pub fn of(
+        file: &Path,
+        name: &str,
+        path: Option<&Path>,
+        variable: Option<&str>,
+    ) -> Result<Option<Self>, String> {
+        let secret = match (path, variable) {
+            (None, None) => return Ok(None),
+            (Some(path), None) => Self::File(beside(file, path)),
+            (None, Some(variable)) => Self::Variable(variable.to_owned()),
+            (Some(_), Some(_)) => return Err(format!("{name}_file and {name}_env exclude each other")),
+        };
+        secret.read()?;
+        Ok(Some(secret))
+    }
+
+    /// Its present value, without spaces and line breaks around it.
+    ///
+    /// # Errors
+    /// It is missing or empty.
+    pub fn read(&self) -> Result<String, String> {
+        let (place, text) = match self {
+            Self::File(file) => (
+                file.display().to_string(),
+                text_file::read(file).map_err(|why| why.to_string()),
+            ),
+            Self::Variable(name) => (
+                format!("the variable {name}"),
+                std::env::var(name).map_err(|_| "is not set".to_owned()),
+            ),
+        };
+        match text.as_deref().map(str::trim) {
+            Ok("") => Err(format!("{place}: is empty")),
+            Ok(text) if text.contains(char::is_control) => Err(format!("{place}: has more than one line")),
+            Ok(text) => Ok(text.to_owned()),
+            Err(why) => Err(format!("{place}: {why}")),
+        }
+    }
+}

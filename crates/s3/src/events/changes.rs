@@ -1,0 +1,132 @@
+//! Which keys of a bucket have changed since a stamp, by the history of the cluster.
+//!
+//! Invariant: the stamp of a change is a moment at which the key was in that state. So the change with the highest stamp is the
+//! last one, whichever gateway has found it, and however often.
+
+use minfs_client::proto::object_keys::IMPLICIT;
+use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Position};
+use minfs_client::{Client, Kind, Node, Reason, Result, Target};
+
+use crate::store::attributes::stored_at;
+
+/// The last state of a key.
+#[derive(Debug, Clone)]
+pub(crate) struct Change {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    /// `None`: it is removed.
+    pub(crate) node: Option<Node>,
+    pub(crate) stamp: u64,
+}
+
+/// Whether two versions differ only in their attributes.
+pub(crate) fn is_same_object(one: &Node, other: &Node) -> bool {
+    let identity = |node: &Node| match node.kind() {
+        Kind::Directory => (node.inode, u64::from(node.extended.contains_key(IMPLICIT))),
+        Kind::File | Kind::Symlink => (node.inode, stored_at(node)),
+    };
+    identity(one) == identity(other)
+}
+
+/// Lists the last change of each key with a prefix, in the order of the keys.
+pub(crate) struct Listing {
+    request: ListObjectsRequest,
+    bucket: String,
+    /// The bytes before the key, if the directory above the bucket is listed.
+    above: usize,
+    /// The last change of the last key so far, its oldest version so far, and whether older ones can still belong to that change.
+    open: Option<(Change, FoundObject, bool)>,
+    is_done: bool,
+}
+
+impl Listing {
+    /// `in_root`: `directory` is the one above the bucket. That also finds the keys of a bucket that was deleted or replaced.
+    pub(crate) fn new(directory: Target, in_root: bool, bucket: &str, prefix: &str, limit: u32) -> Self {
+        let above = if in_root {
+            format!("{bucket}/")
+        } else {
+            String::new()
+        };
+        Listing {
+            request: ListObjectsRequest {
+                target: Some(directory),
+                versions: true,
+                prefix: format!("{above}{prefix}"),
+                after: Some(Position::default()),
+                limit,
+                ..ListObjectsRequest::default()
+            },
+            bucket: bucket.to_owned(),
+            above: above.len(),
+            open: None,
+            is_done: false,
+        }
+    }
+
+    /// Some changes, or none. `None`: there are no more.
+    pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<Change>>> {
+        if self.is_done {
+            return Ok(None);
+        }
+        let page = match client.list_objects(self.request.clone()).await {
+            // The watch names the bucket next.
+            Err(error) if matches!(error.reason(), Some(Reason::NotFound | Reason::NotADirectory)) => {
+                Default::default()
+            }
+            page => page?,
+        };
+        let mut changes = Vec::new();
+        for found in page
+            .found
+            .into_iter()
+            .filter(|found| found.key.len() > self.above)
+        {
+            match &mut self.open {
+                Some((change, newer, goes_on)) if newer.key == found.key => {
+                    let pair = newer.node.as_ref().zip(found.node.as_ref());
+                    *goes_on &= found.until == newer.since
+                        && pair.is_some_and(|(one, other)| is_same_object(one, other));
+                    if *goes_on {
+                        (change.stamp, *newer) = (found.since, found);
+                    }
+                }
+                _ => {
+                    let is_there = found.until == 0;
+                    let change = Change {
+                        bucket: self.bucket.clone(),
+                        key: found.key[self.above..].to_owned(),
+                        node: found.node.clone().filter(|_| is_there),
+                        stamp: if is_there { found.since } else { found.until },
+                    };
+                    changes.extend(
+                        self.open
+                            .replace((change, found, is_there))
+                            .map(|(change, ..)| change),
+                    );
+                }
+            }
+        }
+        (self.is_done, self.request.after) = (page.next.is_none(), page.next);
+        changes.extend(self.open.take_if(|_| self.is_done).map(|(change, ..)| change));
+        Ok(Some(changes))
+    }
+
+    /// The last change of the key that is the prefix. `None`: the history does not know it.
+    pub(crate) async fn of_prefix(mut self, client: &Client) -> Result<Option<Change>> {
+        let key = self.request.prefix[self.above..].to_owned();
+        while let Some(changes) = self.next(client).await? {
+            let passed = self
+                .open
+                .as_ref()
+                .filter(|(change, _, goes_on)| change.key != key || !goes_on);
+            if let Some(first) = changes
+                .into_iter()
+                .next()
+                .or(passed.map(|(change, ..)| change.clone()))
+            {
+                return Ok(Some(first).filter(|change| change.key == key));
+            }
+        }
+        Ok(None)
+    }
+}

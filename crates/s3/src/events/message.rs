@@ -1,0 +1,76 @@
+//! An event in the format of AWS: "Event message structure" in the user guide of S3, version 2.1.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use minfs_client::Moment;
+use minfs_client::proto::object_keys::version_id;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+
+use crate::events::changes::Change;
+use crate::store::attributes::{Attributes, etag_of, stored_at};
+use crate::store::objects::size_of_object;
+
+/// A key is encoded as a value of a form, but keeps its slashes.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'*')
+    .remove(b' ');
+
+/// A message has one record: many receivers read only the first. `marker`: the id of the delete marker.
+pub(crate) fn of(
+    change: &Change,
+    event: &str,
+    marker: Option<&str>,
+    rule: &str,
+    region: &str,
+) -> bytes::Bytes {
+    let Change {
+        bucket,
+        key,
+        node,
+        stamp,
+    } = change;
+    let mut object = json!({
+        "key": utf8_percent_encode(key, ENCODED).to_string().replace(' ', "+"),
+        "sequencer": format!("{stamp:016X}"),
+    });
+    if let Some(node) = node {
+        let attributes = Attributes::of(node);
+        object["size"] = size_of_object(node, &attributes).into();
+        object["eTag"] = etag_of(node, &attributes).into();
+    }
+    let version = node
+        .as_ref()
+        .filter(|node| node.has_version_id)
+        .map(|node| version_id(stored_at(node)));
+    if let Some(id) = version.as_deref().or(marker) {
+        object["versionId"] = id.into();
+    }
+    let time = UNIX_EPOCH + Duration::from_millis(Moment::of_change(*stamp).unix_ms().unsigned_abs());
+    // The history does not say who has made the present version. Some SDKs refuse a record without these fields.
+    let nobody = json!({"principalId": ""});
+    let record = json!({
+        "eventVersion": "2.1",
+        "eventSource": "aws:s3",
+        "awsRegion": region,
+        "eventTime": humantime::format_rfc3339_millis(time).to_string(),
+        "eventName": event,
+        "userIdentity": nobody,
+        "requestParameters": {"sourceIPAddress": ""},
+        "responseElements": {"x-amz-request-id": "", "x-amz-id-2": ""},
+        "s3": {
+            "s3SchemaVersion": "1.0",
+            "configurationId": rule,
+            "bucket": {"name": bucket, "ownerIdentity": nobody, "arn": format!("arn:aws:s3:::{bucket}")},
+            "object": object,
+        },
+    });
+    // Receivers that were written for MinIO read the first two.
+    json!({"EventName": format!("s3:{event}"), "Key": format!("{bucket}/{key}"), "Records": [record]})
+        .to_string()
+        .into()
+}

@@ -1,0 +1,103 @@
+//! Which events a bucket sends. Its rules are an extended attribute of its directory, as JSON.
+//!
+//! Whoever may write the bucket can store any rule. So the sender checks again whether a target takes the bucket.
+
+use minfs_client::Node;
+use minfs_client::proto::object_keys::{MAX_KEY_BYTES, NOTIFICATION};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const CREATED: &str = "ObjectCreated:Put";
+pub(crate) const DELETED: &str = "ObjectRemoved:Delete";
+pub(crate) const MARKED: &str = "ObjectRemoved:DeleteMarkerCreated";
+
+/// As in AWS.
+const MAX_RULES: usize = 100;
+
+/// The names of its fields are part of the stored format.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Rule {
+    pub(crate) id: String,
+    /// The name of a webhook, or an ARN as the client has written it.
+    pub(crate) target: String,
+    pub(crate) events: Vec<String>,
+    pub(crate) prefix: String,
+    pub(crate) suffix: String,
+    /// A stamp before the rule was made. No earlier change is sent.
+    pub(crate) since: u64,
+}
+
+/// The events that a name in a rule stands for. The state does not tell a put from a copy.
+fn meant_by(name: &str) -> &'static [&'static str] {
+    match name.strip_prefix("s3:").and_then(|name| name.split_once(':')) {
+        Some(("ObjectCreated", "*" | "Put" | "Post" | "Copy" | "CompleteMultipartUpload")) => &[CREATED],
+        Some(("ObjectRemoved", "*")) => &[DELETED, MARKED],
+        Some(("ObjectRemoved", "Delete")) => &[DELETED],
+        Some(("ObjectRemoved", "DeleteMarkerCreated")) => &[MARKED],
+        _ => &[],
+    }
+}
+
+impl Rule {
+    /// The name in `arn:minio:sqs::NAME:webhook`, or in `arn:aws:sqs:REGION:ACCOUNT:NAME`.
+    pub(crate) fn target_name(&self) -> &str {
+        match Vec::from_iter(self.target.split(':'))[..] {
+            ["arn", partition, "sqs", _, name, "webhook"] if !partition.starts_with("aws") => name,
+            ["arn", _, "sqs", _, _, name] => name,
+            _ => &self.target,
+        }
+    }
+
+    /// Whether it sends this event, for a change at `stamp`.
+    pub(crate) fn sends(&self, event: &str, key: &str, stamp: u64) -> bool {
+        self.is_about(key)
+            && stamp > self.since
+            && self.events.iter().any(|name| meant_by(name).contains(&event))
+    }
+
+    pub(crate) fn is_about(&self, key: &str) -> bool {
+        key.starts_with(&self.prefix) && key.ends_with(&self.suffix)
+    }
+}
+
+pub(crate) fn of(bucket: &Node) -> Vec<Rule> {
+    let stored = bucket
+        .extended
+        .get(NOTIFICATION)
+        .and_then(|json| serde_json::from_slice(json).ok());
+    stored.unwrap_or_default()
+}
+
+/// Checks the rules that replace `old`, and completes them. `now`: the stamp of the last change.
+pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<Vec<Rule>, String> {
+    if rules.len() > MAX_RULES {
+        return Err(format!("a bucket can have {MAX_RULES} rules for events"));
+    }
+    let mut ids = Vec::from_iter(rules.iter().map(|rule| rule.id.clone()));
+    for (index, rule) in rules.iter_mut().enumerate() {
+        if let Some(name) = rule.events.iter().find(|name| meant_by(name).is_empty()) {
+            return Err(format!(
+                "MinFS does not send {name:.80}, but only s3:ObjectCreated:* and s3:ObjectRemoved:* (mc: --event put,delete)"
+            ));
+        }
+        if rule.events.is_empty() || rule.target.is_empty() {
+            return Err("a rule for events needs a target and an event".to_owned());
+        }
+        if rule.prefix.len().max(rule.suffix.len()) > MAX_KEY_BYTES || rule.id.len() > 255 {
+            return Err("the id, the prefix or the suffix of a rule for events is too long".to_owned());
+        }
+        if rule.id.is_empty() {
+            rule.id = (index + 1..)
+                .map(|number| format!("rule-{number}"))
+                .find(|id| !ids.contains(id))
+                .unwrap_or_default();
+            ids[index].clone_from(&rule.id);
+        } else if ids[..index].contains(&rule.id) {
+            return Err(format!("two rules for events have the id {:?}", rule.id));
+        }
+        // What waits for the target must still be sent.
+        let earlier = old.iter().filter(|it| it.target_name() == rule.target_name());
+        rule.since = earlier.map(|it| it.since).min().unwrap_or(now);
+    }
+    Ok(rules)
+}

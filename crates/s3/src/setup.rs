@@ -1,0 +1,241 @@
+//! The changes that make a bucket match what a file says. They pass the same checks as the requests of S3. It asks nobody.
+
+use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
+use minfs_client::proto::v1::BucketLock;
+use minfs_client::{AttributeChange, Node, Operation};
+use serde::Serialize;
+use serde_json::Value;
+
+pub use crate::events::rules::Rule as Notification;
+use crate::events::{rules, targets::Webhooks};
+use crate::policy::access::Stored;
+use crate::policy::document::Policy;
+use crate::store::directories::set_attributes;
+use crate::store::rules::{MAX_RULES, RawRules};
+use crate::store::settings::{BucketSettings, Versioning};
+use crate::store::{access, buckets};
+
+/// The settings of a bucket. `None`: the file does not name it.
+#[derive(Debug, Default)]
+pub struct Wanted {
+    /// `false` suspends it, if it was ever enabled.
+    pub versioning: Option<bool>,
+    /// It enables versioning, too.
+    pub object_lock: Option<bool>,
+    /// The JSON of `aws s3api put-bucket-lifecycle-configuration`, or its list of rules.
+    pub lifecycle: Option<Value>,
+    /// The JSON of a bucket policy.
+    pub policy: Option<Value>,
+    /// The rules for events.
+    pub notifications: Option<Vec<Notification>>,
+}
+
+/// What a [`Wanted`] is compared with.
+#[derive(Clone, Copy)]
+pub struct Present<'a> {
+    /// The path of the bucket.
+    pub path: &'a str,
+    /// Its directory; a default one if it is missing.
+    pub node: &'a Node,
+    /// Whether there will be a user with this name.
+    pub is_user: &'a (dyn Fn(&str) -> bool + Sync),
+    /// `None`: they are not known here.
+    pub webhooks: Option<&'a Webhooks>,
+    /// The stamp of the last change.
+    pub now: u64,
+}
+
+/// One change of a setting.
+#[derive(Debug)]
+pub struct Step {
+    /// What it does, for people.
+    pub what: String,
+    /// It removes what the file does not name.
+    pub prunes: bool,
+    /// They belong together.
+    pub operations: Vec<Operation>,
+}
+
+/// `NoncurrentDays` as `noncurrent_days`, and so on: the stored form has the names of s3s.
+fn in_stored_form(value: &Value) -> Value {
+    let field = |(name, value): (&String, &Value)| {
+        let mut stored = String::new();
+        for (before, letter) in ['_'].into_iter().chain(name.chars()).zip(name.chars()) {
+            stored.extend((letter.is_uppercase() && before.is_lowercase()).then_some('_'));
+            stored.push(letter.to_ascii_lowercase());
+        }
+        let value = match (stored.as_str(), value) {
+            ("date", Value::String(day)) if !day.contains('T') => format!("{day}T00:00:00Z").into(),
+            _ => in_stored_form(value),
+        };
+        (stored, value)
+    };
+    match value {
+        Value::Object(fields) => Value::Object(fields.iter().map(field).collect()),
+        Value::Array(all) => all.iter().map(in_stored_form).collect(),
+        other => other.clone(),
+    }
+}
+
+fn lifecycle_of(typed: &Value) -> Result<Option<RawRules>, String> {
+    let rules = match in_stored_form(typed) {
+        Value::Object(mut fields) => {
+            // `get-bucket-lifecycle-configuration` prints it. It matters only for transitions.
+            fields.remove("transition_default_minimum_object_size");
+            fields
+                .remove("rules")
+                .filter(|_| fields.is_empty())
+                .ok_or("it must have Rules, and nothing else")?
+        }
+        rules => rules,
+    };
+    let rules = serde_json::from_value(rules).map_err(|why| why.to_string())?;
+    let mut lifecycle = RawRules {
+        rules,
+        varies_by_storage_class: false,
+    };
+    if lifecycle.rules.len() > MAX_RULES {
+        return Err(format!("it can have {MAX_RULES} rules"));
+    }
+    let mut numbers = 1..;
+    lifecycle
+        .complete(|| format!("rule-{}", numbers.next().unwrap_or(0)))
+        .map_err(|why| why.to_string())?;
+    Ok(Some(lifecycle).filter(|it| !it.rules.is_empty()))
+}
+
+impl Present<'_> {
+    fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The step that sets or removes an extended attribute, unless it has that value.
+    fn attribute<T: Serialize>(
+        &self,
+        what: &str,
+        name: &str,
+        value: Option<T>,
+        is_named: bool,
+    ) -> Option<Step> {
+        let value = value.and_then(|value| serde_json::to_vec(&value).ok());
+        let mut change = AttributeChange::default();
+        match value.clone() {
+            _ if value.as_ref() == self.node.extended.get(name) => return None,
+            Some(value) => drop(change.set_extended.insert(name.to_owned(), value)),
+            None => change.remove_extended.push(name.to_owned()),
+        }
+        Some(Step {
+            what: format!("{} the {what}", if value.is_some() { "set" } else { "remove" }),
+            prunes: !is_named,
+            operations: vec![set_attributes(self.path, change)],
+        })
+    }
+
+    fn policy(&self, wanted: Option<&Value>) -> Result<Option<Step>, String> {
+        let mut stored = Stored::of(&self.node.access)
+            .ok_or("its access settings cannot be read; is a restore under way?")?;
+        let old = stored
+            .policy
+            .as_deref()
+            .map(|text| serde_json::from_str::<Value>(text).unwrap_or_default());
+        stored.policy = wanted.map(Value::to_string);
+        let mut what = "remove the policy";
+        if let Some(text) = &stored.policy {
+            let policy = Policy::new(text, Some(self.name()))?;
+            if let Some(name) = policy.users().find(|name| !(self.is_user)(name)) {
+                return Err(format!("the principal {name} is no user"));
+            }
+            if policy.is_public() && stored.block().block_public_policy && old.as_ref() != wanted {
+                return Err(
+                    "it is public, and the public access block of the bucket has BlockPublicPolicy"
+                        .to_owned(),
+                );
+            }
+            what = if policy.is_public() {
+                "set a public policy"
+            } else {
+                "set the policy"
+            };
+        }
+        Ok((old.as_ref() != wanted).then(|| Step {
+            what: what.to_owned(),
+            prunes: wanted.is_none(),
+            operations: vec![access::configuration(self.path, &stored)],
+        }))
+    }
+
+    fn notifications(&self, wanted: Option<&Vec<Notification>>) -> Result<Option<Step>, String> {
+        let mut new = wanted.cloned().unwrap_or_default();
+        for rule in &mut new {
+            if self
+                .webhooks
+                .is_some_and(|all| !all.allow(rule.target_name(), self.name()))
+            {
+                return Err(format!(
+                    "there is no webhook {:?} for this bucket (--webhooks)",
+                    rule.target
+                ));
+            }
+            if rule.events.is_empty() {
+                rule.events = vec!["s3:ObjectCreated:*".to_owned(), "s3:ObjectRemoved:*".to_owned()];
+            }
+        }
+        let new =
+            Some(rules::completed(new, &rules::of(self.node), self.now)?).filter(|rules| !rules.is_empty());
+        Ok(self.attribute("notifications", NOTIFICATION, new, wanted.is_some()))
+    }
+}
+
+impl Wanted {
+    /// The steps, in their order.
+    ///
+    /// # Errors
+    /// A setting is not valid, or the bucket cannot get it. The message begins with its name.
+    pub fn steps(&self, present: Present<'_>) -> Result<Vec<Step>, String> {
+        let (settings, mut steps) = (BucketSettings::of(present.node), Vec::new());
+        let mut add = |what: &str, operations| {
+            steps.push(Step {
+                what: what.to_owned(),
+                prunes: false,
+                operations,
+            })
+        };
+        let has_lock = settings.has_object_lock || self.object_lock == Some(true);
+        if has_lock && (self.object_lock == Some(false) || self.versioning == Some(false)) {
+            return Err("object_lock: once it is on, it and versioning stay on".to_owned());
+        }
+        match (self.versioning.or(has_lock.then_some(true)), settings.versioning) {
+            (Some(true), Versioning::Never | Versioning::Suspended) => {
+                add("enable versioning", buckets::versioning_steps(present.path, true))
+            }
+            (Some(false), Versioning::Enabled) => add(
+                "suspend versioning",
+                buckets::versioning_steps(present.path, false),
+            ),
+            _ => (),
+        }
+        if has_lock && !settings.has_object_lock {
+            add(
+                "enable object lock",
+                vec![buckets::lock_configuration(present.path, BucketLock::default())],
+            );
+        }
+        let lifecycle = self
+            .lifecycle
+            .as_ref()
+            .map_or(Ok(None), lifecycle_of)
+            .map_err(|why| format!("lifecycle: {why}"))?;
+        steps.extend(present.attribute("lifecycle rules", LIFECYCLE, lifecycle, self.lifecycle.is_some()));
+        steps.extend(
+            present
+                .policy(self.policy.as_ref())
+                .map_err(|why| format!("policy: {why}"))?,
+        );
+        steps.extend(
+            present
+                .notifications(self.notifications.as_ref())
+                .map_err(|why| format!("notifications: {why}"))?,
+        );
+        Ok(steps)
+    }
+}

@@ -1,0 +1,119 @@
+//! Makes the user of a person, sets its grants, and finds the key from which temporary keys are derived.
+//!
+//! A user has no field for its origin. So the groups of a person carry a hash of its identity: they are set in the same step as
+//! its name, and never change.
+//!
+//! Invariant: a sign-in never changes, and never becomes, a person with another identity or a user that an operator has added.
+
+use minfs_client::grants::Grants;
+use minfs_client::keys::{TemporaryKey, is_origin};
+use minfs_client::proto::admin::user_change::Change;
+use minfs_client::proto::admin::{NewUser, User};
+use minfs_client::{Client, Error, NewKey};
+use ring::digest::{SHA256, digest};
+
+use crate::rules::{Account, Person};
+use crate::{Refusal, Result};
+
+/// The first groups of a person: `nogroup` for its files, and a mark. This is part of what is stored.
+const GROUPS: [u32; 2] = [65_534, u32::from_be_bytes(*b"oidc")];
+
+/// Whether a sign-in has made this user.
+pub fn is_person(user: &User) -> bool {
+    user.groups.starts_with(&GROUPS)
+}
+
+fn groups_of(person: &Person) -> Vec<u32> {
+    let hash = digest(&SHA256, person.identity.as_bytes());
+    let numbers = hash
+        .as_ref()
+        .as_chunks()
+        .0
+        .iter()
+        .take(4)
+        .copied()
+        .map(u32::from_be_bytes);
+    GROUPS.into_iter().chain(numbers).collect()
+}
+
+async fn find(client: &Client, name: &str) -> Result<Option<User>> {
+    Ok(client.users().await?.into_iter().find(|user| user.name == name))
+}
+
+async fn set_grants(client: &Client, user: &User, grants: &Grants) -> Result<()> {
+    for change in grants.revokes(user).chain(grants.grants(user)) {
+        match client.change_user(&user.name, change).await {
+            // Another sign-in was faster.
+            Ok(()) | Err(Error::NotFound(_)) => (),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Takes all grants from a person, if it has a user.
+pub(crate) async fn withdraw(client: &Client, person: &Person) -> Result<()> {
+    match find(client, &person.name)
+        .await?
+        .filter(|user| user.groups == groups_of(person))
+    {
+        Some(user) => set_grants(client, &user, &Grants::default()).await,
+        None => Ok(()),
+    }
+}
+
+async fn user_of(client: &Client, person: &Person) -> Result<User> {
+    let (name, groups) = (&person.name, groups_of(person));
+    let mut found = find(client, name).await?;
+    if found.is_none() {
+        let new = NewUser {
+            uid: None,
+            groups: groups.clone(),
+        };
+        match client.change_user(name, Change::Add(new)).await {
+            Ok(()) | Err(Error::AlreadyExists(_)) => found = find(client, name).await?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let taken = || {
+        Refusal::Denied(format!(
+            "the user {name} is somebody else: an administrator must delete it first"
+        ))
+    };
+    let user = found.filter(|user| user.groups == groups).ok_or_else(taken)?;
+    set_grants(client, &user, &person.grants).await?;
+    Ok(user)
+}
+
+/// The name of the account's user, and the origin of its temporary keys.
+pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String, NewKey)> {
+    let user = match account {
+        Account::Person(person) => user_of(client, person).await?,
+        Account::Existing(name) => {
+            let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
+            find(client, name).await?.ok_or_else(missing)?
+        }
+    };
+    let id = match user.keys.iter().find(|key| is_origin(&key.id)) {
+        Some(key) => key.id.clone(),
+        None => {
+            let new = TemporaryKey::new_origin();
+            client.import_key(&user.name, &new).await?;
+            // Many pods may sign in at once, and a user has only 16 keys. All take the first one.
+            let keys = find(client, &user.name)
+                .await?
+                .map(|user| user.keys)
+                .unwrap_or_default();
+            let first = keys.into_iter().map(|key| key.id).find(|id| is_origin(id));
+            match first.filter(|first| *first != new.id) {
+                Some(first) => client
+                    .change_user(&user.name, Change::DeleteKey(new.id))
+                    .await
+                    .map(|()| first)?,
+                None => new.id,
+            }
+        }
+    };
+    let secret = client.key(&id).await?.secret;
+    Ok((user.name, NewKey { id, secret }))
+}

@@ -1,0 +1,119 @@
+//! The operator's file of providers and rules. `docs/guides/single-sign-on.md` describes it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use minfs_client::proto::limits::check_user_name;
+use minfs_daemon::outbound;
+use minfs_daemon::yaml::{self, Secret};
+use serde::Deserialize;
+
+use crate::SignOn;
+use crate::provider::{Provider, is_safe};
+use crate::rules::Rule;
+
+/// How long a request to a provider may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    console_url: Option<String>,
+    providers: BTreeMap<String, Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    issuer: String,
+    label: Option<String>,
+    client_id: Option<String>,
+    client_secret_file: Option<PathBuf>,
+    client_secret_env: Option<String>,
+    scopes: Option<Vec<String>>,
+    audiences: Option<Vec<String>>,
+    name_claim: Option<String>,
+    ca_file: Option<PathBuf>,
+    token_file: Option<PathBuf>,
+    rules: Vec<Rule>,
+}
+
+pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
+    let File {
+        console_url,
+        providers: entries,
+    } = yaml::read(path)?;
+    let failed = |why: String| format!("{}: {why}", path.display());
+    let console_url = console_url.map(|text| match outbound::url(&text) {
+        Ok(url) if url.query().or(url.fragment()).is_none() => {
+            Ok(format!("{}/", url.as_str().trim_end_matches('/')))
+        }
+        Ok(_) | Err(_) => Err(failed(
+            "console_url must be a URL such as https://files.example.com/".to_owned(),
+        )),
+    });
+    let mut providers = Vec::<Provider>::new();
+    for (name, entry) in entries {
+        let new =
+            provider(path, &name, entry).map_err(|why| failed(format!("the provider {name:?}: {why}")))?;
+        if let Some(other) = providers.iter().find(|other| other.issuer == new.issuer) {
+            return Err(failed(format!("{} and {name} have the same issuer", other.name)));
+        }
+        providers.push(new);
+    }
+    Ok(SignOn {
+        console_url: console_url.transpose()?,
+        providers,
+    })
+}
+
+fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
+    // With a dot, two providers could give the same name of a user.
+    if name.contains('.') || check_user_name(name).is_err() {
+        return Err("its name must have only letters, digits, - and _".to_owned());
+    }
+    let url = outbound::url(&entry.issuer).map_err(|why| format!("issuer {why}"))?;
+    if !is_safe(&url, &url) {
+        return Err("issuer must begin with https://, unless it is on this machine".to_owned());
+    }
+    if url.path().contains("/.well-known/") {
+        return Err(
+            "issuer must be the claim `iss` of its tokens, without /.well-known/openid-configuration"
+                .to_owned(),
+        );
+    }
+    let audiences = entry.audiences.or(entry.client_id.clone().map(|id| vec![id]));
+    if entry.rules.is_empty() {
+        return Err("it has no rules, so nobody could sign in".to_owned());
+    }
+    for (index, rule) in entry.rules.iter().enumerate() {
+        rule.check().map_err(|why| format!("rule {}: {why}", index + 1))?;
+    }
+    let (secret_file, secret_variable) = (
+        entry.client_secret_file.as_deref(),
+        entry.client_secret_env.as_deref(),
+    );
+    let ca_file = entry.ca_file.map(|file| yaml::beside(path, &file));
+    let mut scopes = entry
+        .scopes
+        .unwrap_or_else(|| vec!["profile".to_owned(), "email".to_owned()]);
+    scopes.retain(|scope| scope != "openid");
+    scopes.insert(0, "openid".to_owned());
+    Ok(Provider {
+        name: name.to_owned(),
+        label: entry.label.unwrap_or_else(|| name.to_owned()),
+        issuer: entry.issuer.trim().to_owned(),
+        audiences: audiences.ok_or("it needs client_id or audiences")?,
+        client_id: entry.client_id,
+        client_secret: Secret::of(path, "client_secret", secret_file, secret_variable)?,
+        scope: scopes.join(" "),
+        name_claim: entry.name_claim.unwrap_or_else(|| "sub".to_owned()),
+        token: Secret::of(path, "token", entry.token_file.as_deref(), None)?,
+        rules: entry.rules,
+        http: outbound::client(&url, ca_file.as_deref(), TIMEOUT)?,
+        url,
+        known: Default::default(),
+        fetches: Default::default(),
+    })
+}

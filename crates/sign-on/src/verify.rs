@@ -1,0 +1,143 @@
+//! Checks a token. `jsonwebtoken` reads it and checks its claims; `ring` verifies its signature.
+
+use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
+use jsonwebtoken::errors::{Error, ErrorKind};
+use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation};
+use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
+
+use crate::provider::Provider;
+use crate::{Claims, Refusal, Result, text};
+
+/// Only those with a public key. With HS256, whoever knows the client's secret could make tokens.
+const ALGORITHMS: [Algorithm; 9] = {
+    use Algorithm::*;
+    [RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA]
+};
+
+/// The clock of a provider may be so many seconds ahead.
+const AHEAD: u64 = 60;
+
+static RING: CryptoProvider = CryptoProvider {
+    signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
+    verifier_factory: |algorithm, key| Ok(Box::new(Verifier(*algorithm, key.clone()))),
+    key_utils: KeyUtils::new_unimplemented(),
+};
+
+struct Verifier(Algorithm, DecodingKey);
+
+impl JwtVerifier for Verifier {
+    fn algorithm(&self) -> Algorithm {
+        self.0
+    }
+}
+
+impl signature::Verifier<Vec<u8>> for Verifier {
+    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
+        let rsa = |scheme| match self.1.kind() {
+            DecodingKeyKind::RsaModulusExponent { n, e } => {
+                // Some providers write a leading zero, which ring refuses.
+                let n = n.strip_prefix(&[0]).unwrap_or(n);
+                RsaPublicKeyComponents { n, e: e.as_slice() }
+                    .verify(scheme, message, signature)
+                    .is_ok()
+            }
+            DecodingKeyKind::SecretOrDer(_) => false,
+        };
+        let curve = |scheme: &'static dyn schemes::VerificationAlgorithm| {
+            let point = self.1.try_get_as_bytes().unwrap_or_default();
+            UnparsedPublicKey::new(scheme, point)
+                .verify(message, signature)
+                .is_ok()
+        };
+        let is_valid = match self.0 {
+            Algorithm::RS256 => rsa(&schemes::RSA_PKCS1_2048_8192_SHA256),
+            Algorithm::RS384 => rsa(&schemes::RSA_PKCS1_2048_8192_SHA384),
+            Algorithm::RS512 => rsa(&schemes::RSA_PKCS1_2048_8192_SHA512),
+            Algorithm::PS256 => rsa(&schemes::RSA_PSS_2048_8192_SHA256),
+            Algorithm::PS384 => rsa(&schemes::RSA_PSS_2048_8192_SHA384),
+            Algorithm::PS512 => rsa(&schemes::RSA_PSS_2048_8192_SHA512),
+            Algorithm::ES256 => curve(&schemes::ECDSA_P256_SHA256_FIXED),
+            Algorithm::ES384 => curve(&schemes::ECDSA_P384_SHA384_FIXED),
+            Algorithm::EdDSA => curve(&schemes::ED25519),
+            _ => false,
+        };
+        is_valid.then_some(()).ok_or_else(signature::Error::new)
+    }
+}
+
+/// The library's own messages can quote the token.
+fn refusal(error: Error) -> Refusal {
+    Refusal::Invalid(match error.into_kind() {
+        ErrorKind::ExpiredSignature => return Refusal::Expired,
+        ErrorKind::InvalidSignature => "its signature is wrong".to_owned(),
+        ErrorKind::InvalidIssuer => "it has another issuer".to_owned(),
+        ErrorKind::InvalidAudience => "it is for another audience".to_owned(),
+        ErrorKind::ImmatureSignature => "it is not valid yet: check the clocks".to_owned(),
+        ErrorKind::MissingRequiredClaim(claim) => format!("it lacks the claim {claim}"),
+        ErrorKind::InvalidAlgorithm | ErrorKind::UnsupportedAlgorithm => {
+            "its algorithm is not accepted".to_owned()
+        }
+        _ => "it is no signed JWT with an accepted algorithm".to_owned(),
+    })
+}
+
+/// Only chooses the provider that verifies it.
+pub(crate) fn claimed_issuer(token: &str) -> Result<String> {
+    let claims: Claims = jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(refusal)?;
+    Ok(text(&claims, "iss").to_owned())
+}
+
+impl Provider {
+    /// The claims of a token of this provider for one of `audiences`.
+    pub(crate) async fn verify(&self, token: &str, audiences: &[String]) -> Result<Claims> {
+        let _ = RING.install_default();
+        let header = jsonwebtoken::decode_header(token).map_err(refusal)?;
+        if !ALGORITHMS.contains(&header.alg) {
+            return Err(refusal(ErrorKind::InvalidAlgorithm.into()));
+        }
+        if header.crit.as_ref().is_some_and(|names| !names.is_empty()) {
+            return Err(Refusal::Invalid(
+                "it has an extension that must be understood".to_owned(),
+            ));
+        }
+        let mut validation = Validation::new(header.alg);
+        validation.set_required_spec_claims(&["aud", "exp", "iss", "sub"]);
+        validation.set_issuer(&[&self.issuer]);
+        validation.set_audience(audiences);
+        // Together, these leave no leeway for `exp`.
+        (
+            validation.validate_nbf,
+            validation.leeway,
+            validation.reject_tokens_expiring_in_less_than,
+        ) = (true, AHEAD, AHEAD);
+        let known = self.known(header.kid.as_deref()).await?;
+        let mut outcome = Err(Refusal::Invalid("the provider has no such key".to_owned()));
+        for jwk in known.keys(header.kid.as_deref()) {
+            let is_for_it = jwk
+                .common
+                .key_algorithm
+                .as_ref()
+                .is_none_or(|it| format!("{it:?}") == format!("{:?}", header.alg));
+            let key = DecodingKey::from_jwk(jwk)
+                .ok()
+                .filter(|key| is_for_it && key.family() == header.alg.family());
+            let key = key.ok_or_else(|| Error::from(ErrorKind::InvalidAlgorithm));
+            match key.and_then(|key| jsonwebtoken::decode::<Claims>(token, &key, &validation)) {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm
+                    ) =>
+                {
+                    outcome = Err(refusal(error));
+                }
+                Err(error) => return Err(refusal(error)),
+                Ok(decoded) if text(&decoded.claims, "sub").is_empty() => {
+                    return Err(Refusal::Invalid("its subject is empty".to_owned()));
+                }
+                Ok(decoded) => return Ok(decoded.claims),
+            }
+        }
+        outcome
+    }
+}

@@ -1,0 +1,68 @@
+{{/* A template that takes a list gets the root first, and then the component: controller or node. */}}
+
+{{- define "csi.labels" -}}
+app.kubernetes.io/name: minfs-csi
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "csi.server" }}
+{{- with .Values.server }}{{ . }}{{ else }}
+{{- range $i := until 3 }}{{ if $i }},{{ end }}minfs-meta-{{ $i }}.minfs-meta.default.svc.cluster.local:9090{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* What both pods have. */}}
+{{- define "csi.pod" }}
+{{- $ := first . }}
+{{- $own := get $.Values (last .) -}}
+# A service with the name minfs would set variables that begin with MINFS_.
+enableServiceLinks: false
+nodeSelector: {{ toJson (merge (dict "kubernetes.io/os" "linux") $own.nodeSelector) }}
+tolerations: {{ toJson $own.tolerations }}
+imagePullSecrets:
+  {{- range $.Values.image.pullSecrets }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+
+{{/* The container of the driver, up to its first mounts. */}}
+{{- define "csi.driver" }}
+{{- $ := first . -}}
+name: minfs
+image: {{ print $.Values.image.repository ":" ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+command: [minfs, csi, {{ last . }}]
+args:
+  - --endpoint=unix:///csi/csi.sock
+  - {{ print "--driver-name=" $.Values.driverName | quote }}
+  - {{ print "--root=" $.Values.root | quote }}
+  {{- if eq (last .) "node" }}
+  - --node-id=$(NODE)
+  {{- end }}
+env:
+  - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+  - { name: MINFS_SERVER, value: {{ include "csi.server" $ | quote }} }
+  {{- if ne $.Values.credentials "none" }}
+  - { name: MINFS_SECURITY_DIR, value: /etc/minfs/security }
+  {{- end }}
+  {{- if eq $.Values.credentials "token" }}
+  - { name: MINFS_TOKEN_FILE, value: /etc/minfs/security/token }
+  {{- end }}
+terminationMessagePolicy: FallbackToLogsOnError
+volumeMounts:
+  - { name: socket, mountPath: /csi }
+  {{- if ne $.Values.credentials "none" }}
+  - { name: security, mountPath: /etc/minfs/security, readOnly: true }
+  {{- end }}
+{{- end }}
+
+{{- define "csi.secret" }}
+{{- $ := first . }}
+{{- if ne $.Values.credentials "none" -}}
+- { name: security, secret: { secretName: {{ (get $.Values (last .)).secret | quote }}, defaultMode: 288 } }
+{{- end }}
+{{- end }}
+
+{{- define "csi.unprivileged" -}}
+securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+{{- end }}

@@ -1,0 +1,47 @@
+"""A webhook that can fail, and the listing that its events give."""
+
+import http.server
+import json
+import random
+import threading
+import time
+from urllib.parse import unquote_plus
+
+
+class Receiver(http.server.ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.url, self.records, self.failures = f"http://127.0.0.1:{self.server_port}/hook", [], 0.0
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, *_):
+        """A gateway was killed."""
+
+    def events(self, bucket):
+        """The name, the key and the size of each."""
+        records = [it for it in self.records if it["s3"]["bucket"]["name"] == bucket]
+        return [(it["eventName"], it["key"], it["s3"]["object"].get("size")) for it in records]
+
+    def listing(self, bucket):
+        records = [it for it in self.records if it["s3"]["bucket"]["name"] == bucket]
+        last = {it["key"]: it["s3"]["object"] for it in sorted(records, key=lambda it: it["s3"]["object"]["sequencer"])}
+        return {key: (it["size"], it["eTag"]) for key, it in last.items() if "size" in it}
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *_):
+        pass
+
+    def do_POST(self):
+        (record,) = json.loads(self.rfile.read(int(self.headers["content-length"])))["Records"]
+        fails = random.random() < self.server.failures
+        if not fails:
+            more = {"key": unquote_plus(record["s3"]["object"]["key"]), "at": time.monotonic(), "token": self.headers["authorization"]}
+            self.server.records.append(record | more)
+        self.send_response(random.choice([307, 400, 503]) if fails else 204)
+        self.send_header("Content-Length", "0")
+        self.end_headers()

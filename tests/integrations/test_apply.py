@@ -1,0 +1,127 @@
+"""`minfs apply`, and the same at the start of a server."""
+
+import concurrent.futures
+import json
+import subprocess
+import unittest
+
+import sites
+from sites import client, code_of, saved, servers
+
+SECRET = "0123456789abcdefghijklmnopqrstuvwxyz"
+FILE = """\
+# A team.
+users:
+  anna: &editor
+    grants: {/photos/: write}
+    keys:
+      ANNA1: {secret_file: anna.secret}
+  bob:
+    <<: *editor
+    keys:
+  0123:
+buckets:
+  photos:
+    quota: 1.5G
+    versioning: Enabled
+    lifecycle:
+      Rules:
+        - {Status: Enabled, Filter: {Prefix: tmp/}, Expiration: {Days: 7}, NoncurrentVersionExpiration: {NoncurrentDays: 3}}
+    policy_file: policy.json
+  records: {object_lock: yes}
+directories:
+  /home/anna: {quota: 1000000, quota_files: 50}
+"""
+STATEMENT = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*"}
+POLICY = {"Version": "2012-10-17", "Statement": [STATEMENT]}
+
+
+def file(text=FILE, secret=SECRET):
+    return saved(text, **{"anna.secret": secret + "\r\n", "policy.json": "\ufeff" + json.dumps(POLICY, indent="\t")})
+
+
+def changes(site, *arguments):
+    return [f"{it['subject']}: {it['change']}" for it in site.json("apply", *arguments)["changes"]]
+
+
+class Apply(unittest.TestCase):
+    def test_the_cluster_matches_the_file_and_loses_only_what_is_pruned(self):
+        site = sites.Server()
+        plan = changes(site, "--dry-run", file())
+        self.assertEqual((site.minfs("ls", "/"), len(site.json("user", "list")["users"])), (b"", 1))
+        self.assertEqual(changes(site, file()), plan)
+        for text in (FILE, FILE.replace("\n", "\r\n").encode("utf-16"), "\ufeff---\n" + FILE):
+            self.assertEqual(changes(site, "--prune", file(text)), [])
+        anna = client("s3", site.endpoint, ("ANNA1", SECRET))
+        self.assertIn("VersionId", anna.put_object(Bucket="photos", Key="a", Body=b"a"))
+        self.assertEqual(code_of(anna.put_object, Bucket="records", Key="a"), "AccessDenied")
+        self.assertEqual(client("s3", site.endpoint).get_object(Bucket="photos", Key="a")["Body"].read(), b"a")
+        self.assertEqual(site.s3.get_bucket_lifecycle_configuration(Bucket="photos")["Rules"][0]["Expiration"], {"Days": 7})
+        self.assertIsNone(code_of(site.s3.get_object_lock_configuration, Bucket="records"))
+        self.assertEqual(site.json("quota", "/home/anna")["quota"], {"bytes": 1000000, "files": 50})
+        self.assertEqual([user["name"] for user in site.json("user", "list")["users"]], ["0123", "admin", "anna", "bob"])
+
+        self.assertEqual(changes(site, file(secret=SECRET[::-1])), ["user anna: change the secret of the key ANNA1"])
+        servers.until("the old secret ends", lambda: code_of(anna.list_buckets) == "SignatureDoesNotMatch")
+
+        less = saved("users: {anna: , admin: }\nbuckets: {photos: }")
+        self.assertEqual(changes(site, less), [])
+        self.assertEqual(len(changes(site, "--prune", less)), 7)
+        users = {user["name"]: len(user["grants"] + user["keys"]) for user in site.json("user", "list")["users"]}
+        self.assertEqual(users, {"admin": 1, "anna": 0})
+        self.assertEqual(code_of(site.s3.get_bucket_policy, Bucket="photos"), "NoSuchBucketPolicy")
+        self.assertEqual((site.minfs("cat", "/photos/a"), site.minfs("ls", "/").split()), (b"a", [b"home/", b"photos/", b"records/"]))
+
+    def test_a_wrong_file_changes_nothing_and_is_named(self):
+        site = sites.Server()
+        site.put("/taken", "a file")
+        site.minfs("user", "add", "carl", "--uid", "7")
+        before = site.json("user", "list"), site.minfs("ls", "-R", "/")
+        for old, new, why in [
+            ("quota: 1.5G", "qouta: 1.5G", "line 13"),
+            ("quota: 1.5G", "quota: much", "must be a number of bytes"),
+            ("write", "rw", "read, write or administer"),
+            ("/photos/:", "photos:", "no absolute path"),
+            ("anna.secret", "missing", "No such file"),
+            ("secret_file: anna.secret", "secret_env: UNSET_SECRET", "UNSET_SECRET: is not set"),
+            ("secret_file: anna.secret", f"secret: {SECRET}", "secret_file"),
+            ("    keys:\n  0123", "  0123", "has the key ANNA1, too"),
+            ("0123:", "carl: {uid: 8}", "cannot change"),
+            ("0123:", "bob:", "duplicate"),
+            ("0123:", "an na:", "the name of a user"),
+            ("Days: 7", "Days: 0", "more than 0"),
+            ("Days: 7", "Dais: 7", "dais"),
+            ("  photos:", "  fotos:", "policy"),
+            ("records:", "taken:", "a file or a link has its name"),
+            ("object_lock: yes", "object_lock: yes, versioning: no", "stay on"),
+            ("/home/anna", "/taken/anna", "not a directory"),
+            (FILE, "# nothing\n", "is empty"),
+            (FILE, FILE + "---\n" + FILE, "document"),
+        ]:
+            done = site.attempt("apply", "--prune", file(FILE.replace(old, new)))
+            self.assertEqual((done.returncode, done.stdout), (2, b""), new)
+            self.assertIn(why, done.stderr.decode())
+            self.assertNotIn(SECRET, done.stderr.decode())
+        self.assertEqual((site.json("user", "list"), site.minfs("ls", "-R", "/")), before)
+
+    def test_a_server_applies_it_at_its_start(self):
+        site = sites.Server("--apply", file())
+        client("s3", site.endpoint, ("ANNA1", SECRET)).put_object(Bucket="photos", Key="a")
+        site.kill()
+        site.start()
+        self.assertEqual(changes(site, file()), [])
+        data = servers.local_tree({}) / "new"
+        done = subprocess.run([servers.PROGRAMS / "minfs", "server", data, "--apply", file("user:")], capture_output=True, timeout=60)
+        self.assertEqual((done.returncode, data.exists()), (1, False))
+
+    def test_gateways_of_a_secured_cluster_apply_it_at_the_same_time(self):
+        cluster, path = servers.cluster(), file()
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            gateways = list(pool.map(lambda _: sites.Gateway(cluster, "--apply", path), range(3)))
+        self.assertEqual(changes(cluster, path), [])
+        for gateway in gateways:
+            gateway.client("s3", ("ANNA1", SECRET)).put_object(Bucket="photos", Key="a")
+            gateway.kill()
+        cluster.minfs("security", "issue", "--dir", cluster.dir / "security", "user", "anna")
+        as_anna = [servers.PROGRAMS / "minfs", "--server", cluster.addresses, "--security-dir", cluster.dir / "security/anna"]
+        self.assertEqual(subprocess.run([*as_anna, "apply", "--dry-run", path], capture_output=True).returncode, 11)

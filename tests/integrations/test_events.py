@@ -1,0 +1,235 @@
+"""Notifications and `minfs watch`. MINFS_EVENT_SEEDS and MINFS_EVENT_STEPS make the random test larger."""
+
+import contextlib
+import json
+import os
+import random
+import shutil
+import subprocess
+import time
+import unittest
+
+import requests
+import sites
+from botocore.exceptions import BotoCoreError, ClientError
+from receiver import Receiver
+from sites import code_of, metric, saved, servers
+
+PUT, DELETE, MARKER = "ObjectCreated:Put", "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated"
+
+
+def webhooks(receiver):
+    targets = {"hook": {"url": receiver.url, "token_file": "token", "buckets": ["b-*"]}}
+    return saved({"targets": targets | {"dead": {"url": "http://127.0.0.1:1/?secret", "buckets": ["*"]}}}, token="t0ken\n")
+
+
+def rule(target="hook", events=("s3:ObjectCreated:*", "s3:ObjectRemoved:*"), **filters):
+    rules = [{"Name": name, "Value": value} for name, value in filters.items()]
+    return {"QueueArn": f"arn:minio:sqs::{target}:webhook", "Events": list(events)} | ({"Filter": {"Key": {"FilterRules": rules}}} if rules else {})
+
+
+def notify(s3, bucket, *rules):
+    s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": list(rules)})
+
+
+def listing(s3, bucket):
+    pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket)
+    return {it["Key"]: (it["Size"], it["ETag"].strip('"')) for page in pages for it in page.get("Contents", [])}
+
+
+class Events(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.receiver = Receiver()
+        cls.site = sites.Server("--webhooks", webhooks(cls.receiver))
+        cls.addClassCleanup(cls.site.kill)
+
+    def bucket(self, *rules):
+        self.name, self.seen, self.s3 = f"b-{next(sites.NUMBERS)}", 0, self.site.s3
+        self.s3.create_bucket(Bucket=self.name)
+        self.s3.put_object(Bucket=self.name, Key="before the rule")
+        notify(self.s3, self.name, *rules or [rule(), rule("dead")])
+        return self.name
+
+    def expect(self, *events):
+        """Exactly these have come since the last call."""
+        servers.until(events, lambda: len(self.receiver.events(self.name)) >= self.seen + len(events))
+        self.assertEqual(sorted(self.receiver.events(self.name)[self.seen:]), sorted(events))
+        self.seen += len(events)
+
+    def test_each_door_raises_the_same_event_and_attributes_raise_none(self):
+        bucket, site, key = self.bucket(), self.site, "a/ü +&<\"'%20\n.txt"
+        etag = self.s3.put_object(Bucket=bucket, Key=key, Body=b"12")["ETag"]
+        self.expect((PUT, key, 2))
+        last = self.receiver.records[-1]
+        self.assertEqual((last["token"], last["s3"]["object"]["eTag"]), ("Bearer t0ken", etag.strip('"')))
+        self.s3.put_object_tagging(Bucket=bucket, Key=key, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+        site.minfs("chmod", "700", f"/{bucket}/a", f"/{bucket}")
+        upload = {"Bucket": bucket, "Key": "parts"}
+        upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=b"123")["ETag"]}
+        site.put(f"/{bucket}/command", b"x" * 100_000)
+        self.expect((PUT, "command", 100_000))
+        self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        self.expect((PUT, "parts", 3))
+        site.minfs("mv", f"/{bucket}/a", f"/{bucket}/b")
+        self.expect((DELETE, key, None), (PUT, "b" + key[1:], 2))
+        site.minfs("rm", "-r", f"/{bucket}/b")
+        self.expect((DELETE, "b" + key[1:], None))
+        site.minfs("restore", f"/{bucket}/b")
+        self.expect((PUT, "b" + key[1:], 2))
+        self.assertGreater(metric(site.monitoring, 'minfs_s3_events_stuck_seconds{target="dead"'), 0)
+        self.assertEqual(metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'), 0)
+        site.minfs("rm", "-r", "--forever", f"/{bucket}/b")
+        servers.until("the loss is told", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
+        self.assertNotIn("secret", site.log())
+
+    def test_a_file_of_a_mount_comes_when_it_is_closed(self):
+        top = sites.mount(self, self.site) / self.bucket()
+        with open(top / "slow", "wb", buffering=0) as slow:
+            slow.write(b"half")
+            os.fsync(slow.fileno())
+            # Each is announced later than `slow` would be if only its age counted.
+            for name in ("quick", "later"):
+                (top / name).write_text("whole")
+                self.expect((PUT, name, 5))
+            slow.write(b" and the rest")
+        self.expect((PUT, "slow", 17))
+
+    def test_versions_and_filters(self):
+        bucket = self.bucket(rule(prefix="in/", suffix=".jpg"))
+        self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        photo = {"Bucket": bucket, "Key": "in/a.jpg"}
+        for other in ("in/a.png", "out/a.jpg"):
+            self.s3.put_object(Bucket=bucket, Key=other)
+        made = []
+        for change, event in [
+            (lambda: self.s3.put_object(**photo, Body=b"1"), (PUT, "in/a.jpg", 1)),
+            (lambda: self.s3.put_object(**photo, Body=b"22"), (PUT, "in/a.jpg", 2)),
+            (lambda: self.s3.delete_object(**photo), (MARKER, "in/a.jpg", None)),
+        ]:
+            made.append(change()["VersionId"])
+            self.expect(event)
+            self.assertEqual(self.receiver.records[-1]["s3"]["object"]["versionId"], made[-1])
+        for event in [(PUT, "in/a.jpg", 2), (PUT, "in/a.jpg", 1), (DELETE, "in/a.jpg", None)]:
+            self.s3.delete_object(**photo, VersionId=made.pop())
+            self.expect(event)
+        self.assertEqual(self.receiver.listing(bucket), {})
+
+    def test_only_the_operator_names_targets(self):
+        bucket = self.bucket()
+        self.s3.create_bucket(Bucket="other")
+        for name, wrong in [
+            ("other", rule()), (bucket, rule("unknown")), (bucket, rule() | {"QueueArn": self.receiver.url}),
+            (bucket, rule(events=["s3:ObjectAccessed:*"])), (bucket, rule(middle="a")),
+        ]:
+            self.assertEqual(code_of(lambda name=name, wrong=wrong: notify(self.s3, name, wrong)), "InvalidArgument")
+        stored = self.s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"]
+        self.assertEqual(stored, [rule() | {"Id": "rule-1"}, rule("dead") | {"Id": "rule-2"}])
+        # The command does not know the targets, so the sender must refuse.
+        self.site.minfs("apply", saved("buckets: {other: {notifications: [{target: hook}]}}"))
+        self.site.minfs("cp", "-r", f"minfs:/{bucket}", "minfs:/b-copy")
+        for name in ("other", "b-copy", bucket):
+            self.site.put(f"/{name}/a", "a")
+        self.expect((PUT, "a", 1))
+        self.assertEqual(self.receiver.events("other") + self.receiver.events("b-copy"), [])
+
+    def test_watch_prints_each_change_at_once(self):
+        self.site.minfs("mkdir", "/watched")
+        command = [servers.PROGRAMS / "minfs", *self.site.options, "--json", "watch", "/watched"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch:
+            self.assertIn("watching", watch.stderr.readline())
+            self.site.put("/watched/a b", "123")
+            self.assertLess({"event": "changed", "path": "/watched/a b", "size": 3}.items(), json.loads(watch.stdout.readline()).items())
+            self.site.minfs("rm", "/watched/a b")
+            self.assertEqual(json.loads(watch.stdout.readline())["event"], "removed")
+            watch.terminate()
+
+
+class Walk:
+    """Random changes of one bucket through all doors. Many are refused, which is no fault."""
+
+    def __init__(self, case, site, console, bucket, seed):
+        self.site, self.bucket, self.dice, self.console = site, bucket, random.Random(seed), console
+        self.top, self.browser = sites.mount(case, site) / bucket, requests.Session()
+        self.browser.trust_env, self.browser.verify = False, False
+        page = self.browser.post(f"{console}login", {"key": site.key[0], "secret": site.key[1]}).text
+        self.browser.headers["x-minfs-token"] = page.split('name="token" content="')[1].split('"')[0]
+
+    def step(self, s3):
+        dice, site, top = self.dice, self.site, self.top
+        key, other = ("/".join(dice.choices("abc", k=dice.randint(1, 3))) for _ in range(2))
+        path, body = f"/{self.bucket}/{key}", dice.randbytes(dice.choice([0, 5, 50, 20_000]) + dice.randrange(2))
+
+        def delete_version():
+            found = s3.list_object_versions(Bucket=self.bucket, Prefix=key)
+            for version in (found.get("Versions", []) + found.get("DeleteMarkers", []))[:1]:
+                s3.delete_object(Bucket=self.bucket, Key=version["Key"], VersionId=version["VersionId"])
+
+        change = dice.choice([
+            *[lambda: s3.put_object(Bucket=self.bucket, Key=key + dice.choice(["", "", "/"]), Body=body)] * 4,
+            lambda: s3.delete_object(Bucket=self.bucket, Key=key + dice.choice(["", "/"])),
+            lambda: s3.copy_object(Bucket=self.bucket, Key=other, CopySource=path),
+            delete_version,
+            lambda: site.attempt("put", "-", path, content=body),
+            lambda: site.attempt("append", "-", path, content=body),
+            lambda: site.attempt("mv", path, f"/{self.bucket}/{other}"),
+            lambda: site.attempt("rm", "-r", path),
+            lambda: site.attempt("restore", path),
+            lambda: site.attempt("chmod", "750", path),
+            lambda: self.browser.put(f"{self.console}upload", body, params={"path": path}),
+            lambda: (top / key).write_bytes(body),
+            lambda: (top / key).mkdir(parents=True),
+            lambda: (top / key).rename(top / other),
+            lambda: ((top / key).rename(top / other), (top / key).write_bytes(body)),
+            lambda: os.link(top / key, top / other),
+            lambda: shutil.rmtree(top / key),
+            lambda: (top / key).unlink(),
+        ])
+        with contextlib.suppress(OSError, ClientError, BotoCoreError):
+            change()
+
+
+class Random(unittest.TestCase):
+    def run_walks(self, site, receiver, s3, console, accident):
+        buckets = []
+        for seed in range(int(os.environ.get("MINFS_EVENT_SEEDS", 2))):
+            buckets.append(bucket := f"b-{next(sites.NUMBERS)}-seed-{seed}")
+            s3().create_bucket(Bucket=bucket)
+            if seed % 2:
+                s3().put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+            notify(s3(), bucket, rule(), rule("dead"))
+            walk = Walk(self, site, console, bucket, seed)
+            for step in range(int(os.environ.get("MINFS_EVENT_STEPS", 100))):
+                walk.step(s3())
+                if step % 25 == 0:
+                    receiver.failures = walk.dice.choice([0, 0, 0.3, 1])
+                if step % 100 == 70:
+                    accident(walk.dice)
+            os.listdir(walk.top)
+            subprocess.run(["sync", "-f", walk.top], check=False)
+            receiver.failures, end = 0, time.monotonic() + servers.PATIENCE
+            while receiver.listing(bucket) != listing(s3(), bucket) and time.monotonic() < end:
+                time.sleep(0.2)
+            self.assertEqual(receiver.listing(bucket), listing(s3(), bucket), f"seed {seed}")
+        print(f"{len(receiver.records)} events give the listings of {len(buckets)} buckets")
+
+    def test_a_server_that_is_killed(self):
+        receiver = Receiver()
+        site = sites.Server("--webhooks", webhooks(receiver))
+        self.run_walks(site, receiver, lambda: site.s3, site.url, lambda _: (site.kill(), site.start()))
+
+    def test_a_cluster_whose_gateways_and_servers_are_killed(self):
+        receiver, cluster = Receiver(), servers.cluster()
+        gateways = [sites.Gateway(cluster, "--webhooks", webhooks(receiver)) for _ in range(2)]
+        clients = [gateway.client("s3", cluster.key) for gateway in gateways]
+
+        def accident(dice):
+            for gateway in dice.sample(gateways, dice.randint(1, 2)):
+                gateway.kill()
+                gateway.start()
+            for name in dice.sample(["m1", "m2", "m3"], dice.choice([1, 3])):
+                cluster.kill(name)
+            cluster.wait_until_whole()
+
+        self.run_walks(cluster, receiver, lambda: random.choice(clients), cluster.url, accident)

@@ -1,0 +1,169 @@
+"""Single sign-on through STS and the console, with tokens that are wrong in each way."""
+
+import concurrent.futures
+import hmac
+import re
+import subprocess
+import time
+import unittest
+
+import requests
+import sites
+from provider import CLIENT, Key, Provider
+from sites import client, code_of, saved, servers
+
+RULES = [
+    {"claims": {"groups": "editors"}, "grants": {"/shared": "write"}},
+    {"claims": {"realm_access.roles": "viewer"}, "grants": {"/shared": "read", "/archive": "read"}},
+    {"claims": {"sub": "system:serviceaccount:default:app"}, "user": "app"},
+    {"claims": {"sub": "system:serviceaccount:default:other"}, "user": "admin"},
+    {"claims": {"email": "boss@example.com"}, "grants": {"/": "administer"}},
+]
+ANNA = {"sub": "1", "preferred_username": "anna", "groups": ["editors"]}
+
+
+def settings(provider, console_url):
+    entry = {"issuer": provider.issuer, "client_id": CLIENT[0], "client_secret_file": "secret", "name_claim": "preferred_username"}
+    return saved({"console_url": console_url, "providers": {"corp": entry | {"rules": RULES}}}, secret=CLIENT[1])
+
+
+def assume(sts, token, role="any", **more):
+    arguments = {"RoleArn": f"arn:aws:iam::000000000000:role/{role}", "RoleSessionName": "test", "WebIdentityToken": token}
+    keys = sts.assume_role_with_web_identity(**arguments, **more)["Credentials"]
+    return keys["AccessKeyId"], keys["SecretAccessKey"]
+
+
+class OneServer(unittest.TestCase):
+    def setUp(self):
+        self.provider, host = Provider(), sites.own_host()
+        self.site = sites.Server("--sign-on", settings(self.provider, f"http://{host}:13000"), "--bucket", "shared,archive", host=host)
+        self.addCleanup(self.site.kill)
+        self.sts = client("sts", self.site.endpoint)
+
+    def s3(self, role="any", **claims):
+        return client("s3", self.site.endpoint, assume(self.sts, self.provider.token(**claims), role), token="any")
+
+    def grants(self):
+        return {it["name"]: [f"{one['right']} {one['path']}" for one in it["grants"]] for it in self.site.json("user", "list")["users"]}
+
+    def test_a_wrong_token_is_refused_with_its_reason_and_without_its_text(self):
+        own, now = self.provider, int(time.time())
+        self.site.minfs("user", "add", "corp.carl")
+        self.s3(**ANNA)
+        invalid, denied = "InvalidIdentityToken", "AccessDenied"
+        for wrong, code, why in [
+            ({"iss": "https://other.example"}, invalid, "issuer"),
+            ({"aud": "other"}, invalid, "audience"),
+            ({"aud": None}, invalid, "lacks the claim aud"),
+            ({"exp": None}, invalid, "lacks the claim exp"),
+            ({"exp": now - 2}, "ExpiredTokenException", "expired"),
+            ({"nbf": now + 600}, invalid, "not valid yet"),
+            ({"header": {"alg": "none"}, "sign": lambda _: b""}, invalid, "accepted algorithm"),
+            ({"header": {"alg": "HS256"}, "sign": lambda it: hmac.digest(CLIENT[1].encode(), it, "sha256")}, invalid, "not accepted"),
+            ({"header": {"kid": own.keys[1].id}}, invalid, "not accepted"),
+            ({"sign": Key().sign}, invalid, "signature is wrong"),
+            ({"key": own.keys[2]}, invalid, "no such key"),
+            ({"sub": "2", "preferred_username": "nobody", "groups": ["editors2"]}, denied, "no rule"),
+            ({"sub": "2", "preferred_username": "boss", "groups": [], "email": "boss@example.com"}, denied, "no rule"),
+            ({"sub": "2"}, denied, "corp.anna is somebody else"),
+            ({"preferred_username": "carl"}, denied, "corp.carl is somebody else"),
+            ({"preferred_username": "an\nna"}, denied, "cannot name a user"),
+            ({"sub": "system:serviceaccount:default:app", "groups": []}, denied, "does not exist"),
+        ]:
+            token, logged = own.token(**ANNA | wrong), len(self.site.log())
+            self.assertEqual(code_of(assume, sts=self.sts, token=token), code, wrong)
+            servers.until(f"the log has {why}", lambda why=why, logged=logged: why in self.site.log()[logged:])
+            self.assertNotIn(token.split(".")[1][:30], self.site.log())
+        for more in ({"Policy": "{}"}, {"PolicyArns": [{"arn": "arn:aws:iam::aws:policy/Any"}]}):
+            self.assertEqual(code_of(assume, sts=self.sts, token=own.token(**ANNA), **more), "InvalidParameterValue")
+        self.assertEqual(self.grants(), {"admin": ["administer /"], "corp.anna": ["write /shared"], "corp.carl": []})
+
+    def test_rules_give_grants_and_a_session_needs_no_provider(self):
+        own, anna = self.provider, self.s3(key=self.provider.keys[1], **ANNA)
+        anna.put_object(Bucket="shared", Key="a")
+        self.assertEqual(code_of(anna.list_objects_v2, Bucket="archive"), "AccessDenied")
+        self.s3(**ANNA, realm_access={"roles": ["viewer"]})
+        self.assertEqual(self.grants()["corp.anna"], ["read /archive", "write /shared"])
+        self.assertEqual(self.site.json("apply", "--prune", saved("users:"))["changes"], [])
+
+        own.keys.append(Key())
+        self.s3(key=own.keys[-1], **ANNA)
+        fetches = own.fetches
+        for _ in range(3):
+            self.assertEqual(code_of(self.s3, header={"kid": "unknown"}, **ANNA), "InvalidIdentityToken")
+        self.assertEqual(own.fetches, fetches)
+
+        own.is_away = True
+        self.s3(**ANNA)
+        self.site.kill()
+        self.site.start()
+        anna.put_object(Bucket="shared", Key="b")
+        self.assertEqual(code_of(self.s3, **ANNA), "IDPCommunicationError")
+        own.is_away = False
+        servers.until("the provider is asked again", lambda: code_of(self.s3, **ANNA | {"groups": []}) == "AccessDenied")
+        self.assertEqual(code_of(anna.put_object, Bucket="shared", Key="c"), "AccessDenied")
+
+    def test_a_workload_gets_its_user_until_its_key_ends(self):
+        self.site.add_user("app", "read /archive")
+        token = self.provider.token(sub="system:serviceaccount:default:app")
+        with concurrent.futures.ThreadPoolExecutor(24) as pool:
+            keys = list(pool.map(lambda _: assume(self.sts, token, "app"), range(24)))
+        self.assertEqual(len({id[:21] for id, _ in keys}), 1)
+        self.assertEqual(code_of(assume, sts=self.sts, token=token, role="admin"), "AccessDenied")
+        (id, secret), origin = keys[0], keys[0][0][:21]
+        app = client("s3", self.site.endpoint, keys[0])
+        self.assertEqual([code_of(app.list_objects_v2, Bucket=it) for it in ("archive", "shared")], [None, "AccessDenied"])
+        for other, code in [(f"{int(id[21:]) + 1:011}", "SignatureDoesNotMatch"), (f"{1:011}", "ExpiredToken"), ("", "SignatureDoesNotMatch")]:
+            self.assertEqual(code_of(client("s3", self.site.endpoint, (origin + other, secret)).list_buckets), code)
+        self.site.minfs("user", "key", "app", "--delete", origin)
+        servers.until("the session ends", lambda: code_of(app.list_buckets) == "InvalidAccessKeyId")
+
+    def test_the_console_takes_a_code_once_and_only_in_its_browser(self):
+        own, begin = self.provider, f"{self.site.url}sign-on?provider=corp&next=files%3Fpath%3D/shared"
+        own.person, own.more = ANNA | {"groups": None}, {"groups": ["editors"]}
+
+        def way_back(browser):
+            at_provider = browser.get(begin, allow_redirects=False).headers["location"]
+            return requests.get(at_provider, allow_redirects=False).headers["location"]
+
+        browser, other = requests.Session(), requests.Session()
+        back, cookies = way_back(browser), browser.cookies.copy()
+        self.assertEqual(other.get(back).status_code, 403)
+        page = browser.get(back)
+        self.assertEqual((page.url, '"who">corp.anna<' in page.text), (f"{self.site.url}files?path=/shared", True))
+        self.assertIn("used already", requests.get(back, cookies=cookies).text)
+        stolen = re.search(r"code=\w+", way_back(requests.Session()))[0]
+        self.assertEqual(other.get(re.sub(r"code=\w+", stolen, way_back(other))).status_code, 403)
+        own.person["nonce"] = "another"
+        self.assertIn("another sign-in", other.get(way_back(other)).text)
+
+        self.site.put("/shared/a", "text")
+        own.is_away, token = True, re.search(r'name="token" content="(.*?)"', page.text)[1]
+        link = browser.post(f"{self.site.url}share?path=/shared/a", {"token": token, "for": "7d"}).text
+        self.assertEqual(len(re.search(r"key=(\w+)", link)[1]), 21, "a link must outlive the sign-in")
+
+
+class Cluster(unittest.TestCase):
+    def test_each_gateway_and_console_knows_the_session_and_the_audit_log_names_the_person(self):
+        cluster, own, host = servers.cluster(), Provider(), sites.own_host()
+        file = settings(own, f"https://{host}:13000/")
+        first, second = sites.Gateway(cluster, "--sign-on", file), sites.Gateway(cluster)
+        cluster.minfs("mkdir", "/shared")
+        second.client("s3", assume(first.client("sts"), own.token(**ANNA))).put_object(Bucket="shared", Key="a")
+        for operation in ("AssumeRoleWithWebIdentity", "/shared/a"):
+            servers.until(operation, lambda it=operation: any(line["user"] == "corp.anna" and it in line.values() for line in cluster.audit_log()))
+        own.person, browser = ANNA, requests.Session()
+        browser.verify, browser.trust_env = False, False
+        with self.assertWarns(Warning):
+            self.assertIn('"who">corp.anna<', browser.get(cluster.start_console("--sign-on", file, listen=f"{host}:13000") + "sign-on?provider=corp").text)
+
+    def test_a_wrong_file_or_an_open_cluster_ends_the_start(self):
+        def error(**wrong):
+            entry = {"issuer": "https://id.example", "audiences": ["minfs"], "rules": RULES} | wrong
+            command = [servers.PROGRAMS / "minfs", "s3", "--sign-on", saved({"providers": {"corp": entry}})]
+            return subprocess.run(command, capture_output=True, text=True, timeout=60).stderr
+
+        self.assertIn("secured cluster", error())
+        self.assertIn("https://", error(issuer="http://id.example"))
+        self.assertIn("no claims", error(rules=[{"claims": {}, "user": "admin"}]))
+        self.assertIn("either a user or grants", error(rules=[{"claims": {"a": "b"}}]))
