@@ -30,7 +30,8 @@ def end_all():
     shutil.rmtree(WORK, ignore_errors=True)
 
 
-def until(what, check, limit=PATIENCE):
+def until(what, check, limit=None):
+    limit = limit or PATIENCE
     deadline = time.monotonic() + limit
     while not (found := check()):
         assert time.monotonic() < deadline, f"not within {limit} s: {what}"

@@ -19,7 +19,7 @@ CALLS = {
     for service, body in re.findall(r"service (\w+) \{(.*?)\}", PROTO.read_text(), re.S)
     for name, asked, answered in re.findall(r"rpc (\w+)\((\w+)\) returns \((\w+)\)", body)
 }
-INVALID, NOT_FOUND, EXISTS, PRECONDITION, ABORTED, OUT_OF_RANGE, INTERNAL = 3, 5, 6, 9, 10, 11, 13
+INVALID, NOT_FOUND, EXISTS, PRECONDITION, ABORTED, OUT_OF_RANGE, INTERNAL, DATA_LOSS = 3, 5, 6, 9, 10, 11, 13, 15
 
 
 class Refused(Exception):

@@ -65,7 +65,7 @@ class Server(servers.Standalone):
         self.process.wait()
 
     def log(self):
-        return "".join(path.read_text() for path in self.data.rglob("*.log") if path.parent.name != "raft")
+        return (self.data / "minfs.log").read_text()
 
 
 class Gateway:

@@ -70,7 +70,7 @@ class Apply(unittest.TestCase):
         users = {user["name"]: len(user["grants"] + user["keys"]) for user in site.json("user", "list")["users"]}
         self.assertEqual(users, {"admin": 1, "anna": 0})
         self.assertEqual(code_of(site.s3.get_bucket_policy, Bucket="photos"), "NoSuchBucketPolicy")
-        self.assertEqual((site.minfs("cat", "/photos/a"), site.minfs("ls", "/").split()), (b"a", [b"home/", b"photos/", b"records/"]))
+        self.assertEqual((site.minfs("cat", "/photos/a"), site.minfs("ls", "/").split()), (b"a", [b"home", b"photos", b"records"]))
 
     def test_a_wrong_file_changes_nothing_and_is_named(self):
         site = sites.Server()

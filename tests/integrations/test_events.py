@@ -211,7 +211,9 @@ class Random(unittest.TestCase):
             receiver.failures, end = 0, time.monotonic() + servers.PATIENCE
             while receiver.listing(bucket) != listing(s3(), bucket) and time.monotonic() < end:
                 time.sleep(0.2)
-            self.assertEqual(receiver.listing(bucket), listing(s3(), bucket), f"seed {seed}")
+            told, real = receiver.listing(bucket), listing(s3(), bucket)
+            wrong = {key: (told.get(key), real.get(key)) for key in told | real if told.get(key) != real.get(key)}
+            self.assertFalse(wrong, f"seed {seed}: {[it for it in receiver.events(bucket) if it[1] in wrong]}")
         print(f"{len(receiver.records)} events give the listings of {len(buckets)} buckets")
 
     def test_a_server_that_is_killed(self):

@@ -24,7 +24,7 @@ class Volumes(unittest.TestCase):
         self.assertEqual(pod.run("echo hello >file; stat -c %u file; head -c 200000 /dev/zero 2>&1 >large | grep -c quota"), "1234\n1\n")
         self.assertRegex(reader.run("cat file; touch other", user=0), "hello\n.*Read-only")
         call(self.controller.socket, "ControllerExpandVolume", 'volume_id: "a" capacity_range { required_bytes: 409600 }')
-        self.assertEqual(pod.run("head -c 200000 /dev/zero >large; sync large"), "")
+        self.assertEqual(pod.run("rm large; head -c 200000 /dev/zero >second; sync second"), "")
         stats = call(self.node.socket, "NodeGetVolumeStats", f'volume_id: "a" path: "{self.node.kubelet}/a1"')
         self.assertRegex(stats, r"total: 409600\s+used: 200006")
         self.assertEqual(code_of(self.node.publish, "a", "a2"), driver.EXISTS)
@@ -32,6 +32,8 @@ class Volumes(unittest.TestCase):
         pod.run("echo last >last")
         pod.end()
         reader.end()
+        # Nobody has synced `large`, so its loss is told once.
+        self.assertEqual(code_of(self.node.unpublish, "a", "a1"), driver.DATA_LOSS)
         for name in ("a1", "a2", "a1"):
             self.node.unpublish("a", name)
         self.node.unstage("a")
@@ -65,7 +67,7 @@ class Volumes(unittest.TestCase):
         pod.run("rm way file; mkdir -p way/inner; sync .")
         self.assertEqual(pod.run("cat .past/linked/file"), "old\n")
         for path in ("way/inner/.past/linked/secret", "way/.past/linked/inner/secret", ".past/linked/way/inner/secret", "link/inner/secret"):
-            self.assertIn("No such file", pod.run(f"cat {path}"))
+            self.assertIn("No such file", pod.run(f"cat {path}", user=0))
         self.assertEqual(code_of(self.node.publish, "/volumes/mine/link/inner", "static"), driver.PRECONDITION)
 
     def test_a_mount_gets_a_token_for_its_volume_alone(self):
@@ -132,6 +134,7 @@ class Volumes(unittest.TestCase):
         controller, files = self.controller, {f"{n % 20}/{n}": str(n).encode() for n in range(1500)}
         controller.create("source")
         self.site.fill("/volumes/source", files)
+        self.site.minfs("chmod", "777", "/volumes/source")
         call(controller.socket, "CreateSnapshot", 'name: "snap" source_volume_id: "source"')
         wanted = self.site.tree("/volumes/source")
         self.assertEqual(code_of(controller.create, "small", 100, 'volume { id: "source" }'), driver.OUT_OF_RANGE)

@@ -159,21 +159,20 @@ impl Provider {
         Ok(known)
     }
 
+    fn last(&self) -> Option<(Instant, Arc<Known>)> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Its endpoints and keys. They are fetched if they are old, or lack the key `id`.
     pub(crate) async fn known(&self, id: Option<&str>) -> Result<Arc<Known>> {
-        let slot = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let usable = || {
-            slot()
-                .clone()
-                .filter(|(_, known)| known.keys(id).next().is_some())
-        };
+        let usable = || self.last().filter(|(_, known)| known.keys(id).next().is_some());
         let mut fetches = match (usable(), self.fetches.try_lock()) {
             (Some((since, known)), _) if since.elapsed() < FRESH => return Ok(known),
             (Some((_, known)), Err(_)) => return Ok(known),
             (_, Ok(fetches)) => fetches,
             (None, Err(_)) => self.fetches.lock().await,
         };
-        let (last, has_key) = (slot().clone(), usable().is_some());
+        let (last, has_key) = (self.last(), usable().is_some());
         let is_fresh = last.as_ref().is_some_and(|(since, _)| since.elapsed() < FRESH);
         let was_searched = fetches
             .for_unknown_key
@@ -187,7 +186,8 @@ impl Provider {
             (_, Some((_, why))) => why,
             (_, None) => match self.fetch().await.map(Arc::new) {
                 Ok(known) => {
-                    *slot() = Some((Instant::now(), known.clone()));
+                    *self.known.lock().unwrap_or_else(PoisonError::into_inner) =
+                        Some((Instant::now(), known.clone()));
                     (fetches.for_unknown_key, fetches.failed) = (is_fresh.then(Instant::now), None);
                     return Ok(known);
                 }

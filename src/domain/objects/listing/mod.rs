@@ -138,6 +138,29 @@ pub fn list<T: ReadTables>(tables: &T, directory: InodeId, question: &Question) 
     Ok(walk.page)
 }
 
+/// Adds the times in which a folder was an object without one of these files. All are in order, the newest first.
+fn add_between(files: &mut Vec<Version>, folders: &[Version]) {
+    let mut between = Vec::new();
+    for folder in folders {
+        let later = files.partition_point(|file| file.since >= folder.until);
+        let within = files[later..].iter().take_while(|file| file.until > folder.since);
+        let mut until = folder.until;
+        for (since, next) in within
+            .map(|file| (file.until, file.since))
+            .chain([(folder.since, folder.since)])
+        {
+            between.extend((since < until).then(|| Version {
+                since,
+                until,
+                ..folder.clone()
+            }));
+            until = next;
+        }
+    }
+    files.append(&mut between);
+    files.sort_by_key(|version| std::cmp::Reverse(version.since));
+}
+
 struct Walk<'w, T> {
     tables: &'w T,
     question: &'w Question,
@@ -199,10 +222,12 @@ impl<T: ReadTables> Walk<'_, T> {
             .collect();
         if !marked.is_empty() {
             // If an object with this key has content, that is a file in the directory.
-            level
-                .waiting
-                .entry(String::new())
-                .or_insert(Waiting::Object(marked));
+            let is_history = self.question.at.is_none() && self.question.view.is_none();
+            match level.waiting.get_mut("") {
+                Some(Waiting::Object(files)) if is_history => add_between(files, &marked),
+                Some(_) => (),
+                None => drop(level.waiting.insert(String::new(), Waiting::Object(marked))),
+            }
         }
         self.levels.push(level);
         Ok(())
