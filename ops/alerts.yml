@@ -117,6 +117,16 @@ groups:
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} makes no backups" }
 
+      # --- events arrive ---
+      - alert: MinfsEventsStuck
+        expr: minfs_s3_events_stuck_seconds > 600
+        labels: { severity: ticket }
+        annotations: { summary: "Events for {{ $labels.target }} have not got through for {{ $value | humanizeDuration }}" }
+      - alert: MinfsEventsLost
+        expr: minfs_s3_events_lost_timestamp_seconds > 0 and time() - minfs_s3_events_lost_timestamp_seconds < 86400
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.target }} may have missed the removal of objects" }
+
       # --- there is space ---
       - alert: MinfsStateDiskNearlyFull
         expr: minfs_disk_free_bytes < 2 * minfs_disk_required_bytes

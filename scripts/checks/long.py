@@ -165,7 +165,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         ),
         "install-package": install("the Debian package", "package", "package"),
         "install-image": install("the container image and the compose files", "image", "image compose"),
-        "install-helm": install("the Helm chart", "helm", "helm"),
+        "install-helm": install("the Helm chart", "helm", "helm s3"),
         "install-csi": install("csi-sanity, and the CSI chart with the sidecars of Kubernetes", "csi", "helm csi fuse"),
         "install-cargo": Part("cargo install --locked; a release build", Step(f"{cargo_install} --locked"), root=True),
         "install-newest": Part("cargo install with the newest dependencies", Step(f"{cargo_install} ''"), root=True),

@@ -145,7 +145,8 @@ def _cluster(programs: Path) -> Iterator[Cluster]:
         # This leaves history that can expire.
         cluster.run(f"minfs --timeout {PATIENCE}s touch /file")
         cluster.run(f"minfs --timeout {PATIENCE}s rm /file")
-        cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/s3 s3 --listen localhost:19000")
+        (cluster.dir / "hooks").write_text("targets: {hook: {url: 'http://localhost:1', buckets: ['*']}}", encoding="utf-8")
+        cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/s3 s3 --listen localhost:19000 --webhooks hooks")
         (cluster.dir / "mount").mkdir()
         running.callback(subprocess.run, ["fusermount3", "-uzq", f"{directory}/mount"], check=False)
         cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/admin mount --monitoring-port 22001 mount")

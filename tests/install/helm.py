@@ -1,12 +1,13 @@
 """The Helm chart, with the commands of the manual and of its notes.
 
-    helm.py [standalone] [cluster] [secured]
+    helm.py [standalone] [cluster] [secured] [integrations]
 """
 
 import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -18,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from common import PROGRAMS, ROOT, need, run, until
-from helm_kubernetes import NODES, Kubernetes, background, is_ready
+from helm_kubernetes import ISSUER, NODES, Kubernetes, background, is_ready
 
 CHART = "ops/helm/minfs"
 MANUAL = ROOT / "docs/guides/install.md"
@@ -149,6 +150,7 @@ def values(user):
         "dataservers.storage=10GB": "/dataservers/storage",
         "s3.buckets={Photos}": "/s3/buckets/0",
         "tls=required": "need mode=cluster",
+        "mode=cluster,signOn.providers.a=b": "signOn needs tls",
         "mode=cluster,metaservers.config.security.tls=required": "security.tls is set by the chart",
     }.items():
         user.refused(f"helm install minfs {CHART} --set '{settings}'", why)
@@ -257,6 +259,47 @@ def secured(user):
     user.refused(as_anna, "CertificateRevoked")
 
 
+def yaml_of(guide, words):
+    (block,) = [block for block in (ROOT / "docs/guides" / guide).read_text().split("```")[1::2] if words in block]
+    return block.removeprefix("yaml")
+
+
+def integrations(user):
+    """Users from the values, a pod's token for the AWS CLI and boto3, a webhook, and the console."""
+    (user.home / "setup.yaml").write_text(yaml_of("apply.md", "secrets:"))
+    sign_on = yaml_of("single-sign-on.md", "signOn:").replace("https://kubernetes.default.svc.cluster.local", ISSUER)
+    (user.home / "sign-on.yaml").write_text(sign_on)
+    receiver = socket.create_server(("10.77.0.1", 8080), reuse_port=True)
+    receiver.settimeout(60)
+    more = {"webhooks": {"targets": {"hook": {"url": "http://10.77.0.1:8080", "buckets": ["*"]}}}, "console": {"enabled": True}}
+    more["setup"] = {"buckets": {"photos": {"quota": 10**9, "notifications": [{"target": "hook"}]}}}
+    (user.home / "more.yaml").write_text(json.dumps(more))
+    user.type("kubectl create secret generic anna --from-literal secret=0123456789abcdef0123456789abcdef")
+    user.type("kubectl create serviceaccount thumbnailer\nkubectl create token thumbnailer --audience minfs >token")
+    user.manual("minfs security init")
+    user.env |= {"AWS_WEB_IDENTITY_TOKEN_FILE": "token", "AWS_ROLE_ARN": "arn:aws:iam::000000000000:role/thumbnailer"}
+    user.env |= {"AWS_REGION": "us-east-1", "AWS_CA_BUNDLE": "security/ca.pem"}
+    for settings, scheme in [("mode=cluster,tls=required,dnsCacheSeconds=1", "https"), ("mode=standalone", "http")]:
+        user.type(f"helm install minfs {CHART} -f setup.yaml -f sign-on.yaml -f more.yaml --set {settings} --wait")
+        user.type("kubectl port-forward service/minfs 9000\nkubectl port-forward service/minfs-console 13000")
+        user.env["AWS_ENDPOINT_URL"] = f"{scheme}://localhost:9000"
+        user.type(f"rm -rf .aws\necho hello | aws s3 cp - s3://photos/{scheme}")
+        with receiver.accept()[0] as connection:
+            said = b""
+            while b"sequencer" not in said:
+                said += connection.recv(1 << 16)
+        assert f'"key":"{scheme}"'.encode() in said, said
+        get = f"import boto3; print(boto3.client('s3').get_object(Bucket='photos', Key='{scheme}')['Body'].read())"
+        assert "hello" in user.type(f'PYTHONPATH={Path.home()}/.cache/minfs/s3 {sys.executable} -c "{get}"')
+        assert "hello" in user.type(f"AWS_ACCESS_KEY_ID=ANNA1 AWS_SECRET_ACCESS_KEY=0123456789abcdef0123456789abcdef aws s3 cp s3://photos/{scheme} -")
+        user.refused("aws s3 mb s3://other", "AccessDenied")
+        assert "Sign in" in user.type(f"curl -sSf --cacert security/ca.pem {scheme}://localhost:13000/login")
+        if scheme == "https":
+            user.uninstall()
+            receiver.close()
+            receiver = socket.create_server(("10.77.0.1", 8080), reuse_port=True)
+
+
 def inside(work, parts):
     os.umask(0o022)
     kubernetes = Kubernetes(work)
@@ -274,7 +317,7 @@ def inside(work, parts):
         print(f"--- {part} passed in {time.monotonic() - begun:.0f} s")
 
 
-PARTS = {part.__name__: part for part in (standalone, cluster, secured)}
+PARTS = {part.__name__: part for part in (standalone, cluster, secured, integrations)}
 
 
 def main():

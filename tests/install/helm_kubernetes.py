@@ -26,6 +26,8 @@ from pathlib import Path
 from common import PROGRAMS, run, until
 
 SERVER = "https://127.0.0.1:6443"
+# The same for pods.
+ISSUER = "https://10.77.0.1:6443"
 NODES = 3
 NUMBERS = itertools.count(2)
 
@@ -76,7 +78,7 @@ class Kubernetes:
 
         (work / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "api.key", "-out", "api.pem",
-            "-subj", "/CN=api", "-addext", "subjectAltName=IP:127.0.0.1", cwd=work)
+            "-subj", "/CN=api", "-addext", "subjectAltName=IP:127.0.0.1,IP:10.77.0.1", cwd=work)
         self.trust = ssl.create_default_context(cafile=work / "api.pem")
         self.config.write_text(json.dumps({
             "apiVersion": "v1", "kind": "Config", "current-context": "test",
@@ -86,9 +88,9 @@ class Kubernetes:
         }))
         self.config.chmod(0o600)
         start("etcd", "--data-dir=/run/etcd")
-        start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1",
+        start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--authorization-mode=RBAC", "--allow-privileged",
               "--advertise-address=10.77.0.1", "--tls-cert-file=api.pem", "--tls-private-key-file=api.key",
-              "--token-auth-file=tokens", "--service-cluster-ip-range=10.96.0.0/24", "--service-account-issuer=test",
+              "--token-auth-file=tokens", "--service-cluster-ip-range=10.96.0.0/24", f"--service-account-issuer={ISSUER}",
               "--service-account-key-file=api.key", "--service-account-signing-key-file=api.key",
               "--disable-admission-plugins=TaintNodesByCondition")
 
@@ -97,6 +99,8 @@ class Kubernetes:
                 return self.api("GET", "/api/v1/namespaces/default")
 
         until("the API server answers", answers)
+        authority = {"metadata": {"name": "kube-root-ca.crt"}, "data": {"ca.crt": (work / "api.pem").read_text()}}
+        self.api("POST", "/api/v1/namespaces/default/configmaps", authority)
         common = [f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0"]
         controllers = "statefulset,deployment,replicaset,endpointslice,disruption,garbagecollector,serviceaccount"
         start("kube-controller-manager", *common, f"--controllers={controllers},persistentvolume-binder,pvc-protection")
@@ -115,6 +119,9 @@ class Kubernetes:
                 raise
             return None
 
+    def token_of(self, account, namespace="default"):
+        return self.api("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token", {"spec": {}})["status"]["token"]
+
     def get(self, path):
         return self.api("GET", f"/api/v1/namespaces/default/{path}")
 
@@ -123,7 +130,7 @@ class Kubernetes:
         history, claims = [], set()
         while True:
             for claim in self.get("persistentvolumeclaims")["items"]:
-                if (uid := claim["metadata"]["uid"]) not in claims:
+                if (uid := claim["metadata"]["uid"]) not in claims and claim["spec"].get("storageClassName") is None:
                     claims.add(uid)
                     self.provide(claim)
             listed = {pod["metadata"]["uid"]: pod for pod in self.get("pods")["items"] if pod["spec"].get("nodeName")}
@@ -305,6 +312,9 @@ class Pod:
         files, top = {}, self.dir / volume["name"]
         for source in volume[kind].get("sources", [{kind: volume[kind]}]):
             ((what, part),) = source.items()
+            if what == "serviceAccountToken":
+                files[part["path"]] = self.kubernetes.token_of("default").encode()
+                continue
             data = self.kubernetes.get(f"{what.lower()}s/{part.get('secretName') or part['name']}")["data"]
             for item in part.get("items", [{"key": key, "path": key} for key in data]):
                 if item["key"] in data or not part.get("optional"):
@@ -333,6 +343,10 @@ class Pod:
                 self.project(volume)
 
     def passes(self, probe):
+        if "tcpSocket" in probe:
+            (port,) = [port["containerPort"] for port in self.container["ports"] if port["name"] == probe["tcpSocket"]["port"]]
+            with socket.socket() as tried:
+                return tried.connect_ex((self.address, port)) == 0
         (port,) = [port["containerPort"] for port in self.container["ports"] if port["name"] == probe["httpGet"]["port"]]
         connection = http.client.HTTPConnection(self.address, port, timeout=probe["timeoutSeconds"])
         try:
@@ -344,13 +358,13 @@ class Pod:
             connection.close()
 
     def probe_until_deleted(self, process):
-        probes = {kind: self.container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")}
+        probes = {kind: self.container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness") if f"{kind}Probe" in self.container}
         due = {kind: time.monotonic() + probe.get("initialDelaySeconds", 0) for kind, probe in probes.items()}
-        failures, started, ready = dict.fromkeys(probes, 0), False, False
+        failures, started, ready = dict.fromkeys(probes, 0), "startup" not in probes, False
         while not self.deleted.wait(0.2):
             assert process.poll() is None, f"{self.name} ended with {process.returncode}"
             for kind in ("liveness", "readiness") if started else ("startup",):
-                if time.monotonic() < due[kind]:
+                if kind not in due or time.monotonic() < due[kind]:
                     continue
                 due[kind] = time.monotonic() + probes[kind]["periodSeconds"]
                 passed = self.passes(probes[kind])

@@ -78,8 +78,8 @@ class Driver:
 
 
 class Controller(Driver):
-    def __init__(self, *options):
-        super().__init__("controller", *options)
+    def __init__(self, *options, **more):
+        super().__init__("controller", *options, **more)
 
     def create(self, name, size=10**9, source=""):
         asked = f'name: "{name}" capacity_range {{ required_bytes: {size} }} volume_capabilities {capability()}'
@@ -92,8 +92,8 @@ class Node(Driver):
         subprocess.run(["mount", "--bind", "--make-shared", self.kubelet, self.kubelet], check=True)
         super().__init__("node", "--node-id=node", *options, **more)
 
-    def publish(self, volume, pod, readonly=False, flags=()):
-        asked = f'volume_id: "{volume}" staging_target_path: "{self.kubelet}" volume_capability {capability(flags)}'
+    def publish(self, volume, pod, readonly=False, flags=(), more=""):
+        asked = f'volume_id: "{volume}" staging_target_path: "{self.kubelet}" volume_capability {capability(flags)} {more}'
         call(self.socket, "NodeStageVolume", asked)
         call(self.socket, "NodePublishVolume", f'{asked} target_path: "{self.kubelet / pod}" readonly: {str(readonly).lower()}')
         return self.kubelet / pod

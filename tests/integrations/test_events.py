@@ -116,6 +116,22 @@ class Events(unittest.TestCase):
             self.expect(event)
         self.assertEqual(self.receiver.listing(bucket), {})
 
+    def test_a_version_that_is_deleted_while_nothing_can_be_sent_is_told_after_a_restart(self):
+        bucket, site = self.bucket(rule()), self.site
+        self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        version = self.s3.put_object(Bucket=bucket, Key="a/b")["VersionId"]
+        self.s3.put_object(Bucket=bucket, Key="c/d")
+        self.expect((PUT, "a/b", 0), (PUT, "c/d", 0))
+        self.receiver.failures = 1
+        self.s3.put_object(Bucket=bucket, Key="e")
+        self.s3.delete_object(Bucket=bucket, Key="a/b", VersionId=version)
+        site.minfs("mv", f"/{bucket}/c", f"/{bucket}/f")
+        site.process.terminate()
+        site.process.wait()
+        self.receiver.failures = 0
+        site.start()
+        servers.until("the events give the listing", lambda: set(self.receiver.listing(bucket)) == {"e", "f/d"})
+
     def test_only_the_operator_names_targets(self):
         bucket = self.bucket()
         self.s3.create_bucket(Bucket="other")

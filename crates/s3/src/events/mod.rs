@@ -29,10 +29,8 @@ use tokio::time::{sleep, timeout};
 
 use self::sender::Sender;
 use self::targets::Webhooks;
+use crate::store::delete::EVENTS;
 use crate::store::session::Session;
-
-/// No bucket can have this name.
-const DIRECTORY: &str = ".minfs-events";
 
 /// How often a gateway that does not send asks for the lock. Each time is a log entry.
 const ASK_EVERY: Duration = Duration::from_secs(3);
@@ -54,7 +52,7 @@ impl Running {
 pub(crate) fn run(session: Session, webhooks: Arc<Webhooks>, region: String) -> Running {
     let (stop, mut stopped) = watch::channel(false);
     let task = tokio::spawn(async move {
-        let directory = session.bucket_path(DIRECTORY);
+        let directory = session.bucket_path(EVENTS);
         while !webhooks.all().is_empty() && !*stopped.borrow() {
             let senders = webhooks
                 .all()

@@ -2,13 +2,15 @@
 //!
 //! Invariant: the last state of each key that has changed up to the stored cursor has arrived.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, key_of};
 use minfs_client::proto::v1::ListObjectsRequest;
-use minfs_client::{AttributeChange, ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
+use minfs_client::{
+    AttributeChange, ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Version, Watch,
+};
 use tokio::time::{sleep, timeout};
 
 use super::file_at;
@@ -17,6 +19,7 @@ use crate::events::message;
 use crate::events::rules::{self, CREATED, DELETED, MARKED, Rule};
 use crate::events::targets::Target;
 use crate::store::attributes::{Attributes, stored_at};
+use crate::store::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
@@ -270,6 +273,7 @@ impl<'a> Sender<'a> {
     /// No server remembers the names that have changed, so all keys are listed.
     async fn catch_up(&mut self, replaced: &[String]) -> Result<()> {
         let began = Instant::now();
+        self.send_or_hold(self.erased().await?).await?;
         let buckets = Vec::from_iter(self.buckets.keys().cloned());
         for bucket in &buckets {
             self.send_prefix(bucket, "", replaced.contains(bucket)).await?;
@@ -315,6 +319,14 @@ impl<'a> Sender<'a> {
 
     /// Sends what these paths mean.
     async fn step(&mut self, paths: Vec<ChangedPath>) -> Result<()> {
+        let has_traces = paths
+            .iter()
+            .any(|it| it.path.split_once('/') == Some((EVENTS, ERASED)));
+        let erased = if has_traces {
+            self.erased().await?
+        } else {
+            Vec::new()
+        };
         let (of_buckets, of_keys): (Vec<_>, Vec<_>) =
             paths.into_iter().partition(|it| !it.path.contains('/'));
         for ChangedPath {
@@ -338,6 +350,7 @@ impl<'a> Sender<'a> {
             .map(|changed| own.meaning_of(changed).boxed())
             .buffered(AT_ONCE);
         let (mut changes, mut prefixes) = (BTreeMap::new(), Vec::<(Name, bool)>::new());
+        changes.extend(erased.into_iter().map(|change| (name_of(&change), change)));
         for found in meanings.try_concat().await? {
             match found {
                 Found::Key(change) => drop(changes.insert(name_of(&change), *change)),
@@ -432,17 +445,51 @@ impl<'a> Sender<'a> {
             // Only its attributes have changed.
             _ if node.as_ref().is_some_and(|node| node.version > after) => (),
             None if had_content || self.was_directory(&path).await? => (),
-            // The change has left no trace: a version or a file was deleted forever.
-            _ => {
-                let now = self.client.last_change(self.root()).await?.number();
-                let last = self
-                    .listing(bucket, &key, false, 8)
-                    .of_prefix(&self.client)
-                    .await?;
-                found.push(change(last.and_then(|last| last.node), now));
-            }
+            // The change has left no trace: a file was deleted forever.
+            _ => found.push(Found::Key(self.present_state(bucket, &key).await?.into())),
         }
         Ok(found)
+    }
+
+    async fn present_state(&self, bucket: &str, key: &str) -> Result<Change> {
+        let stamp = self.client.last_change(self.root()).await?.number();
+        let last = self
+            .listing(bucket, key, false, 8)
+            .of_prefix(&self.client)
+            .await?;
+        let (bucket, key) = (bucket.to_owned(), key.to_owned());
+        Ok(Change {
+            bucket,
+            key,
+            node: last.and_then(|last| last.node),
+            stamp,
+        })
+    }
+
+    /// The keys that have lost a version since the cursor, and are gone.
+    async fn erased(&self) -> Result<Vec<Change>> {
+        let (path, after) = (
+            format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
+            self.after(),
+        );
+        let reaches_back = move |versions: &[Version]| versions.iter().any(|it| it.until <= after);
+        let traces = match self
+            .client
+            .recent_history(path.as_str().into(), 16, reaches_back)
+            .await
+        {
+            Err(Error::NotFound(_)) => Vec::new(),
+            traces => traces?,
+        };
+        let names = traces.into_iter().filter(|it| it.until > after);
+        let names = BTreeSet::from_iter(
+            names.filter_map(|it| String::from_utf8(it.node?.extended.remove(ERASED)?).ok()),
+        );
+        let names = names.iter().filter_map(|name| name.split_once('/'));
+        let names = names.filter(|(bucket, _)| self.buckets.contains_key(*bucket));
+        let states = Vec::from_iter(names.map(|(bucket, key)| self.present_state(bucket, key).boxed()));
+        let states: Vec<_> = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
+        Ok(states.into_iter().filter(|state| state.node.is_none()).collect())
     }
 
     async fn was_directory(&self, path: &str) -> Result<bool> {

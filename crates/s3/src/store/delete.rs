@@ -1,9 +1,10 @@
 //! Deletes objects and single versions.
 
 use futures::{StreamExt, stream};
+use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::{ITSELF, NULL, version_id};
-use minfs_client::proto::v1::{Condition, DeleteObject, DeleteVersion};
-use minfs_client::{Error, Kind, Node, Operation, Outcome, Reason};
+use minfs_client::proto::v1::{Condition, Create, DeleteObject, DeleteVersion};
+use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Outcome, Reason};
 
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::conditions::ETags;
@@ -239,15 +240,48 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
             bypass_governance: deletion.bypass_governance,
             ..version_deletion(session, bucket, (&key, found.stored))
         });
-        match session.client().change(operation).await {
-            Ok(_) | Err(Error::NotFound(_)) => (),
-            Err(failure) => return Err(failure.into()),
+        if !erase_with_trace(session, bucket, &key, &operation).await? {
+            match session.client().change(operation).await {
+                Ok(_) | Err(Error::NotFound(_)) => (),
+                Err(failure) => return Err(failure.into()),
+            }
         }
     }
     Ok(Deleted {
         marker: found.is_some_and(|found| found.node.is_none()),
         version: Some(id),
     })
+}
+
+/// The directory beside the buckets with what events need. No bucket can have this name.
+pub(crate) const EVENTS: &str = ".minfs-events";
+
+/// A name in it whose history has the keys that have lost a version, each as `BUCKET/KEY` in the attribute of this name.
+pub(crate) const ERASED: &str = ".erased";
+
+/// The history forgets a deleted version, and its event needs the key. So a file with the key is made and deleted in the same step.
+/// `false`: nothing has happened. No event is a reason to refuse a deletion.
+async fn erase_with_trace(session: &Session, bucket: &str, key: &str, erase: &Operation) -> Result<bool> {
+    if !session.store.bucket(bucket).await?.sends_events {
+        return Ok(false);
+    }
+    let path = format!("{}/{ERASED}", session.bucket_path(EVENTS));
+    let create = Operation::Create(Create {
+        target: Some(path.as_str().into()),
+        kind: Kind::File.into(),
+        attributes: Some(AttributeChange {
+            set_extended: [(ERASED.to_owned(), format!("{bucket}/{key}").into())].into(),
+            ..AttributeChange::default()
+        }),
+        ..Create::default()
+    });
+    let steps = vec![erase.clone(), create, delete(&path, false)];
+    Ok(session
+        .with(vec![(path, Right::Write)])
+        .client()
+        .change_all(steps)
+        .await
+        .is_ok())
 }
 
 /// Deletes the version of `key` that was stored at `stored`.

@@ -41,7 +41,11 @@ pub(super) struct Asked {
 
 /// The settings that requests for objects need, and their memory in bytes.
 pub(super) fn needed_of(mut bucket: Node) -> (Arc<BucketSettings>, usize) {
-    let needed = [bucket_attributes::CORS, bucket_attributes::VERSIONING];
+    let needed = [
+        bucket_attributes::CORS,
+        bucket_attributes::NOTIFICATION,
+        bucket_attributes::VERSIONING,
+    ];
     bucket.extended.retain(|name, _| needed.contains(&name.as_str()));
     // A list of empty texts takes 16 times the bytes of its JSON.
     let json = bucket.access.len() + bucket.extended.values().map(Vec::len).sum::<usize>();

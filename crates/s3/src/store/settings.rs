@@ -11,7 +11,9 @@ use crate::store::rules::RawRules;
 
 /// The extended attributes of a bucket's directory, as JSON.
 pub(crate) mod bucket_attributes {
-    pub(crate) use minfs_client::proto::object_keys::{BUCKET_TAGS as TAGS, CORS, LIFECYCLE, VERSIONING};
+    pub(crate) use minfs_client::proto::object_keys::{
+        BUCKET_TAGS as TAGS, CORS, LIFECYCLE, NOTIFICATION, VERSIONING,
+    };
 }
 
 /// Whether a bucket has versions, as S3 sees it. Every bucket has a past.
@@ -49,6 +51,7 @@ pub(crate) struct BucketSettings {
     pub(crate) tags: Option<BTreeMap<String, String>>,
     pub(crate) access: Access,
     pub(crate) has_object_lock: bool,
+    pub(crate) sends_events: bool,
     /// The cluster has that rule.
     pub(crate) requires_encryption: bool,
     /// Of its owner.
@@ -77,6 +80,7 @@ impl BucketSettings {
             lifecycle: setting(node, bucket_attributes::LIFECYCLE),
             tags: setting(node, bucket_attributes::TAGS),
             access: Access::of_bucket(node),
+            sends_events: node.extended.contains_key(bucket_attributes::NOTIFICATION),
             has_object_lock: node.bucket_lock.is_some(),
             requires_encryption: node.encryption_required,
             uid: node.uid,
