@@ -77,7 +77,7 @@ def story(user, site):
     release, kubernetes = Release(user), user.kubernetes
     release.claim("shared")
     pod, path = release.start_pod("shared"), "/volumes/" + release.volume("shared")["volumeHandle"]
-    assert pod.run("echo one >file; mkdir many; cd many; seq 5000 | xargs touch") == ""
+    assert not (said := pod.run("echo one >file; mkdir many; seq -f many/%g 5000 | xargs touch")), said[:500]
     release.apply("""---\n{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshot, metadata: {name: first},
         spec: {volumeSnapshotClassName: minfs, source: {persistentVolumeClaimName: shared}}}""")
     user.type("kubectl wait volumesnapshot/first --for jsonpath={.status.readyToUse}=true --timeout 2m")

@@ -103,7 +103,7 @@ class Kubernetes:
         self.api("POST", "/api/v1/namespaces/default/configmaps", authority)
         common = [f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0"]
         controllers = "statefulset,deployment,replicaset,endpointslice,disruption,garbagecollector,serviceaccount"
-        start("kube-controller-manager", *common, f"--controllers={controllers},persistentvolume-binder,pvc-protection")
+        start("kube-controller-manager", *common, f"--controllers={controllers},persistentvolume-binder,pvc-protection,pv-protection")
         start("kube-scheduler", *common)
 
     def api(self, method, path, body=None):

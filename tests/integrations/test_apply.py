@@ -20,6 +20,7 @@ users:
     <<: *editor
     keys:
   0123:
+  zoe: {uid: 1000}
 buckets:
   photos:
     quota: 1.5G
@@ -59,14 +60,15 @@ class Apply(unittest.TestCase):
         self.assertEqual(site.s3.get_bucket_lifecycle_configuration(Bucket="photos")["Rules"][0]["Expiration"], {"Days": 7})
         self.assertIsNone(code_of(site.s3.get_object_lock_configuration, Bucket="records"))
         self.assertEqual(site.json("quota", "/home/anna")["quota"], {"bytes": 1000000, "files": 50})
-        self.assertEqual([user["name"] for user in site.json("user", "list")["users"]], ["0123", "admin", "anna", "bob"])
+        self.assertEqual({user["uid"]: user["name"] for user in site.json("user", "list")["users"] if user["uid"]},
+                         {1000: "zoe", 1001: "0123", 1002: "anna", 1003: "bob"})
 
         self.assertEqual(changes(site, file(secret=SECRET[::-1])), ["user anna: change the secret of the key ANNA1"])
         servers.until("the old secret ends", lambda: code_of(anna.list_buckets) == "SignatureDoesNotMatch")
 
         less = saved("users: {anna: , admin: }\nbuckets: {photos: }")
         self.assertEqual(changes(site, less), [])
-        self.assertEqual(len(changes(site, "--prune", less)), 7)
+        self.assertEqual(len(changes(site, "--prune", less)), 8)
         users = {user["name"]: len(user["grants"] + user["keys"]) for user in site.json("user", "list")["users"]}
         self.assertEqual(users, {"admin": 1, "anna": 0})
         self.assertEqual(code_of(site.s3.get_bucket_policy, Bucket="photos"), "NoSuchBucketPolicy")
@@ -78,7 +80,7 @@ class Apply(unittest.TestCase):
         site.minfs("user", "add", "carl", "--uid", "7")
         before = site.json("user", "list"), site.minfs("ls", "-R", "/")
         for old, new, why in [
-            ("quota: 1.5G", "qouta: 1.5G", "line 13"),
+            ("quota: 1.5G", "qouta: 1.5G", "line 14"),
             ("quota: 1.5G", "quota: much", "must be a number of bytes"),
             ("write", "rw", "read, write or administer"),
             ("/photos/:", "photos:", "no absolute path"),
@@ -90,6 +92,7 @@ class Apply(unittest.TestCase):
             ("0123:", "bob:", "duplicate"),
             ("0123:", "an na:", "the name of a user"),
             ("Days: 7", "Days: 0", "more than 0"),
+            ("Prefix: tmp/", "Prefix: ", "Prefix has no value"),
             ("Days: 7", "Dais: 7", "dais"),
             ("  photos:", "  fotos:", "policy"),
             ("records:", "taken:", "a file or a link has its name"),

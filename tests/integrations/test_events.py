@@ -37,6 +37,14 @@ def listing(s3, bucket):
     return {it["Key"]: (it["Size"], it["ETag"].strip('"')) for page in pages for it in page.get("Contents", [])}
 
 
+def signed_in(site, console):
+    browser = requests.Session()
+    browser.trust_env, browser.verify = False, False
+    page = browser.post(f"{console}login", {"key": site.key[0], "secret": site.key[1]}).text
+    browser.headers["x-minfs-token"] = page.split('name="token" content="')[1].split('"')[0]
+    return browser
+
+
 class Events(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -72,6 +80,9 @@ class Events(unittest.TestCase):
         self.expect((PUT, "command", 100_000))
         self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
         self.expect((PUT, "parts", 3))
+        uploaded = signed_in(site, site.url).put(f"{site.url}upload", b"1234", params={"path": f"/{bucket}/console", "size": 4})
+        self.assertTrue(uploaded.ok)
+        self.expect((PUT, "console", 4))
         site.minfs("mv", f"/{bucket}/a", f"/{bucket}/b")
         self.expect((DELETE, key, None), (PUT, "b" + key[1:], 2))
         site.minfs("rm", "-r", f"/{bucket}/b")
@@ -83,6 +94,10 @@ class Events(unittest.TestCase):
         site.minfs("rm", "-r", "--forever", f"/{bucket}/b")
         servers.until("the loss is told", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
         self.assertNotIn("secret", site.log())
+        site.process.terminate()
+        site.process.wait()
+        site.start()
+        servers.until("it is told again", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
 
     def test_a_file_of_a_mount_comes_when_it_is_closed(self):
         top = sites.mount(self, self.site) / self.bucket()
@@ -132,6 +147,37 @@ class Events(unittest.TestCase):
         site.start()
         servers.until("the events give the listing", lambda: set(self.receiver.listing(bucket)) == {"e", "f/d"})
 
+    def test_what_happens_to_buckets_and_rules_while_nothing_can_be_sent_loses_no_event(self):
+        site, s3 = self.site, self.site.s3
+        for restarts in (False, True):
+            again, renamed, edited, versioned = buckets = [self.bucket(rule()) for _ in range(4)]
+            s3.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Enabled"})
+            made = [s3.put_object(Bucket=bucket, Key="a") for bucket in buckets]
+            servers.until("all have come", lambda buckets=buckets: all(map(self.receiver.listing, buckets)))
+            self.receiver.failures = 1
+            s3.put_object(Bucket=edited, Key="b")
+            servers.until("it is stuck", lambda: metric(site.monitoring, 'minfs_s3_events_stuck_seconds{target="hook"'))
+            s3.put_object(Bucket=edited, Key="c")
+            notify(s3, edited)
+            notify(s3, edited, rule())
+            for key, version in [("a", made[-1]["VersionId"]), ("before the rule", "null")]:
+                s3.delete_object(Bucket=versioned, Key=key, VersionId=version)
+            s3.delete_bucket(Bucket=versioned)
+            site.minfs("rm", "-r", f"/{again}")
+            s3.create_bucket(Bucket=again)
+            site.minfs("mv", f"/{renamed}", f"/moved-{renamed}")
+            if restarts:
+                site.process.terminate()
+                site.process.wait()
+                site.start()
+            self.receiver.failures = 0
+            servers.until("the events give the listings",
+                          lambda buckets=buckets: [set(self.receiver.listing(it)) for it in buckets] == [set(), set(), {"a", "b", "c"}, set()])
+            s3.put_object(Bucket=again, Key="without a rule")
+            s3.put_object(Bucket=edited, Key="d")
+            servers.until("the next one comes", lambda edited=edited: "d" in self.receiver.listing(edited))
+            self.assertEqual(self.receiver.listing(again), {})
+
     def test_only_the_operator_names_targets(self):
         bucket = self.bucket()
         self.s3.create_bucket(Bucket="other")
@@ -159,7 +205,8 @@ class Events(unittest.TestCase):
             self.assertLess({"event": "changed", "path": "/watched/a b", "size": 3}.items(), json.loads(watch.stdout.readline()).items())
             self.site.minfs("rm", "/watched/a b")
             self.assertEqual(json.loads(watch.stdout.readline())["event"], "removed")
-            watch.terminate()
+            self.site.minfs("rm", "/watched")
+            self.assertEqual(watch.wait(60), 5)
 
 
 class Walk:
@@ -167,10 +214,7 @@ class Walk:
 
     def __init__(self, case, site, console, bucket, seed):
         self.site, self.bucket, self.dice, self.console = site, bucket, random.Random(seed), console
-        self.top, self.browser = sites.mount(case, site) / bucket, requests.Session()
-        self.browser.trust_env, self.browser.verify = False, False
-        page = self.browser.post(f"{console}login", {"key": site.key[0], "secret": site.key[1]}).text
-        self.browser.headers["x-minfs-token"] = page.split('name="token" content="')[1].split('"')[0]
+        self.top, self.browser = sites.mount(case, site) / bucket, signed_in(site, console)
 
     def step(self, s3):
         dice, site, top = self.dice, self.site, self.top
@@ -193,7 +237,7 @@ class Walk:
             lambda: site.attempt("rm", "-r", path),
             lambda: site.attempt("restore", path),
             lambda: site.attempt("chmod", "750", path),
-            lambda: self.browser.put(f"{self.console}upload", body, params={"path": path}),
+            lambda: self.browser.put(f"{self.console}upload", body, params={"path": path, "size": len(body), "replace": "1"}),
             lambda: (top / key).write_bytes(body),
             lambda: (top / key).mkdir(parents=True),
             lambda: (top / key).rename(top / other),

@@ -66,8 +66,8 @@ class OneServer(unittest.TestCase):
             ({"sub": "2", "preferred_username": "nobody", "groups": ["editors2"]}, denied, "no rule"),
             ({"sub": "2", "preferred_username": "boss", "groups": [], "email": "boss@example.com"}, denied, "no rule"),
             ({"sub": "2"}, denied, "corp.anna is somebody else"),
-            ({"preferred_username": "carl"}, denied, "corp.carl is somebody else"),
-            ({"preferred_username": "an\nna"}, denied, "cannot name a user"),
+            ({"sub": "3", "preferred_username": "carl"}, denied, "corp.carl is somebody else"),
+            ({"sub": "3", "preferred_username": "an\nna"}, denied, "cannot name a user"),
             ({"sub": "system:serviceaccount:default:app", "groups": []}, denied, "does not exist"),
         ]:
             token, logged = own.token(**ANNA | wrong), len(self.site.log())
@@ -103,6 +103,16 @@ class OneServer(unittest.TestCase):
         servers.until("the provider is asked again", lambda: code_of(self.s3, **ANNA | {"groups": []}) == "AccessDenied")
         self.assertEqual(code_of(anna.put_object, Bucket="shared", Key="c"), "AccessDenied")
 
+    def test_grants_follow_the_subject(self):
+        self.site.add_user("app")
+        app = {"sub": "system:serviceaccount:default:app"}
+        self.s3(**ANNA | app)
+        self.s3(**ANNA | app | {"preferred_username": "ann"})
+        self.assertEqual(self.grants(), {"admin": ["administer /"], "app": [], "corp.anna": [], "corp.ann": ["write /shared"]})
+        for groups, grants in [(None, ["write /shared"]), (["others"], [])]:
+            self.s3(**ANNA | app | {"preferred_username": "ann", "groups": groups})
+            self.assertEqual(self.grants()["corp.ann"], grants)
+
     def test_a_workload_gets_its_user_until_its_key_ends(self):
         self.site.add_user("app", "read /archive")
         token = self.provider.token(sub="system:serviceaccount:default:app")
@@ -110,10 +120,11 @@ class OneServer(unittest.TestCase):
             keys = list(pool.map(lambda _: assume(self.sts, token, "app"), range(24)))
         self.assertEqual(len({id[:21] for id, _ in keys}), 1)
         self.assertEqual(code_of(assume, sts=self.sts, token=token, role="admin"), "AccessDenied")
-        (id, secret), origin = keys[0], keys[0][0][:21]
+        (id, secret), origin, wrong = keys[0], keys[0][0][:21], "SignatureDoesNotMatch"
+        self.assertEqual(requests.post(f"{self.site.url}login", {"key": id, "secret": secret}).status_code, 401)
         app = client("s3", self.site.endpoint, keys[0])
         self.assertEqual([code_of(app.list_objects_v2, Bucket=it) for it in ("archive", "shared")], [None, "AccessDenied"])
-        for other, code in [(f"{int(id[21:]) + 1:011}", "SignatureDoesNotMatch"), (f"{1:011}", "ExpiredToken"), ("", "SignatureDoesNotMatch")]:
+        for other, code in [(f"P{int(id[22:]) + 1}", wrong), (f"C{id[22:]}", wrong), (f"P{1:010}", "ExpiredToken"), ("", wrong)]:
             self.assertEqual(code_of(client("s3", self.site.endpoint, (origin + other, secret)).list_buckets), code)
         self.site.minfs("user", "key", "app", "--delete", origin)
         servers.until("the session ends", lambda: code_of(app.list_buckets) == "InvalidAccessKeyId")
@@ -134,6 +145,9 @@ class OneServer(unittest.TestCase):
         self.assertIn("used already", requests.get(back, cookies=cookies).text)
         stolen = re.search(r"code=\w+", way_back(requests.Session()))[0]
         self.assertEqual(other.get(re.sub(r"code=\w+", stolen, way_back(other))).status_code, 403)
+        own.person, own.more = {"sub": "2", "preferred_username": "em", "email": "boss@example.com"}, {"email": "em@example.com"}
+        own.more["email_verified"] = True
+        self.assertIn("no rule", other.get(way_back(other)).text)
         own.person["nonce"] = "another"
         self.assertIn("another sign-in", other.get(way_back(other)).text)
 

@@ -32,6 +32,7 @@ class Volumes(unittest.TestCase):
         pod.run("echo last >last")
         pod.end()
         reader.end()
+        self.node.unpublish("a", "a2")
         # Nobody has synced `large`, so its loss is told once.
         self.assertEqual(code_of(self.node.unpublish, "a", "a1"), driver.DATA_LOSS)
         for name in ("a1", "a2", "a1"):
@@ -69,6 +70,20 @@ class Volumes(unittest.TestCase):
         for path in ("way/inner/.past/linked/secret", "way/.past/linked/inner/secret", ".past/linked/way/inner/secret", "link/inner/secret"):
             self.assertIn("No such file", pod.run(f"cat {path}", user=0))
         self.assertEqual(code_of(self.node.publish, "/volumes/mine/link/inner", "static"), driver.PRECONDITION)
+        call(self.controller.socket, "DeleteVolume", 'id: "theirs"')
+        self.controller.create("theirs")
+        self.assertIn("No such file", Container(self.node.publish("theirs", "theirs")).run("cat .past/linked/inner/secret", user=0))
+
+    def test_a_repair_follows_no_link(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        self.site.fill("/static", {"team/": b"", "other/secret": "secret"})
+        pod = Container(node.publish("/static/team", "team"))
+        self.site.minfs("rm", "-r", "/static/team")
+        self.site.minfs("ln", "-s", "other", "/static/team")
+        os.kill(node.mounts()[0], signal.SIGKILL)
+        servers.until("the repair is refused", lambda: "not a directory: /static/team" in (servers.WORK / "servers.log").read_text())
+        self.assertNotEqual(pod.run("cat secret", user=0), "secret")
 
     def test_a_mount_gets_a_token_for_its_volume_alone(self):
         self.site.add_user("node", "write /volumes")
@@ -98,7 +113,9 @@ class Volumes(unittest.TestCase):
         self.controller.create("crash")
         follows, stays = Container(node.publish("crash", "p1")), Container(node.publish("crash", "p2"), "private")
         reader = Container(node.publish("crash", "p3", readonly=True))
-        follows.run("echo synced >file; sync file")
+        follows.run("echo synced >file; mkdir sub; ln file sub; sync file")
+        (sub_path := node.kubelet / "volume-subpaths/0").mkdir(parents=True)
+        subprocess.run(["mount", "--bind", node.kubelet / "p1/sub", sub_path], check=True)
 
         def stop():
             node.process.terminate()
@@ -121,12 +138,15 @@ class Volumes(unittest.TestCase):
             self.assertEqual(follows.run(f"cat file; touch {name}; sync ."), "synced\n")
             servers.until("the reader is back", lambda: "Read-only" in reader.run("touch other"))
             self.assertNotEqual(stays.run("stat -f . >/dev/null && touch stray"), "")
+        servers.until("the subPath is back", lambda: os.path.exists(sub_path / "file"))
         stays.end()
         self.assertEqual(Container(node.kubelet / "p2", "private").run("cat file"), "synced\n")
         reader.end()
         node.unpublish("crash", "p3")
         self.assertEqual(follows.run("cat file"), "synced\n")
         follows.end()
+        # As a kubelet does.
+        servers.until("the subPath is unmounted", lambda: subprocess.run(["umount", sub_path], capture_output=True).returncode)
         # It would fail if a file were below the mounts.
         node.unpublish("crash", "p1")
 

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::GetKeyResponse;
 use minfs_proto::{home, text_file};
 
-pub use self::temporary::{TemporaryKey, is_origin};
+pub use self::temporary::{Holder, TemporaryId, TemporaryKey, is_origin};
 use crate::{Client, Error};
 
 /// An access key.
@@ -180,8 +180,8 @@ impl ClusterKeys {
     async fn ask(&self, access_key: &str) -> crate::Result<Option<Key>> {
         match TemporaryKey::parse(access_key) {
             None => self.stored(access_key).await,
-            Some((_, true)) => Ok(None),
-            Some((origin, false)) => Ok(self.stored(origin).await?.map(|Key { secret, user }| Key {
+            Some(id) if id.has_expired => Ok(None),
+            Some(id) => Ok(self.stored(id.origin).await?.map(|Key { secret, user }| Key {
                 secret: TemporaryKey::secret(access_key, &secret),
                 user,
             })),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::keys::{Key, Keys};
+use minfs_client::keys::{Holder, Key, Keys, TemporaryKey};
 use minfs_client::view::FileCheck;
 use minfs_daemon::record::Recorder;
 use minfs_security::Guesses;
@@ -123,6 +123,10 @@ impl Console {
     }
 
     pub(crate) async fn key(&self, id: &str) -> minfs_client::Result<Option<Key>> {
+        // Here a pod could turn its temporary key into a lasting one.
+        if TemporaryKey::parse(id).is_some_and(|id| id.holder == Holder::Program) {
+            return Ok(None);
+        }
         let found = self.keys.find(id).await?;
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if remembered.len() >= MAX_REMEMBERED {

@@ -125,8 +125,8 @@ impl Controller {
 #[tonic::async_trait]
 impl controller_server::Controller for Controller {
     async fn controller_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
-        // CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME, SINGLE_NODE_MULTI_WRITER
-        Ok(Response::new(capabilities(&[1, 5, 6, 7, 9, 13])))
+        // CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME
+        Ok(Response::new(capabilities(&[1, 5, 6, 7, 9])))
     }
 
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<CreateVolumeResponse> {

@@ -1,25 +1,42 @@
-//! The mounts of a node, as the kernel has them. No function here sends a request to a mount, so none waits for the cluster.
+//! The mounts of a node, as the kernel has them. Unless a function says so, it sends no request to a mount.
 //!
 //! Invariant: only a mount of MinFS is ever bound to a target, and never the directory below it.
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable::with_path;
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,
 };
+
+const AS_PATH: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
+
+/// How the kernel lists some characters of a path.
+const ESCAPES: [(&str, &str); 4] = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\011"), ("\n", "\\012")];
 
 /// One of the mounts at a path.
 pub(crate) struct Layer {
     /// `MAJOR:MINOR`. All binds of a mount have the same.
     pub(crate) device: String,
     pub(crate) is_minfs: bool,
+    source: String,
     options: String,
+}
+
+impl Layer {
+    /// Whether it is a mount of this path in the cluster.
+    pub(crate) fn is_of(&self, path: &str) -> bool {
+        self.is_minfs && self.source.strip_prefix("minfs:") == Some(path)
+    }
+}
+
+fn unescaped(listed: &str) -> String {
+    ESCAPES.iter().rfold(listed.to_owned(), |text, (plain, escaped)| text.replace(escaped, plain))
 }
 
 /// The mounts of this process, at one moment.
@@ -32,13 +49,25 @@ impl Mounts {
         ))
     }
 
+    /// The binds that a kubelet has made for `subPath` of the mount with this device: the path below the mount, the place of the
+    /// bind, and whether it is read-only.
+    pub(crate) fn sub_paths(&self, device: &str) -> Vec<(PathBuf, PathBuf, bool)> {
+        let path = |listed: &str| unescaped(listed).into();
+        let of_line = |line: &str| match Vec::from_iter(line.split(' '))[..] {
+            [_, _, its, root, place, options, ..] if its == device && place.contains("/volume-subpaths/") => {
+                Some((path(&format!(".{root}")), path(place), options.starts_with("ro")))
+            }
+            _ => None,
+        };
+        self.0.lines().filter_map(of_line).collect()
+    }
+
     /// The mount that programs see at `path`.
     pub(crate) fn top(&self, path: &Path) -> Option<Layer> {
         // The kernel lists real paths. That of the parent can be found without a request to the mount.
         let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
-        let escapes = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\011"), ("\n", "\\012")];
         let name = String::from_utf8_lossy(real.as_os_str().as_bytes()).into_owned();
-        let name = escapes
+        let name = ESCAPES
             .iter()
             .fold(name, |name, (plain, escaped)| name.replace(plain, escaped));
         let lines = self
@@ -50,6 +79,7 @@ impl Mounts {
         let (fields, line) = layers.iter().rfind(|(fields, _)| !is_covered(fields[0]))?;
         Some(Layer {
             device: fields[2].to_owned(),
+            source: unescaped(fields.iter().rev().nth(1)?),
             is_minfs: line.contains(" - fuse.minfs "),
             options: (*fields.get(5)?).to_owned(),
         })
@@ -79,15 +109,20 @@ pub(crate) fn detach(path: &Path) -> io::Result<()> {
     Ok(unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?)
 }
 
-/// Binds the mount at `source` over whatever is at `target`.
-pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
+/// Takes the top mount away, unless it is in use.
+pub(crate) fn unmount_unused(path: &Path) -> io::Result<()> {
+    Ok(unmount(path, UnmountFlags::NOFOLLOW)?)
+}
+
+/// Binds the mount at `source` over whatever is at `target`. With a path `below` its root, it binds that, and waits for the mount.
+pub(crate) fn bind(source: &Path, below: Option<&Path>, target: &Path, is_read_only: bool) -> io::Result<()> {
     let ended = || io::Error::new(ErrorKind::NotConnected, "the mount has ended");
     let layer = Mounts::read()?
         .top(source)
         .filter(|it| it.is_minfs)
         .ok_or_else(ended)?;
     // The descriptor stays with this mount, also if its process unmounts it just now.
-    let root = open(source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let root = open(source, AS_PATH, Mode::empty())?;
     let found = statx(
         &root,
         "",
@@ -97,14 +132,27 @@ pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Resu
     if format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) != layer.device {
         return Err(ended());
     }
-    let root_path = format!("/proc/self/fd/{}", root.as_raw_fd());
+    let bind = |root: OwnedFd, below: Option<&Path>, target: &Path| {
+        // A pod may have put a link there.
+        let inner = below.map(|path| {
+            openat2(
+                &root,
+                path,
+                AS_PATH,
+                Mode::empty(),
+                ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+            )
+        });
+        let opened = inner.unwrap_or(Ok(root))?;
+        mount_bind(format!("/proc/self/fd/{}", opened.as_raw_fd()), target)
+    };
     if !is_read_only {
-        return Ok(mount_bind(root_path, target)?);
+        return Ok(bind(root, below, target)?);
     }
     // A remount does not propagate. So the bind must be read-only before it reaches the target, and the host.
     let step = source.with_extension("ro");
     fs::create_dir_all(&step)?;
-    mount_bind(root_path, &step)?;
+    bind(root, None, &step)?;
     let kept = layer.options.split(',').map(|option| match option {
         "nodev" => MountFlags::NODEV,
         "noexec" => MountFlags::NOEXEC,
@@ -112,7 +160,8 @@ pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Resu
         _ => MountFlags::empty(),
     });
     let flags = kept.collect::<MountFlags>() | MountFlags::BIND | MountFlags::RDONLY;
-    let bound = mount_remount(&step, flags, "").and_then(|()| mount_bind(&step, target));
+    let bound = mount_remount(&step, flags, "")
+        .and_then(|()| bind(open(&step, AS_PATH, Mode::empty())?, below, target));
     detach(&step)?;
     fs::remove_dir(&step)?;
     Ok(bound?)

@@ -23,7 +23,7 @@ use crate::NodeSettings;
 use crate::kernel::{self, Mounts};
 use crate::proto::stats::{Usage, usage::Unit};
 use crate::proto::*;
-use crate::request::{Answer, Result, capabilities, directory, hash, options_of, path_of, required, signed};
+use crate::request::{Answer, Result, capabilities, hash, options_of, path_of, required, signed};
 use crate::staged::{Place, Record, Staged, failed};
 
 /// How long a call waits for the one before it, and for the statistics of a mount.
@@ -45,7 +45,6 @@ pub(crate) struct Node(Arc<Shared>);
 
 struct Shared {
     id: String,
-    client: Client,
     root: CleanPath,
     place: Place,
     /// By their ids. One whose record has no id is not staged.
@@ -88,9 +87,9 @@ impl Node {
         let token = client.options().token.clone();
         let node = Node(Arc::new(Shared {
             id,
-            client: client.linearizable(),
             root,
             place: Place {
+                client: client.linearizable(),
                 state,
                 private,
                 connection,
@@ -184,15 +183,14 @@ impl Node {
                 wanted.id
             )));
         }
-        if !runs {
-            let path = CleanPath::parse(&wanted.path).map_err(|why| Status::invalid_argument(why.0))?;
-            directory(&self.0.client, &path).await?;
+        if is_same {
+            return staged.mount(place).await.map(drop);
         }
-        if !is_same {
-            staged.record = wanted;
-            staged.save(place)?;
+        staged.record = wanted;
+        match staged.mount(place).await {
+            Ok(_) => staged.save(place),
+            Err(error) => staged.unstage(place).await.and(Err(error)),
         }
-        staged.mount(place).await.map(drop)
     }
 
     fn wanted(
@@ -213,8 +211,8 @@ impl Node {
 #[tonic::async_trait]
 impl node_server::Node for Node {
     async fn node_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
-        // STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, SINGLE_NODE_MULTI_WRITER
-        Ok(Response::new(capabilities(&[1, 2, 5])))
+        // STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS
+        Ok(Response::new(capabilities(&[1, 2])))
     }
 
     async fn node_get_info(&self, _: Request<Empty>) -> Answer<Id> {
@@ -304,6 +302,7 @@ impl node_server::Node for Node {
         // What is free may be less than the rest of the quota.
         let used = self
             .0
+            .place
             .client
             .stat(&record.path)
             .await

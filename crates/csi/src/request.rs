@@ -15,7 +15,7 @@ pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 pub(crate) type Answer<T> = Result<Response<T>>;
 
 /// The options of a mount that a storage class may set. The others would lead to other servers, or to files of the node.
-const MOUNT_OPTIONS: &str = "async at= cache_size= defaults dev dirsync exec no_read_leases no_write_leases noatime nodev \
+const MOUNT_OPTIONS: &str = "async cache_size= defaults dev dirsync exec no_read_leases no_write_leases noatime nodev \
                              nodiratime noexec nosuid relatime ro rw suid sync";
 
 /// `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
@@ -94,6 +94,10 @@ pub(crate) fn path_of(
         .and_then(|context| context.get("path"))
         .map_or(id, String::as_str)
     {
+        // The controller gets only the id, and would copy that path.
+        path if id.starts_with('/') && path != id => Err(Status::invalid_argument(format!(
+            "the volume {id} names another path, {path}"
+        ))),
         path if path.starts_with('/') => {
             CleanPath::parse(path).map_err(|why| Status::invalid_argument(why.0))
         }
@@ -138,7 +142,7 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
     let (None, Some(mount)) = (block, mount) else {
         return refused("a volume of MinFS is a file system, and no block device");
     };
-    let Some(Number { value: mode @ 1..=7 }) = access_mode else {
+    let Some(Number { value: mode @ 1..=5 }) = access_mode else {
         return refused("the access mode is missing or unknown");
     };
     if !["", "minfs", "fuse.minfs"].contains(&mount.fs_type.as_str()) {

@@ -84,6 +84,10 @@ impl Snapshots {
 
     pub(crate) async fn create(&self, id: &str, volume: &str) -> Result<Snapshot> {
         if self.find(id).await?.is_none() {
+            if self.record(id).await?.is_some() && self.moment_of(id).await?.is_none() {
+                // Somebody has deleted the snapshot of the cluster.
+                unless_missing(self.client.delete(&self.records.child_text(id), false).await)?;
+            }
             let size = directory(&self.client, &path_of(&self.root, volume, None)?)
                 .await?
                 .size;

@@ -5,14 +5,15 @@
 //! - A repair binds over a dead mount, and never unmounts it: the pod would write to the node's disk.
 //! - Nothing is deleted recursively.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use minfs_client::{Token, TokenLimit};
+use minfs_client::proto::path::CleanPath;
+use minfs_client::{Client, Token, TokenLimit};
 use minfs_daemon::durable::{self, with_path};
 use minfs_mount::{Existing, Stored};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -23,10 +24,11 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use crate::kernel::{self, Mounts};
-use crate::request::{Result, hash};
+use crate::request::{self, Result, hash};
 
 /// What all volumes of a node share.
 pub(crate) struct Place {
+    pub(crate) client: Client,
     /// For the records.
     pub(crate) state: PathBuf,
     /// For the mounts and their tokens.
@@ -102,13 +104,17 @@ impl Place {
 
     /// Starts a mount at `directory`, and waits until it is ready.
     async fn mount(&self, record: &Record, directory: &Path) -> Result<Process> {
-        let mut token = None;
+        let (mut token, path) = (
+            None,
+            CleanPath::parse(&record.path).map_err(|why| Status::invalid_argument(why.0))?,
+        );
+        request::directory(&self.client, &path).await?;
         fs::create_dir(directory).map_err(failed)?;
         self.renew_token(record, directory, &mut token).map_err(failed)?;
         let mut command = Command::new("/proc/self/exe");
         command
             .arg0("minfs")
-            .args(["mount", "--json", "--allow-other"])
+            .args(["mount", "--json", "--allow-other", "--options=own_past"])
             .args(&self.connection);
         if token.is_some() {
             command.arg("--token-file").arg(directory.with_extension("token"));
@@ -120,6 +126,8 @@ impl Place {
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         command.env_remove("MINFS_TOKEN").env_remove("MINFS_TOKEN_FILE");
+        // The buffer of FUSE has 16 MiB, and is mostly unused. From an arena, the allocator would fill it with zeros.
+        command.env("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "16MiB");
         // Outside a container it would outlive a killed driver, and nobody would end it.
         // SAFETY: this only makes a system call. It allocates no memory and takes no lock.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
@@ -207,32 +215,43 @@ impl Staged {
         };
         let (directory, live) = (process.directory.clone(), process.device.clone());
         self.process = Some(process);
-        for (target, is_read_only, _) in self.mounted_targets()?.into_iter().filter(|it| it.2 != live) {
-            kernel::bind(&directory, target, is_read_only)
+        let mut dead = BTreeSet::new();
+        for (target, is_read_only, device) in self.mounted_targets()?.into_iter().filter(|it| it.2 != live) {
+            kernel::bind(&directory, None, target, is_read_only)
                 .map_err(|error| failed(with_path(target, &error)))?;
             log::info!("{} is back at {}", self.record.path, target.display());
+            dead.insert(device);
+        }
+        // A kubelet does not start a container again whose `subPath` is dead.
+        for device in dead {
+            for (below, place, is_read_only) in Mounts::read().map_err(failed)?.sub_paths(&device) {
+                let (source, shown) = (directory.clone(), place.display().to_string());
+                let bound = spawn_blocking(move || kernel::bind(&source, Some(&below), &place, is_read_only));
+                if let Ok(Err(error)) = bound.await {
+                    log::error!("the subPath at {shown} stays dead: {error}");
+                }
+            }
         }
         Ok(directory)
     }
 
     pub(crate) async fn publish(&mut self, place: &Place, target: &Path, is_read_only: bool) -> Result<()> {
         let top = Mounts::read().map_err(failed)?.top(target);
-        if top
-            .as_ref()
-            .is_some_and(|top| !top.is_minfs || self.record.targets.get(target) != Some(&is_read_only))
-        {
+        // If the records were lost, the target of an earlier process is not in them.
+        let is_same = self.record.targets.get(target).is_none_or(|it| *it == is_read_only);
+        if top.as_ref().is_some_and(|top| !is_same || !top.is_of(&self.record.path)) {
             let why = format!(
                 "{} has another mount, or this one with other options",
                 target.display()
             );
             return Err(Status::already_exists(why));
         }
+        self.record.targets.insert(target.to_owned(), is_read_only);
+        self.save(place)?;
         let directory = self.mount(place).await?;
         if top.is_none() {
-            self.record.targets.insert(target.to_owned(), is_read_only);
-            self.save(place)?;
-            let bound =
-                fs::create_dir_all(target).and_then(|()| kernel::bind(&directory, target, is_read_only));
+            let bound = fs::create_dir_all(target)
+                .and_then(|()| kernel::bind(&directory, None, target, is_read_only));
             bound.map_err(|error| failed(with_path(target, &error)))?;
             log::info!("published {} at {}", self.record.path, target.display());
         }
@@ -241,12 +260,23 @@ impl Staged {
 
     /// Waits for the last writes, unmounts all layers of a target, and removes its empty directory.
     pub(crate) async fn unpublish(&mut self, place: &Place, target: &Path) -> Result<()> {
+        let top = Mounts::read().map_err(failed)?.top(target);
+        if top.is_some_and(|top| !self.record.id.is_empty() && !top.is_of(&self.record.path)) {
+            // It is that of another volume.
+            return Ok(());
+        }
+        let is_read_only = self.record.targets.get(target) == Some(&true);
         let mut loss = None;
         while Mounts::read()
             .map_err(failed)?
             .top(target)
             .is_some_and(|top| top.is_minfs)
         {
+            if is_read_only {
+                // A sync would take the report of a loss from the pod that has written.
+                kernel::unmount_unused(target).map_err(|error| failed(with_path(target, &error)))?;
+                continue;
+            }
             let path = target.to_owned();
             // Not lazily: while a pod uses the target, this fails.
             let unmounted =

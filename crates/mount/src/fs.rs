@@ -75,6 +75,8 @@ pub(crate) struct Fs {
     pub(crate) transfers: Files,
     /// The path of the mounted directory in the cluster.
     pub(crate) path: String,
+    /// See [`OWN_PAST`](crate::past::OWN_PAST).
+    pub(crate) has_own_past: bool,
     root: Address,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
@@ -118,6 +120,7 @@ impl Fs {
         Self {
             transfers,
             path: options.path.clone(),
+            has_own_past: options.mount_options.iter().any(|it| it == crate::past::OWN_PAST),
             root,
             sessions: Sessions::default(),
             inodes: Mutex::default(),

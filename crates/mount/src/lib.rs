@@ -91,6 +91,7 @@ pub struct Options {
     /// For the kernel: `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`, `noatime`, `nodiratime`,
     /// `relatime`. Default: none, which means `nodev` and `nosuid`.
     /// With `map_root`, what root owns is shown as the mounting user's.
+    /// With `own_past`, `.past` shows no other directory that had the same path.
     pub mount_options: Vec<String>,
 }
 

@@ -15,6 +15,7 @@ pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
 use crate::owners::MAP_ROOT;
+use crate::past::OWN_PAST;
 use crate::{Error, Options};
 
 const OPPOSITES: [(&str, &str); 4] = [
@@ -45,7 +46,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
             // These need nothing of the kernel.
-            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | MAP_ROOT => continue,
+            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | MAP_ROOT | OWN_PAST => continue,
             _ => return Err(Error::Option(option.clone())),
         };
         // fuser refuses opposites. As in mount(8), the later one counts.

@@ -20,6 +20,9 @@ use crate::listing::Entry;
 
 pub(crate) const PAST: &str = ".past";
 
+/// With this option, `.past` never shows another directory that had the path of the mounted one.
+pub(crate) const OWN_PAST: &str = "own_past";
+
 /// A link moves on when its moment was not used for this time.
 const IN_USE: Duration = Duration::from_secs(10);
 
@@ -145,6 +148,11 @@ impl Fs {
             Err(Errno::ENOENT) => {
                 let path = self.path_above(past).ok_or(Errno::ENOENT)?;
                 target = path.as_str().into();
+                if self.has_own_past
+                    && patiently(|| client.stat(&self.path)).await?.inode != self.inode_of(ROOT)
+                {
+                    return Err(Errno::ENOENT);
+                }
                 // A name on the way may have been a link out of the mounted directory.
                 match patiently(|| client.directory_below(&self.path, &path)).await {
                     Err(Errno::ENOTDIR) => return Err(Errno::ENOENT),

@@ -11,7 +11,7 @@ use crate::events::{rules, targets::Webhooks};
 use crate::policy::access::Stored;
 use crate::policy::document::Policy;
 use crate::store::directories::set_attributes;
-use crate::store::rules::{MAX_RULES, RawRules};
+use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{access, buckets};
 
@@ -77,7 +77,22 @@ fn in_stored_form(value: &Value) -> Value {
     }
 }
 
+/// A name without a value, as YAML reads `Prefix: #tmp/`.
+fn without_value(value: &Value) -> Option<&String> {
+    match value {
+        Value::Object(fields) => fields
+            .iter()
+            .find_map(|(name, value)| value.is_null().then_some(name).or(without_value(value))),
+        Value::Array(all) => all.iter().find_map(without_value),
+        _ => None,
+    }
+}
+
 fn lifecycle_of(typed: &Value) -> Result<Option<RawRules>, String> {
+    // Without its filter, a rule would delete all objects.
+    if let Some(name) = without_value(typed) {
+        return Err(format!("{name} has no value"));
+    }
     let rules = match in_stored_form(typed) {
         Value::Object(mut fields) => {
             // `get-bucket-lifecycle-configuration` prints it. It matters only for transitions.
@@ -225,7 +240,18 @@ impl Wanted {
             .as_ref()
             .map_or(Ok(None), lifecycle_of)
             .map_err(|why| format!("lifecycle: {why}"))?;
-        steps.extend(present.attribute("lifecycle rules", LIFECYCLE, lifecycle, self.lifecycle.is_some()));
+        let rules = lifecycle
+            .iter()
+            .flat_map(|it| &it.rules)
+            .filter_map(|rule| rule.checked().ok());
+        let mut expiries = rules
+            .filter(|it| it.is_enabled && it.filter == Filter::default())
+            .filter_map(|it| it.expiration);
+        let what = match expiries.any(|it| it != Expiration::ExpiredDeleteMarker) {
+            true => "lifecycle rules, by which ALL objects expire",
+            false => "lifecycle rules",
+        };
+        steps.extend(present.attribute(what, LIFECYCLE, lifecycle, self.lifecycle.is_some()));
         steps.extend(
             present
                 .policy(self.policy.as_ref())

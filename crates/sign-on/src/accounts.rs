@@ -23,8 +23,8 @@ pub fn is_person(user: &User) -> bool {
     user.groups.starts_with(&GROUPS)
 }
 
-fn groups_of(person: &Person) -> Vec<u32> {
-    let hash = digest(&SHA256, person.identity.as_bytes());
+fn groups_of(identity: &str) -> Vec<u32> {
+    let hash = digest(&SHA256, identity.as_bytes());
     let numbers = hash
         .as_ref()
         .as_chunks()
@@ -51,19 +51,21 @@ async fn set_grants(client: &Client, user: &User, grants: &Grants) -> Result<()>
     Ok(())
 }
 
-/// Takes all grants from a person, if it has a user.
-pub(crate) async fn withdraw(client: &Client, person: &Person) -> Result<()> {
-    match find(client, &person.name)
-        .await?
-        .filter(|user| user.groups == groups_of(person))
-    {
-        Some(user) => set_grants(client, &user, &Grants::default()).await,
-        None => Ok(()),
+/// Sets the grants of the users of an identity. One that has an earlier name of it loses all.
+pub(crate) async fn update(client: &Client, identity: &str, person: Option<Person>) -> Result<()> {
+    let (groups, none) = (groups_of(identity), Grants::default());
+    for user in client.users().await?.iter().filter(|user| user.groups == groups) {
+        let grants = person
+            .as_ref()
+            .filter(|it| it.name == user.name)
+            .map(|it| &it.grants);
+        set_grants(client, user, grants.unwrap_or(&none)).await?;
     }
+    Ok(())
 }
 
 async fn user_of(client: &Client, person: &Person) -> Result<User> {
-    let (name, groups) = (&person.name, groups_of(person));
+    let (name, groups) = (&person.name, groups_of(&person.identity));
     let mut found = find(client, name).await?;
     if found.is_none() {
         let new = NewUser {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use futures::future::BoxFuture;
+use minfs_client::keys::Holder;
 use minfs_daemon::yaml::Secret;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -155,7 +156,8 @@ impl SignOn {
                 )));
             }
             let claims = self.redeem(&attempt, &parameter("code")).await?;
-            self.admit(door, provider, &claims, None, lifetime).await
+            self.admit(door, provider, &claims, None, (Holder::Console, lifetime))
+                .await
         };
         Box::pin(async move { noted(door, VIEW, finished.await) })
     }
@@ -215,6 +217,13 @@ impl SignOn {
             let mut more: Claims = provider.ask("userinfo_endpoint", request).await?;
             if text(&more, "sub") != text(&claims, "sub") {
                 return Err(provider.failed("userinfo_endpoint names somebody else"));
+            }
+            // `email_verified` is about the address beside it.
+            if claims
+                .get("email")
+                .is_some_and(|address| Some(address) != more.get("email"))
+            {
+                more.remove("email_verified");
             }
             more.append(&mut claims);
             claims = more;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_client::Client;
-use minfs_client::keys::TemporaryKey;
+use minfs_client::keys::{Holder, TemporaryKey};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_daemon::record::{Author, Deed, Recorder};
 use serde_json::{Map, Value};
@@ -119,7 +119,8 @@ impl SignOn {
                 let provider = provider
                     .ok_or_else(|| Refusal::Invalid("its issuer is none of the providers".to_owned()))?;
                 let claims = provider.verify(token, &provider.audiences).await?;
-                self.admit(door, provider, &claims, role, lifetime).await
+                self.admit(door, provider, &claims, role, (Holder::Program, lifetime))
+                    .await
             };
             noted(door, "AssumeRoleWithWebIdentity", assumed.await)
         })
@@ -131,24 +132,22 @@ impl SignOn {
         provider: &Provider,
         claims: &Claims,
         role: Option<&str>,
-        lifetime: Duration,
+        (holder, lifetime): (Holder, Duration),
     ) -> Result<SignedIn> {
         let client = door.client.acting_for(GATEWAY_ITSELF).linearizable();
         let is_role = |name: &&str| self.providers.iter().any(|it| it.has_role(name));
-        let person = provider.person(claims);
         let account = provider.account(claims, role.filter(is_role));
-        // Whoever has left all groups loses the grants, also those of running sessions.
-        if let (Err(_), Ok(person)) = (&account, &person)
-            && person.grants.is_empty()
-        {
-            accounts::withdraw(&client, person).await?;
+        // Whoever has left a group loses its grants, also in running sessions. But a token that says nothing of groups may only
+        // lack what `userinfo` has.
+        if holder == Holder::Console || provider.decides_grants(claims) {
+            accounts::update(&client, &provider.identity(claims), provider.person(claims).ok()).await?;
         }
         let (user, key) = accounts::key_of(&client, &account?).await?;
         Ok(SignedIn {
             user,
             issuer: provider.issuer.clone(),
             subject: text(claims, "sub").to_owned(),
-            key: TemporaryKey::new(&key, lifetime),
+            key: TemporaryKey::new(&key, holder, lifetime),
         })
     }
 }

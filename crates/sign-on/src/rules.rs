@@ -86,6 +86,18 @@ impl Provider {
             .any(|rule| rule.user.as_ref().unwrap_or(&self.name) == role)
     }
 
+    pub(crate) fn identity(&self, claims: &Claims) -> String {
+        format!("{} {}", self.issuer, text(claims, "sub"))
+    }
+
+    /// Whether there are all claims that some rule with grants asks about.
+    pub(crate) fn decides_grants(&self, claims: &Claims) -> bool {
+        let is_decided = |rule: &Rule| rule.claims.keys().all(|name| claim(claims, name).is_some());
+        self.rules
+            .iter()
+            .any(|rule| rule.grants.is_some() && is_decided(rule))
+    }
+
     /// With the grants of all matching rules, which may be none.
     pub(crate) fn person(&self, claims: &Claims) -> Result<Person> {
         let denied =
@@ -105,7 +117,7 @@ impl Provider {
         let matching = self.rules.iter().filter(|rule| rule.matches(claims));
         Ok(Person {
             name,
-            identity: format!("{} {}", self.issuer, text(claims, "sub")),
+            identity: self.identity(claims),
             grants: matching.filter_map(|rule| rule.grants.as_ref()).collect(),
         })
     }

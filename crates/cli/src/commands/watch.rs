@@ -1,12 +1,18 @@
 //! `watch`: prints the changes below a directory as they happen.
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use futures::StreamExt;
 use minfs_client::{ChangedPath, Client, Error, Kind, Moment};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, join, kind_name, print_error, printable, time};
+
+/// How often a quiet directory is looked for.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// Print the changes below a directory as they happen
 ///
@@ -14,7 +20,8 @@ use crate::shared::output::{Output, join, kind_name, print_error, printable, tim
 /// one, and after a failover one may come twice. A directory that is moved or deleted comes without its content. A file comes
 /// again and again while a mount writes it.
 ///
-/// It runs until it is interrupted, and waits for servers that are away. If it may have missed changes, it ends with exit code 5.
+/// It runs until it is interrupted, and waits for servers that are away. If it may have missed changes, or the directory is moved or
+/// deleted, it ends with exit code 5.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     /// Absolute path of a directory
@@ -23,21 +30,39 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let (inode, mut checked) = (client.stat(&self.path).await?.inode, Instant::now());
         let mut watch = client.watch(&self.path).await?;
         // A script waits for this line before it changes something.
         print_error(&printable(&format!("watching {}", self.path)));
         while !out.closed() {
-            match watch.next().await {
-                Some(Ok(changes)) => changes
+            let next = timeout(CHECK_EVERY, watch.next()).await;
+            // A watch follows the directory, and its paths are printed below this name.
+            let is_there = checked.elapsed() < CHECK_EVERY / 20
+                || match client
+                    .stat(&self.path)
+                    .await
+                    .inspect(|_| checked = Instant::now())
+                {
+                    Err(error) => !error.is_user_mistake(),
+                    Ok(node) => node.inode == inode,
+                };
+            match next {
+                _ if !is_there => {
+                    return Err(
+                        Error::FailedPrecondition(format!("{} was moved or deleted", self.path)).into(),
+                    );
+                }
+                Err(_) => (),
+                Ok(Some(Ok(changes))) => changes
                     .iter()
                     .for_each(|changed| self.print(changed, watch.moment(), out)),
-                Some(Err(Error::Unavailable(_))) | None => {
+                Ok(Some(Err(Error::Unavailable(_))) | None) => {
                     match client.watch_after(&self.path, watch.moment()).await {
                         Err(Error::Unavailable(why)) => out.remark(format!("waiting for the cluster: {why}")),
                         resumed => watch = resumed?,
                     }
                 }
-                Some(Err(error)) => return Err(error.into()),
+                Ok(Some(Err(error))) => return Err(error.into()),
             }
             // The reader may be a pipe.
             if out.finish().is_err() {

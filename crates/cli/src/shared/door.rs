@@ -1,5 +1,6 @@
 //! The start of `s3` and `console`: both are servers that act for the users of keys.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -84,17 +85,22 @@ pub struct Proxies {
     pub allow_sse_c: bool,
 }
 
+/// An empty variable is not set.
+pub(crate) fn named(file: Option<&OsString>) -> Option<PathBuf> {
+    file.filter(|file| !file.is_empty()).map(minfs_client::proto::home::expand)
+}
+
 /// The option `--sign-on`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Providers {
     /// Single sign-on: a YAML file with providers of OpenID Connect, and the rules for whom they admit
     #[arg(long, value_name = "FILE", env = "MINFS_SIGN_ON", hide_env_values = true)]
-    sign_on: Option<PathBuf>,
+    sign_on: Option<OsString>,
 }
 
 impl Providers {
     pub(crate) fn read(&self) -> Result<Option<Arc<SignOn>>, String> {
-        let read = self.sign_on.as_deref().map(SignOn::read).transpose();
+        let read = named(self.sign_on.as_ref()).as_deref().map(SignOn::read).transpose();
         read.map(|found| found.map(Arc::new))
             .map_err(|why| format!("{why} (--sign-on)"))
     }
@@ -107,7 +113,7 @@ impl Providers {
             .identity()
             .is_some_and(|it| it.role == minfs_security::Role::Gateway);
         let why = "--sign-on needs `minfs server`, or a secured cluster and the certificate of a gateway";
-        (is_gateway || self.sign_on.is_none())
+        (is_gateway || named(self.sign_on.as_ref()).is_none())
             .then_some(())
             .ok_or_else(|| Failure::Usage(why.to_owned()))
     }
@@ -120,10 +126,10 @@ pub(crate) struct GatewayFiles {
     pub(crate) providers: Providers,
     /// A YAML file with the webhooks to which buckets can send events
     #[arg(long, value_name = "FILE", env = "MINFS_WEBHOOKS", hide_env_values = true)]
-    webhooks: Option<PathBuf>,
+    webhooks: Option<OsString>,
     /// Make users and buckets match this file at the start, as `minfs apply` does
     #[arg(long, value_name = "FILE", env = "MINFS_APPLY", hide_env_values = true)]
-    pub(crate) apply: Option<PathBuf>,
+    pub(crate) apply: Option<OsString>,
     /// With --apply: also remove the users, grants, keys and settings that it does not name
     #[arg(long, requires = "apply")]
     pub(crate) prune: bool,
@@ -140,7 +146,7 @@ pub struct Integrations {
 
 impl GatewayFiles {
     pub(crate) fn read(&self) -> Result<Integrations, String> {
-        let webhooks = self.webhooks.as_deref().map(Webhooks::read).transpose();
+        let webhooks = named(self.webhooks.as_ref()).as_deref().map(Webhooks::read).transpose();
         Ok(Integrations {
             sign_on: self.providers.read()?,
             webhooks: webhooks

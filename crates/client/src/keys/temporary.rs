@@ -1,4 +1,4 @@
-//! Temporary keys. None is stored: its id is that of a user's key, its *origin*, and its expiry. Its secret is an HMAC of this id
+//! Temporary keys. None is stored: its id is that of a user's key, its *origin*, a letter for its holder, and its expiry. Its secret is an HMAC of this id
 //! under the secret of the origin, which nobody sees. So each gateway knows it, and it ends when the origin is deleted.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,7 +9,28 @@ const PREFIX: &str = "SSO";
 
 /// The length of the id of an origin, and the digits of the expiry.
 const ORIGIN: usize = 21;
-const EXPIRY: usize = 11;
+const EXPIRY: usize = 10;
+
+/// Who has the secret of a temporary key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Holder {
+    /// A client of S3.
+    Program,
+    /// Only the console, which signs a cookie with it.
+    Console,
+}
+
+/// What the id of a temporary key says.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct TemporaryId<'i> {
+    /// The id of its origin.
+    pub origin: &'i str,
+    /// See [`Holder`].
+    pub holder: Holder,
+    /// By the clock of this machine.
+    pub has_expired: bool,
+}
 
 /// See the [module](self).
 #[derive(Debug, Clone)]
@@ -36,12 +57,13 @@ impl TemporaryKey {
     }
 
     /// One that works from now on for `lifetime`.
-    pub fn new(origin: &NewKey, lifetime: Duration) -> Self {
+    pub fn new(origin: &NewKey, holder: Holder, lifetime: Duration) -> Self {
         let seconds = (SystemTime::now() + lifetime)
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_secs();
-        let id = format!("{}{seconds:0EXPIRY$}", origin.id);
+        let letter = if holder == Holder::Console { 'C' } else { 'P' };
+        let id = format!("{}{letter}{seconds:0EXPIRY$}", origin.id);
         TemporaryKey {
             key: NewKey {
                 secret: Self::secret(&id, &origin.secret),
@@ -51,15 +73,25 @@ impl TemporaryKey {
         }
     }
 
-    /// The id of its origin, and whether it has expired. `None`: it is the id of no temporary key.
-    pub fn parse(id: &str) -> Option<(&str, bool)> {
-        let (origin, expiry) = id
+    /// `None`: it is the id of no temporary key.
+    pub fn parse(id: &str) -> Option<TemporaryId<'_>> {
+        let (origin, rest) = id
             .split_at_checked(ORIGIN)
-            .filter(|(origin, rest)| is_origin(origin) && rest.len() == EXPIRY)?;
-        Some((
+            .filter(|(origin, _)| is_origin(origin))?;
+        let (holder, expiry) = match rest
+            .split_at_checked(1)
+            .filter(|(_, expiry)| expiry.len() == EXPIRY)?
+        {
+            ("C", expiry) => (Holder::Console, expiry),
+            ("P", expiry) => (Holder::Program, expiry),
+            _ => return None,
+        };
+        let has_expired = UNIX_EPOCH + Duration::from_secs(expiry.parse().ok()?) <= SystemTime::now();
+        Some(TemporaryId {
             origin,
-            UNIX_EPOCH + Duration::from_secs(expiry.parse().ok()?) <= SystemTime::now(),
-        ))
+            holder,
+            has_expired,
+        })
     }
 
     pub(super) fn secret(id: &str, of_origin: &str) -> String {

@@ -101,8 +101,7 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let until =
         Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
     // A link outlives the temporary key of a sign-on.
-    let id =
-        TemporaryKey::parse(&visit.identity.key).map_or(visit.identity.key.as_str(), |(origin, _)| origin);
+    let id = TemporaryKey::parse(&visit.identity.key).map_or(visit.identity.key.as_str(), |id| id.origin);
     let key = visit
         .request
         .console

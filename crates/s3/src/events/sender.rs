@@ -2,7 +2,8 @@
 //!
 //! Invariant: the last state of each key that has changed up to the stored cursor has arrived.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -23,8 +24,9 @@ use crate::store::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
-/// The extended attribute of the target's file with its cursor, in decimal.
+/// The extended attributes of the target's file, in decimal: its cursor, and [`Target::lost`].
 const CURSOR: &str = "s3.cursor";
+const LOST: &str = "s3.lost";
 
 /// The cursor is stored so often while events are sent, and so often while there are none.
 const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
@@ -56,6 +58,7 @@ type Name = (String, String);
 struct Bucket {
     node: Node,
     rules: Vec<Rule>,
+    is_present: bool,
 }
 
 /// A file that may be half written.
@@ -141,10 +144,10 @@ impl<'a> Sender<'a> {
 
     async fn follow(&mut self) -> Result<()> {
         if self.done.is_none() {
-            let stored = file_at(&self.client, &self.file).await?.extended.remove(CURSOR);
-            self.stored.0 = stored
-                .and_then(|text| String::from_utf8(text).ok()?.parse().ok())
-                .unwrap_or(0);
+            let stored = file_at(&self.client, &self.file).await?.extended;
+            let number = |name| stored.get(name).and_then(|text| str::from_utf8(text).ok()?.parse().ok()).unwrap_or(0);
+            self.target.lost.fetch_max(number(LOST), Ordering::Relaxed);
+            self.stored.0 = number(CURSOR);
             self.done = Some(self.stored.0);
         }
         let resumed = self
@@ -157,9 +160,9 @@ impl<'a> Sender<'a> {
             }
             resumed => (resumed?, false),
         };
-        let replaced = self.read_buckets().await?;
+        let same = self.read_buckets().await?;
         if has_gap {
-            self.catch_up(&replaced).await?;
+            self.catch_up(&same).await?;
             self.advance(&watch);
             self.store_cursor().await;
         }
@@ -212,7 +215,7 @@ impl<'a> Sender<'a> {
         let cursor = first_waiting.unwrap_or(u64::MAX).min(self.after());
         let has_moved = cursor > std::mem::replace(&mut self.stored, (cursor, Instant::now())).0;
         if has_moved {
-            let set_extended = [(CURSOR.to_owned(), cursor.to_string().into())].into();
+            let set_extended = [(CURSOR, cursor), (LOST, self.target.lost.load(Ordering::Relaxed))].map(|(name, number)| (name.to_owned(), number.to_string().into())).into();
             let change = AttributeChange {
                 set_extended,
                 ..AttributeChange::default()
@@ -229,55 +232,75 @@ impl<'a> Sender<'a> {
         self.has_sent = false;
     }
 
-    /// Notes the rules of the directory that has the name of a bucket.
-    fn note_bucket(&mut self, node: Node) {
-        if node.kind() == Kind::Directory && self.target.takes(&node.name) {
-            let mut rules = rules::of(&node);
-            rules.retain(|rule| rule.target_name() == self.target.name);
-            // The keys of the bucket that it has replaced are gone.
-            let replaces = self
-                .buckets
-                .get(&node.name)
-                .is_some_and(|old| old.node.inode != node.inode);
-            match rules.is_empty() {
-                true if replaces => (),
-                true => drop(self.buckets.remove(&node.name)),
-                false => drop(self.buckets.insert(node.name.clone(), Bucket { node, rules })),
+    /// Notes the rules of the directory that has the name of a bucket, or had it.
+    fn note_bucket(&mut self, node: Node, is_present: bool) {
+        if node.kind() != Kind::Directory || !self.target.takes(&node.name) {
+            return;
+        }
+        let mut rules = rules::of(&node);
+        rules.retain(|rule| rule.target_name() == self.target.name);
+        match self.buckets.get_mut(&node.name) {
+            // The removals in the bucket that it has replaced are still to be sent.
+            Some(old) if rules.is_empty() && old.node.inode != node.inode => old.is_present = false,
+            _ if rules.is_empty() => drop(self.buckets.remove(&node.name)),
+            old => {
+                // `mc` changes a rule by removing it and adding another one.
+                let since = old.iter().flat_map(|it| &it.rules).map(|rule| rule.since).min();
+                rules
+                    .iter_mut()
+                    .for_each(|rule| rule.since = rule.since.min(since.unwrap_or(u64::MAX)));
+                self.buckets.insert(
+                    node.name.clone(),
+                    Bucket {
+                        node,
+                        rules,
+                        is_present,
+                    },
+                );
             }
         }
     }
 
-    /// Reads the rules of all buckets. Returns those that may have been deleted, replaced or moved here since the cursor.
-    async fn read_buckets(&mut self) -> Result<Vec<String>> {
-        let (after, mut replaced) = (self.after(), Vec::new());
-        let gone = self
+    /// Reads the rules of all buckets, as they were at the cursor and as they are. Returns the names that have the same directory
+    /// in both.
+    async fn read_buckets(&mut self) -> Result<HashSet<String>> {
+        let (after, mut same) = (self.after(), HashSet::new());
+        let then = match self
+            .client
+            .at(Moment::of_change(after.max(1)))
+            .list(self.root())
+            .await
+        {
+            Err(error) if error.is_user_mistake() => Vec::new(),
+            then => then?,
+        };
+        let inodes = HashMap::<String, u64>::from_iter(then.iter().map(|it| (it.name.clone(), it.inode)));
+        let deleted = self
             .client
             .deleted(self.root())
             .await?
             .into_iter()
             .filter(|it| it.until > after);
-        for node in gone.filter_map(|it| it.node) {
-            replaced.push(node.name.clone());
-            self.note_bucket(node);
+        for node in then.into_iter().chain(deleted.filter_map(|it| it.node)) {
+            self.note_bucket(node, false);
         }
-        let mut pages = self.client.pages(self.root(), "")?;
-        while let Some(page) = pages.next().await? {
-            for node in page.into_iter().filter(|node| node.kind() == Kind::Directory) {
-                replaced.extend((node.version > after).then(|| node.name.clone()));
-                self.note_bucket(node);
-            }
+        for node in self.client.list(self.root()).await? {
+            same.extend((inodes.get(&node.name) == Some(&node.inode)).then(|| node.name.clone()));
+            self.note_bucket(node, true);
         }
-        Ok(replaced)
+        Ok(same)
     }
 
     /// No server remembers the names that have changed, so all keys are listed.
-    async fn catch_up(&mut self, replaced: &[String]) -> Result<()> {
+    async fn catch_up(&mut self, same: &HashSet<String>) -> Result<()> {
         let began = Instant::now();
         self.send_or_hold(self.erased().await?).await?;
         let buckets = Vec::from_iter(self.buckets.keys().cloned());
         for bucket in &buckets {
-            self.send_prefix(bucket, "", replaced.contains(bucket)).await?;
+            self.send_prefix(bucket, "", !same.contains(bucket)).await?;
         }
+        self.check_history(&buckets).await?;
+        self.buckets.retain(|_, it| it.is_present);
         log::info!(
             "events for {} have caught up: {} buckets in {:.1?}",
             self.target.name,
@@ -299,26 +322,37 @@ impl<'a> Sender<'a> {
     /// Sends the changes of all keys with a prefix. Returns whether the history knows any such key.
     async fn send_prefix(&mut self, bucket: &str, prefix: &str, in_root: bool) -> Result<bool> {
         let (mut listing, mut is_known) = (self.listing(bucket, prefix, in_root, 1000), false);
-        let rules = self.buckets.get(bucket).into_iter().flat_map(|it| &it.rules);
-        let after = rules
-            .map(|rule| rule.since)
-            .min()
-            .unwrap_or(u64::MAX)
-            .max(self.after());
+        let after = self.after_in(bucket);
         while let Some(mut changes) = listing.next(&self.client).await? {
             is_known |= !changes.is_empty();
             changes.retain(|change| change.stamp > after);
             self.send_or_hold(changes).await?;
         }
-        if self.client.snapshots().await?.horizon > after {
-            self.target
-                .note_loss(bucket, "their history has expired (history.keep)");
-        }
         Ok(is_known)
+    }
+
+    /// The stamp after which the changes of a bucket are still to be sent.
+    fn after_in(&self, bucket: &str) -> u64 {
+        let rules = self.buckets.get(bucket).into_iter().flat_map(|it| &it.rules);
+        rules.map(|rule| rule.since).min().unwrap_or(u64::MAX).max(self.after())
+    }
+
+    /// Notes a loss unless the history has had all removals that were looked for in these buckets.
+    async fn check_history(&self, buckets: &[String]) -> Result<()> {
+        if !buckets.is_empty() {
+            let past = self.client.snapshots().await?;
+            for bucket in buckets.iter().filter(|it| self.after_in(it) < past.horizon.max(past.latest_horizon)) {
+                self.target.note_loss(bucket, "their history has expired (history.keep, or space was short)");
+            }
+        }
+        Ok(())
     }
 
     /// Sends what these paths mean.
     async fn step(&mut self, paths: Vec<ChangedPath>) -> Result<()> {
+        let gone = paths.iter().filter(|it| it.had_content || it.node.is_none());
+        let gone = gone.filter_map(|it| it.path.split('/').next()).filter(|it| self.buckets.contains_key(*it));
+        let searched = Vec::from_iter(BTreeSet::from_iter(gone).into_iter().map(str::to_owned));
         let has_traces = paths
             .iter()
             .any(|it| it.path.split_once('/') == Some((EVENTS, ERASED)));
@@ -335,14 +369,11 @@ impl<'a> Sender<'a> {
             had_content,
         } in &of_buckets
         {
-            node.iter().for_each(|node| self.note_bucket(node.clone()));
+            node.iter().for_each(|node| self.note_bucket(node.clone(), true));
             if self.buckets.contains_key(path) && !self.is_unchanged(path, node.as_ref()).await? {
                 if !self.send_prefix(path, "", true).await? && *had_content {
                     self.target.note_loss(path, "it was deleted forever");
                 }
-                self.buckets.retain(|name, it| {
-                    name != path || node.as_ref().is_some_and(|node| node.inode == it.node.inode)
-                });
             }
         }
         let own = &*self;
@@ -366,6 +397,16 @@ impl<'a> Sender<'a> {
             if !self.send_prefix(&bucket, &prefix, false).await? && had_content {
                 self.target
                     .note_loss(&bucket, &format!("the folder {prefix} was deleted forever"));
+            }
+        }
+        self.check_history(&searched).await?;
+        for ChangedPath { path, node, .. } in of_buckets {
+            if self
+                .buckets
+                .get(&path)
+                .is_some_and(|it| node.is_none_or(|node| node.inode != it.node.inode))
+            {
+                self.buckets.remove(&path);
             }
         }
         Ok(())
@@ -423,7 +464,7 @@ impl<'a> Sender<'a> {
                 stamp,
             }))
         };
-        let folder = Found::Prefix((bucket.to_owned(), prefix), had_content);
+        let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
         // The usual case needs no request.
         if let Some(file) = file.filter(|file| stored_at(file) > after) {
             let created = change(Some(file.clone()), stored_at(file));
@@ -439,7 +480,8 @@ impl<'a> Sender<'a> {
             .listing(bucket, &key, false, 8)
             .of_prefix(&self.client)
             .await?;
-        let mut found = Vec::from_iter((file.is_none() || had_content).then_some(folder));
+        let has_keys = had_content || file.is_none() && self.listing(bucket, &prefix, false, 1).has_any(&self.client).await?;
+        let mut found = Vec::from_iter(has_keys.then_some(folder));
         match last {
             Some(last) if last.stamp > after => found.push(Found::Key(last.into())),
             // Only its attributes have changed.

@@ -62,7 +62,7 @@ pub(crate) struct Target {
     sent: AtomicU64,
     failed: AtomicU64,
     /// When events were last lost, in Unix seconds.
-    lost: AtomicU64,
+    pub(crate) lost: AtomicU64,
     /// Since when no event has got through.
     stuck: Mutex<Option<Instant>>,
 }

@@ -90,7 +90,7 @@ impl S3Auth for Caller {
         match self.0.key.get() {
             Some((id, key)) if id == access_key => Ok(key.secret.clone().into()),
             Some(_) => Err(s3_error!(AccessDenied, "the request has more than one signature")),
-            None if TemporaryKey::parse(access_key).is_some_and(|(_, has_expired)| has_expired) => {
+            None if TemporaryKey::parse(access_key).is_some_and(|id| id.has_expired) => {
                 Err(s3_error!(ExpiredToken, "the temporary key has expired"))
             }
             None => Err(s3_error!(InvalidAccessKeyId, "the access key does not exist")),

@@ -17,6 +17,8 @@ spec:
     spec:
       {{- include "csi.pod" $c | nindent 6 }}
       automountServiceAccountToken: false
+      # The first process of the pod reaps what a crashed mount leaves.
+      shareProcessNamespace: true
       priorityClassName: system-node-critical
       # The mounts store their buffered writes.
       terminationGracePeriodSeconds: 120

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::commands::usage::limit;
-use crate::shared::door::GatewayFiles;
+use crate::shared::door::{GatewayFiles, named};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -118,9 +118,7 @@ impl Directory {
 impl Setup {
     /// That of `--apply`.
     pub(crate) fn of_gateway(files: &GatewayFiles, root: &str) -> Result<Option<Self>, String> {
-        let read = files
-            .apply
-            .as_deref()
+        let read = named(files.apply.as_ref()).as_deref()
             .map(|path| Self::read(path, root, files.prune));
         read.transpose().map_err(|why| format!("{why} (--apply)"))
     }
@@ -146,6 +144,8 @@ impl Setup {
             let user = user(path, &name, entry.unwrap_or_default()).map_err(in_entry("user", &name))?;
             setup.users.push(user);
         }
+        // An automatic uid is above all others.
+        setup.users.sort_by_key(|user| user.uid.is_none());
         for (name, entry) in buckets {
             let added = bucket(path, &name, entry.unwrap_or_default())
                 .and_then(|it| setup.add(&format!("{root}/{name}"), it));
