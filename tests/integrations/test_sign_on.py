@@ -61,6 +61,7 @@ class OneServer(unittest.TestCase):
             ({"header": {"alg": "none"}, "sign": lambda _: b""}, invalid, "accepted algorithm"),
             ({"header": {"alg": "HS256"}, "sign": lambda it: hmac.digest(CLIENT[1].encode(), it, "sha256")}, invalid, "not accepted"),
             ({"header": {"kid": own.keys[1].id}}, invalid, "not accepted"),
+            ({"events": {"logout": {}}}, invalid, "proves no sign-in"),
             ({"sign": Key().sign}, invalid, "signature is wrong"),
             ({"key": own.keys[2]}, invalid, "no such key"),
             ({"sub": "2", "preferred_username": "nobody", "groups": ["editors2"]}, denied, "no rule"),

@@ -36,7 +36,9 @@ impl Layer {
 }
 
 fn unescaped(listed: &str) -> String {
-    ESCAPES.iter().rfold(listed.to_owned(), |text, (plain, escaped)| text.replace(escaped, plain))
+    ESCAPES.iter().rfold(listed.to_owned(), |text, (plain, escaped)| {
+        text.replace(escaped, plain)
+    })
 }
 
 /// The mounts of this process, at one moment.

@@ -238,8 +238,15 @@ impl Staged {
     pub(crate) async fn publish(&mut self, place: &Place, target: &Path, is_read_only: bool) -> Result<()> {
         let top = Mounts::read().map_err(failed)?.top(target);
         // If the records were lost, the target of an earlier process is not in them.
-        let is_same = self.record.targets.get(target).is_none_or(|it| *it == is_read_only);
-        if top.as_ref().is_some_and(|top| !is_same || !top.is_of(&self.record.path)) {
+        let is_same = self
+            .record
+            .targets
+            .get(target)
+            .is_none_or(|it| *it == is_read_only);
+        if top
+            .as_ref()
+            .is_some_and(|top| !is_same || !top.is_of(&self.record.path))
+        {
             let why = format!(
                 "{} has another mount, or this one with other options",
                 target.display()

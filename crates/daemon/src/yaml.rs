@@ -31,7 +31,8 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
         coerce_quoted_scalars: true,
         reject_unsupported_tags: true,
     };
-    serde_saphyr::from_str_with_options(&text, options).map_err(|why| failed(&why.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
+    serde_saphyr::from_str_with_options(&text, options)
+        .map_err(|why| failed(&why.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
 }
 
 /// For `deserialize_with`: a section whose entries are all commented out is empty.

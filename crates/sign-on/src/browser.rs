@@ -209,12 +209,17 @@ impl SignOn {
             return Err(Refusal::Invalid("it belongs to another sign-in".to_owned()));
         }
         // Some providers have the groups only there.
-        if let (Some(token), url @ Some(_)) = (access_token, known.userinfo_endpoint.as_ref()) {
+        if let (Some(token), url @ Some(_)) = (
+            access_token.filter(|_| provider.asks_userinfo),
+            known.userinfo_endpoint.as_ref(),
+        ) {
             let request = provider
                 .http
                 .get(provider.endpoint("userinfo_endpoint", url)?)
                 .bearer_auth(token);
-            let mut more: Claims = provider.ask("userinfo_endpoint", request).await?;
+            let mut more: Claims = provider
+                .ask("userinfo_endpoint (`userinfo: false` skips it)", request)
+                .await?;
             if text(&more, "sub") != text(&claims, "sub") {
                 return Err(provider.failed("userinfo_endpoint names somebody else"));
             }

@@ -38,6 +38,7 @@ pub(crate) struct Provider {
     pub(crate) client_secret: Option<Secret>,
     pub(crate) scope: String,
     pub(crate) name_claim: String,
+    pub(crate) asks_userinfo: bool,
     /// Kubernetes shows its keys only to who has one.
     pub(crate) token: Option<Secret>,
     pub(crate) rules: Vec<Rule>,

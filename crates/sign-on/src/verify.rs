@@ -135,6 +135,12 @@ impl Provider {
                 Ok(decoded) if text(&decoded.claims, "sub").is_empty() => {
                     return Err(Refusal::Invalid("its subject is empty".to_owned()));
                 }
+                // RFC 8417: such as the token that tells of a logout.
+                Ok(decoded) if decoded.claims.contains_key("events") => {
+                    return Err(Refusal::Invalid(
+                        "it tells of an event, and proves no sign-in".to_owned(),
+                    ));
+                }
                 Ok(decoded) => return Ok(decoded.claims),
             }
         }

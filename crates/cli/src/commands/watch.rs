@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// one, and after a failover one may come twice. A directory that is moved or deleted comes without its content. A file comes
 /// again and again while a mount writes it.
 ///
-/// It runs until it is interrupted, and waits for servers that are away. If it may have missed changes, or the directory is moved or
+/// It runs until it is interrupted, and waits for servers that are away. If it may have missed changes, as after a restart of all MetaServers, or the directory is moved or
 /// deleted, it ends with exit code 5.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {

@@ -87,7 +87,8 @@ pub struct Proxies {
 
 /// An empty variable is not set.
 pub(crate) fn named(file: Option<&OsString>) -> Option<PathBuf> {
-    file.filter(|file| !file.is_empty()).map(minfs_client::proto::home::expand)
+    file.filter(|file| !file.is_empty())
+        .map(minfs_client::proto::home::expand)
 }
 
 /// The option `--sign-on`.
@@ -100,7 +101,10 @@ pub(crate) struct Providers {
 
 impl Providers {
     pub(crate) fn read(&self) -> Result<Option<Arc<SignOn>>, String> {
-        let read = named(self.sign_on.as_ref()).as_deref().map(SignOn::read).transpose();
+        let read = named(self.sign_on.as_ref())
+            .as_deref()
+            .map(SignOn::read)
+            .transpose();
         read.map(|found| found.map(Arc::new))
             .map_err(|why| format!("{why} (--sign-on)"))
     }
@@ -146,7 +150,10 @@ pub struct Integrations {
 
 impl GatewayFiles {
     pub(crate) fn read(&self) -> Result<Integrations, String> {
-        let webhooks = named(self.webhooks.as_ref()).as_deref().map(Webhooks::read).transpose();
+        let webhooks = named(self.webhooks.as_ref())
+            .as_deref()
+            .map(Webhooks::read)
+            .transpose();
         Ok(Integrations {
             sign_on: self.providers.read()?,
             webhooks: webhooks

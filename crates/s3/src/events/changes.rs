@@ -113,7 +113,11 @@ impl Listing {
 
     /// Whether the history may know a key with the prefix.
     pub(crate) async fn has_any(mut self, client: &Client) -> Result<bool> {
-        Ok(self.next(client).await?.is_some_and(|changes| !changes.is_empty()) || !self.is_done)
+        Ok(self
+            .next(client)
+            .await?
+            .is_some_and(|changes| !changes.is_empty())
+            || !self.is_done)
     }
 
     /// The last change of the key that is the prefix. `None`: the history does not know it.

@@ -145,7 +145,12 @@ impl<'a> Sender<'a> {
     async fn follow(&mut self) -> Result<()> {
         if self.done.is_none() {
             let stored = file_at(&self.client, &self.file).await?.extended;
-            let number = |name| stored.get(name).and_then(|text| str::from_utf8(text).ok()?.parse().ok()).unwrap_or(0);
+            let number = |name| {
+                stored
+                    .get(name)
+                    .and_then(|text| str::from_utf8(text).ok()?.parse().ok())
+                    .unwrap_or(0)
+            };
             self.target.lost.fetch_max(number(LOST), Ordering::Relaxed);
             self.stored.0 = number(CURSOR);
             self.done = Some(self.stored.0);
@@ -215,7 +220,9 @@ impl<'a> Sender<'a> {
         let cursor = first_waiting.unwrap_or(u64::MAX).min(self.after());
         let has_moved = cursor > std::mem::replace(&mut self.stored, (cursor, Instant::now())).0;
         if has_moved {
-            let set_extended = [(CURSOR, cursor), (LOST, self.target.lost.load(Ordering::Relaxed))].map(|(name, number)| (name.to_owned(), number.to_string().into())).into();
+            let set_extended = [(CURSOR, cursor), (LOST, self.target.lost.load(Ordering::Relaxed))]
+                .map(|(name, number)| (name.to_owned(), number.to_string().into()))
+                .into();
             let change = AttributeChange {
                 set_extended,
                 ..AttributeChange::default()
@@ -334,15 +341,25 @@ impl<'a> Sender<'a> {
     /// The stamp after which the changes of a bucket are still to be sent.
     fn after_in(&self, bucket: &str) -> u64 {
         let rules = self.buckets.get(bucket).into_iter().flat_map(|it| &it.rules);
-        rules.map(|rule| rule.since).min().unwrap_or(u64::MAX).max(self.after())
+        rules
+            .map(|rule| rule.since)
+            .min()
+            .unwrap_or(u64::MAX)
+            .max(self.after())
     }
 
     /// Notes a loss unless the history has had all removals that were looked for in these buckets.
     async fn check_history(&self, buckets: &[String]) -> Result<()> {
         if !buckets.is_empty() {
             let past = self.client.snapshots().await?;
-            for bucket in buckets.iter().filter(|it| self.after_in(it) < past.horizon.max(past.latest_horizon)) {
-                self.target.note_loss(bucket, "their history has expired (history.keep, or space was short)");
+            for bucket in buckets
+                .iter()
+                .filter(|it| self.after_in(it) < past.horizon.max(past.latest_horizon))
+            {
+                self.target.note_loss(
+                    bucket,
+                    "their history has expired (history.keep, or space was short)",
+                );
             }
         }
         Ok(())
@@ -351,7 +368,9 @@ impl<'a> Sender<'a> {
     /// Sends what these paths mean.
     async fn step(&mut self, paths: Vec<ChangedPath>) -> Result<()> {
         let gone = paths.iter().filter(|it| it.had_content || it.node.is_none());
-        let gone = gone.filter_map(|it| it.path.split('/').next()).filter(|it| self.buckets.contains_key(*it));
+        let gone = gone
+            .filter_map(|it| it.path.split('/').next())
+            .filter(|it| self.buckets.contains_key(*it));
         let searched = Vec::from_iter(BTreeSet::from_iter(gone).into_iter().map(str::to_owned));
         let has_traces = paths
             .iter()
@@ -480,7 +499,12 @@ impl<'a> Sender<'a> {
             .listing(bucket, &key, false, 8)
             .of_prefix(&self.client)
             .await?;
-        let has_keys = had_content || file.is_none() && self.listing(bucket, &prefix, false, 1).has_any(&self.client).await?;
+        let has_keys = had_content
+            || file.is_none()
+                && self
+                    .listing(bucket, &prefix, false, 1)
+                    .has_any(&self.client)
+                    .await?;
         let mut found = Vec::from_iter(has_keys.then_some(folder));
         match last {
             Some(last) if last.stamp > after => found.push(Found::Key(last.into())),

@@ -118,7 +118,8 @@ impl Directory {
 impl Setup {
     /// That of `--apply`.
     pub(crate) fn of_gateway(files: &GatewayFiles, root: &str) -> Result<Option<Self>, String> {
-        let read = named(files.apply.as_ref()).as_deref()
+        let read = named(files.apply.as_ref())
+            .as_deref()
             .map(|path| Self::read(path, root, files.prune));
         read.transpose().map_err(|why| format!("{why} (--apply)"))
     }
