@@ -50,7 +50,7 @@ class Volumes(unittest.TestCase):
         self.site.minfs("snapshot", "create", "own")
         for id, code in [("own", driver.PRECONDITION), ("/volumes", driver.PRECONDITION), ("..", 0), (".", 0), ("own/..", 0)]:
             self.assertEqual(code_of(call, self.controller.socket, "DeleteVolume", f'id: "{id}"'), code)
-        call(self.controller.socket, "DeleteSnapshot", 'id: "own"')
+        self.assertEqual(code_of(call, self.controller.socket, "DeleteSnapshot", 'id: "own"'), driver.PRECONDITION)
         self.site.minfs("ls", "--at", "own", "/volumes/own")
         self.site.minfs("ls", "/volumes/own")
         (stray := self.node.kubelet / "stray").mkdir()
@@ -79,6 +79,9 @@ class Volumes(unittest.TestCase):
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
         self.site.fill("/static", {"team/": b"", "other/secret": "secret"})
         pod = Container(node.publish("/static/team", "team"))
+        self.site.minfs("mv", "/static/team", "/static/private")
+        self.site.minfs("mkdir", "/static/team")
+        self.assertEqual(code_of(node.publish, "/static/team", "second"), driver.PRECONDITION)
         self.site.minfs("rm", "-r", "/static/team")
         self.site.minfs("ln", "-s", "other", "/static/team")
         os.kill(node.mounts()[0], signal.SIGKILL)
@@ -113,9 +116,11 @@ class Volumes(unittest.TestCase):
         self.controller.create("crash")
         follows, stays = Container(node.publish("crash", "p1")), Container(node.publish("crash", "p2"), "private")
         reader = Container(node.publish("crash", "p3", readonly=True))
+        sub_paths = [node.kubelet / "volume-subpaths" / name for name in "abc"]
         follows.run("echo synced >file; mkdir sub; ln file sub; sync file")
-        (sub_path := node.kubelet / "volume-subpaths/0").mkdir(parents=True)
-        subprocess.run(["mount", "--bind", node.kubelet / "p1/sub", sub_path], check=True)
+        for sub_path in sub_paths:
+            sub_path.mkdir(parents=True)
+            subprocess.run(["mount", "--bind", node.kubelet / "p1/sub", sub_path], check=True)
 
         def stop():
             node.process.terminate()
@@ -138,7 +143,8 @@ class Volumes(unittest.TestCase):
             self.assertEqual(follows.run(f"cat file; touch {name}; sync ."), "synced\n")
             servers.until("the reader is back", lambda: "Read-only" in reader.run("touch other"))
             self.assertNotEqual(stays.run("stat -f . >/dev/null && touch stray"), "")
-        servers.until("the subPath is back", lambda: os.path.exists(sub_path / "file"))
+        servers.until("the subPath is back", lambda: all(os.path.exists(it / "file") for it in sub_paths))
+        self.assertLessEqual(Path("/proc/self/mountinfo").read_text().count("volume-subpaths"), 3 * 6)
         stays.end()
         self.assertEqual(Container(node.kubelet / "p2", "private").run("cat file"), "synced\n")
         reader.end()
@@ -146,7 +152,7 @@ class Volumes(unittest.TestCase):
         self.assertEqual(follows.run("cat file"), "synced\n")
         follows.end()
         # As a kubelet does.
-        servers.until("the subPath is unmounted", lambda: subprocess.run(["umount", sub_path], capture_output=True).returncode)
+        servers.until("the subPath is unmounted", lambda: all([subprocess.run(["umount", it], capture_output=True).returncode for it in sub_paths]))
         # It would fail if a file were below the mounts.
         node.unpublish("crash", "p1")
 

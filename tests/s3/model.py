@@ -15,6 +15,7 @@ from botocore.exceptions import ClientError
 IMPLEMENTED = """
     AbortMultipartUpload CompleteMultipartUpload CopyObject CreateBucket CreateMultipartUpload DeleteBucket DeleteBucketCors
     DeleteBucketEncryption PutBucketEncryption
+    GetBucketNotification GetBucketNotificationConfiguration PutBucketNotification PutBucketNotificationConfiguration
     DeleteBucketLifecycle DeleteBucketOwnershipControls DeleteBucketPolicy DeleteBucketTagging DeleteObject DeleteObjectTagging
     DeleteObjects DeletePublicAccessBlock GetBucketAcl GetBucketCors GetBucketEncryption GetBucketLifecycle
     GetBucketLifecycleConfiguration GetBucketLocation GetBucketOwnershipControls GetBucketPolicy GetBucketPolicyStatus
@@ -26,7 +27,8 @@ IMPLEMENTED = """
     PutPublicAccessBlock RenameObject UploadPart UploadPartCopy
 """.split()
 
-# A member is `Name`, or `Parent.Name` inside a body. `Operation:` before it counts only for that operation.
+# A member is `Name`, or `Parent.Name` inside a body. `Operation:` before it counts only for that operation. A refused
+# part of a body stands for all its members.
 
 # They are carried out, or they have no meaning where nothing is archived, annotated or paid for.
 ACCEPTED = """
@@ -61,6 +63,8 @@ ACCEPTED = """
     Retention.RetainUntilDate Rules.ID Rules.ObjectOwnership Rules.Prefix Rules.Status Tag.Key Tag.Value TagSet.Key TagSet.Value
     Tags.Key Tags.Value VersioningConfiguration.Status ApplyServerSideEncryptionByDefault.KMSMasterKeyID
     ApplyServerSideEncryptionByDefault.SSEAlgorithm BlockedEncryptionTypes.EncryptionType Rules.BucketKeyEnabled
+    FilterRules.Name FilterRules.Value QueueConfiguration.Event QueueConfiguration.Events QueueConfiguration.Id
+    QueueConfiguration.Queue QueueConfigurations.Events QueueConfigurations.Id QueueConfigurations.QueueArn SkipDestinationValidation
 """.split()
 
 REFUSED = """
@@ -73,6 +77,7 @@ REFUSED = """
     Parts.ChecksumXXHASH128 Parts.ChecksumXXHASH3 Parts.ChecksumXXHASH64 Transition.Date Transition.Days Transition.StorageClass
     Transitions.Date Transitions.Days Transitions.StorageClass VersioningConfiguration.MFADelete
     DefaultEventHold.Days DefaultEventHold.Years EventHoldDuration.Days EventHoldDuration.Years Retention.EventHold
+    CloudFunctionConfiguration LambdaFunctionConfigurations TopicConfiguration TopicConfigurations
 """.split()
 
 WALKER = client(retries={"total_max_attempts": 1}, parameter_validation=False, inject_host_prefix=False)
@@ -163,7 +168,7 @@ def test_each_member_of_an_input_is_accepted_or_refused(bucket):
     for operation in IMPLEMENTED:
         for path in members(MODEL.operation_model(operation).input_shape):
             name = ".".join(path[-2:])
-            if name in REFUSED or f"{operation}:{name}" in REFUSED:
+            if name in REFUSED or set(path[1:2]) & set(REFUSED) or f"{operation}:{name}" in REFUSED:
                 if (code := answer(operation, known, path)) != "NotImplemented":
                     wrong.append(f"{operation}:{name} is not refused: {code}")
             elif name not in ACCEPTED:

@@ -185,6 +185,9 @@ impl controller_server::Controller for Controller {
         if id.starts_with('/') {
             return Err(kept(id));
         }
+        if self.copies.makes(id) {
+            return Err(Status::aborted(format!("the content of {id} is being copied")));
+        }
         let path = self.root.child_text(id);
         if is_own(id)
             && let Some(volume) = self.client.find(&path).await.map_err(status)?

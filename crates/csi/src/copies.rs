@@ -87,6 +87,13 @@ impl Copies {
             .any(|(at, done)| Some(*at) == moment && done.peek().is_none())
     }
 
+    /// Whether this volume is being made.
+    pub(crate) fn makes(&self, id: &str) -> bool {
+        self.running()
+            .get(id)
+            .is_some_and(|(_, done)| done.peek().is_none())
+    }
+
     /// Begins the copy unless it runs, and waits a while for it.
     pub(crate) async fn make(self: &Arc<Self>, copy: Copy) -> Result<()> {
         let (id, own) = (copy.id.clone(), self.clone());

@@ -2,6 +2,7 @@
 //!
 //! Invariant: only a mount of MinFS is ever bound to a target, and never the directory below it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -51,21 +52,29 @@ impl Mounts {
         ))
     }
 
-    /// The binds that a kubelet has made for `subPath` of the mount with this device: the path below the mount, the place of the
-    /// bind, and whether it is read-only.
-    pub(crate) fn sub_paths(&self, device: &str) -> Vec<(PathBuf, PathBuf, bool)> {
-        let path = |listed: &str| unescaped(listed).into();
+    /// The places at which a kubelet has bound a `subPath` of any mount at `target`, and the paths below that mount.
+    pub(crate) fn sub_paths(&self, target: &Path) -> BTreeMap<PathBuf, PathBuf> {
+        let devices = Vec::from_iter(
+            self.layers(target)
+                .unwrap_or_default()
+                .into_iter()
+                .map(|fields| fields[2]),
+        );
         let of_line = |line: &str| match Vec::from_iter(line.split(' '))[..] {
-            [_, _, its, root, place, options, ..] if its == device && place.contains("/volume-subpaths/") => {
-                Some((path(&format!(".{root}")), path(place), options.starts_with("ro")))
+            [_, _, device, root, place, ..]
+                if devices.contains(&device) && place.contains("/volume-subpaths/") =>
+            {
+                // A file that was replaced is listed so.
+                let root = root.strip_suffix("//deleted").unwrap_or(root);
+                Some((unescaped(place).into(), unescaped(&format!(".{root}")).into()))
             }
             _ => None,
         };
         self.0.lines().filter_map(of_line).collect()
     }
 
-    /// The mount that programs see at `path`.
-    pub(crate) fn top(&self, path: &Path) -> Option<Layer> {
+    /// The fields of each mount at `path`.
+    fn layers(&self, path: &Path) -> Option<Vec<Vec<&str>>> {
         // The kernel lists real paths. That of the parent can be found without a request to the mount.
         let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
         let name = String::from_utf8_lossy(real.as_os_str().as_bytes()).into_owned();
@@ -76,15 +85,22 @@ impl Mounts {
             .0
             .lines()
             .filter(|line| line.split(' ').nth(4) == Some(&name));
-        let layers = Vec::from_iter(lines.map(|line| (Vec::from_iter(line.split(' ')), line)));
-        let is_covered = |id: &str| layers.iter().any(|(fields, _)| fields[1] == id);
-        let (fields, line) = layers.iter().rfind(|(fields, _)| !is_covered(fields[0]))?;
-        Some(Layer {
-            device: fields[2].to_owned(),
-            source: unescaped(fields.iter().rev().nth(1)?),
-            is_minfs: line.contains(" - fuse.minfs "),
-            options: (*fields.get(5)?).to_owned(),
-        })
+        Some(lines.map(|line| line.split(' ').collect()).collect())
+    }
+
+    /// The mount that programs see at `path`.
+    pub(crate) fn top(&self, path: &Path) -> Option<Layer> {
+        let layers = self.layers(path)?;
+        let is_covered = |id: &str| layers.iter().any(|fields| fields[1] == id);
+        match layers.iter().rfind(|fields| !is_covered(fields[0]))?[..] {
+            [_, _, device, _, _, options, .., kind, source, _] => Some(Layer {
+                device: device.to_owned(),
+                is_minfs: kind == "fuse.minfs",
+                source: unescaped(source),
+                options: options.to_owned(),
+            }),
+            _ => None,
+        }
     }
 }
 
@@ -114,6 +130,24 @@ pub(crate) fn detach(path: &Path) -> io::Result<()> {
 /// Takes the top mount away, unless it is in use.
 pub(crate) fn unmount_unused(path: &Path) -> io::Result<()> {
     Ok(unmount(path, UnmountFlags::NOFOLLOW)?)
+}
+
+/// Binds the mount at `source`, whose device is `live`, over the dead `subPath`s of a target. A kubelet would not start their
+/// containers again. It waits for that mount.
+pub(crate) fn repair_sub_paths(
+    (source, live): (&Path, &str),
+    target: &Path,
+    is_read_only: bool,
+) -> io::Result<()> {
+    for (place, below) in Mounts::read()?.sub_paths(target) {
+        // One bind propagates to all places of the same path.
+        if Mounts::read()?.top(&place).is_some_and(|top| top.device != live)
+            && let Err(error) = bind(source, Some(&below), &place, is_read_only)
+        {
+            log::error!("the subPath at {} stays dead: {error}", place.display());
+        }
+    }
+    Ok(())
 }
 
 /// Binds the mount at `source` over whatever is at `target`. With a path `below` its root, it binds that, and waits for the mount.

@@ -184,6 +184,7 @@ impl Node {
             )));
         }
         if is_same {
+            staged.check_path(place).await?;
             return staged.mount(place).await.map(drop);
         }
         staged.record = wanted;

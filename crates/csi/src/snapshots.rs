@@ -132,6 +132,12 @@ impl Snapshots {
             unless_missing(self.client.delete_snapshot(id).await)?;
             unless_missing(self.client.delete(&self.records.child_text(id), false).await)?;
             log::info!("deleted the snapshot {id}");
+        } else if self.moment_of(id).await?.is_some() {
+            let why = format!(
+                "{} does not have {id}: delete it with `minfs snapshot delete`",
+                self.records
+            );
+            return Err(Status::failed_precondition(why));
         }
         Ok(())
     }

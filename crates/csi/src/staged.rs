@@ -5,7 +5,7 @@
 //! - A repair binds over a dead mount, and never unmounts it: the pod would write to the node's disk.
 //! - Nothing is deleted recursively.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -58,6 +58,8 @@ struct Process {
     child: Child,
     directory: PathBuf,
     device: String,
+    /// That of the mounted directory.
+    inode: u64,
     /// The node's token from which that of the mount was made.
     token: Option<String>,
 }
@@ -102,13 +104,14 @@ impl Place {
         let _ = fs::remove_file(directory.with_extension("token"));
     }
 
+    async fn inode_of(&self, record: &Record) -> Result<u64> {
+        let path = CleanPath::parse(&record.path).map_err(|why| Status::invalid_argument(why.0))?;
+        Ok(request::directory(&self.client, &path).await?.inode)
+    }
+
     /// Starts a mount at `directory`, and waits until it is ready.
     async fn mount(&self, record: &Record, directory: &Path) -> Result<Process> {
-        let (mut token, path) = (
-            None,
-            CleanPath::parse(&record.path).map_err(|why| Status::invalid_argument(why.0))?,
-        );
-        request::directory(&self.client, &path).await?;
+        let (mut token, inode) = (None, self.inode_of(record).await?);
         fs::create_dir(directory).map_err(failed)?;
         self.renew_token(record, directory, &mut token).map_err(failed)?;
         let mut command = Command::new("/proc/self/exe");
@@ -145,6 +148,7 @@ impl Place {
                 child,
                 directory: directory.to_owned(),
                 device: layer.device,
+                inode,
                 token,
             }),
             None => {
@@ -200,6 +204,24 @@ impl Staged {
         false
     }
 
+    /// A mount follows its directory. A new pod must not get that one if another has taken its path.
+    pub(crate) async fn check_path(&mut self, place: &Place) -> Result<()> {
+        let Some(inode) = self.process.as_ref().map(|process| process.inode) else {
+            return Ok(());
+        };
+        if place.inode_of(&self.record).await? != inode {
+            if !self.mounted_targets()?.is_empty() {
+                let why = format!(
+                    "{} was replaced: end the pods of this node that have the earlier directory",
+                    self.record.path
+                );
+                return Err(Status::failed_precondition(why));
+            }
+            self.stop().await;
+        }
+        Ok(())
+    }
+
     /// Starts its mount unless it runs, and repairs the targets of earlier ones. Returns its directory.
     pub(crate) async fn mount(&mut self, place: &Place) -> Result<PathBuf> {
         self.check(place);
@@ -215,22 +237,21 @@ impl Staged {
         };
         let (directory, live) = (process.directory.clone(), process.device.clone());
         self.process = Some(process);
-        let mut dead = BTreeSet::new();
-        for (target, is_read_only, device) in self.mounted_targets()?.into_iter().filter(|it| it.2 != live) {
-            kernel::bind(&directory, None, target, is_read_only)
+        let mut dead = self.mounted_targets()?;
+        dead.retain(|(.., device)| *device != live);
+        for (target, is_read_only, _) in &dead {
+            kernel::bind(&directory, None, target, *is_read_only)
                 .map_err(|error| failed(with_path(target, &error)))?;
             log::info!("{} is back at {}", self.record.path, target.display());
-            dead.insert(device);
         }
-        // A kubelet does not start a container again whose `subPath` is dead.
-        for device in dead {
-            for (below, place, is_read_only) in Mounts::read().map_err(failed)?.sub_paths(&device) {
-                let (source, shown) = (directory.clone(), place.display().to_string());
-                let bound = spawn_blocking(move || kernel::bind(&source, Some(&below), &place, is_read_only));
-                if let Ok(Err(error)) = bound.await {
-                    log::error!("the subPath at {shown} stays dead: {error}");
-                }
-            }
+        for (target, is_read_only, _) in dead {
+            let (source, live, target) = (directory.clone(), live.clone(), target.to_owned());
+            let repaired =
+                spawn_blocking(move || kernel::repair_sub_paths((&source, &live), &target, is_read_only));
+            repaired
+                .await
+                .map_err(|died| failed(died.into()))?
+                .map_err(failed)?;
         }
         Ok(directory)
     }

@@ -50,5 +50,10 @@ pub fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Cl
 pub fn cause(error: reqwest::Error) -> String {
     let error = error.without_url();
     let all = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    all.last().map(ToString::to_string).unwrap_or_default()
+    match all.last().map(ToString::to_string).unwrap_or_default() {
+        why if why.contains("CaUsedAsEndEntity") => {
+            "its certificate is that of a CA: make one with basicConstraints=CA:FALSE".to_owned()
+        }
+        why => why,
+    }
 }

@@ -40,13 +40,17 @@ async fn find(client: &Client, name: &str) -> Result<Option<User>> {
     Ok(client.users().await?.into_iter().find(|user| user.name == name))
 }
 
+/// What is to go may be gone already: another sign-in was faster.
+async fn change(client: &Client, user: &str, change: Change) -> Result<()> {
+    match client.change_user(user, change).await {
+        Ok(()) | Err(Error::NotFound(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 async fn set_grants(client: &Client, user: &User, grants: &Grants) -> Result<()> {
-    for change in grants.revokes(user).chain(grants.grants(user)) {
-        match client.change_user(&user.name, change).await {
-            // Another sign-in was faster.
-            Ok(()) | Err(Error::NotFound(_)) => (),
-            Err(error) => return Err(error.into()),
-        }
+    for one in grants.revokes(user).chain(grants.grants(user)) {
+        change(client, &user.name, one).await?;
     }
     Ok(())
 }
@@ -96,26 +100,39 @@ pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String
             find(client, name).await?.ok_or_else(missing)?
         }
     };
-    let id = match user.keys.iter().find(|key| is_origin(&key.id)) {
-        Some(key) => key.id.clone(),
-        None => {
-            let new = TemporaryKey::new_origin();
-            client.import_key(&user.name, &new).await?;
-            // Many pods may sign in at once, and a user has only 16 keys. All take the first one.
-            let keys = find(client, &user.name)
-                .await?
-                .map(|user| user.keys)
-                .unwrap_or_default();
-            let first = keys.into_iter().map(|key| key.id).find(|id| is_origin(id));
-            match first.filter(|first| *first != new.id) {
-                Some(first) => client
-                    .change_user(&user.name, Change::DeleteKey(new.id))
-                    .await
-                    .map(|()| first)?,
-                None => new.id,
+    if let Some(id) = user.keys.into_iter().map(|key| key.id).find(|id| is_origin(id)) {
+        match client.key(&id).await {
+            // A site that was restored without its `secrets.key` has keys that nobody can read.
+            Err(Error::NotFound(_)) => change(client, &user.name, Change::DeleteKey(id)).await?,
+            found => {
+                return Ok((
+                    user.name,
+                    NewKey {
+                        id,
+                        secret: found?.secret,
+                    },
+                ));
             }
         }
-    };
-    let secret = client.key(&id).await?.secret;
-    Ok((user.name, NewKey { id, secret }))
+    }
+    let new = TemporaryKey::new_origin();
+    client.import_key(&user.name, &new).await?;
+    // Many pods may sign in at once, and a user has only 16 keys. All take the first one.
+    let keys = find(client, &user.name)
+        .await?
+        .map(|user| user.keys)
+        .unwrap_or_default();
+    match keys
+        .into_iter()
+        .map(|key| key.id)
+        .find(|id| is_origin(id))
+        .filter(|first| *first != new.id)
+    {
+        Some(id) => {
+            change(client, &user.name, Change::DeleteKey(new.id)).await?;
+            let secret = client.key(&id).await?.secret;
+            Ok((user.name, NewKey { id, secret }))
+        }
+        None => Ok((user.name, new)),
+    }
 }

@@ -112,6 +112,7 @@ const OPERATORS: &str = "\
     user list
     user revoke anna /d
     user delete anna
+    apply setup.yaml
     node list";
 
 /// The documents of commands with their exit codes, by the command's name.
@@ -190,6 +191,7 @@ async fn documents() -> Documents {
     fs::create_dir_all(dir.path().join("tree/below")).unwrap();
     fs::write(dir.path().join("tree/small"), "small").unwrap();
     fs::write(dir.path().join("tree/large"), content(1, 100_000)).unwrap();
+    fs::write(dir.path().join("setup.yaml"), "buckets: {applied: }").unwrap();
     let mut script = Script {
         servers: cluster.servers(),
         dir: dir.path().to_owned(),

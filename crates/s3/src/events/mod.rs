@@ -60,7 +60,10 @@ pub(crate) fn run(session: Session, webhooks: Arc<Webhooks>, region: String) -> 
                 .map(|target| Sender::new(&session, target, &directory, &region));
             if let Err(error) = take_turn(session.client(), &directory, senders.collect(), &mut stopped).await
             {
-                log::warn!("cannot send events: {error}");
+                webhooks
+                    .all()
+                    .iter()
+                    .for_each(|target| target.note_failure(&error.to_string()));
                 sleep(ASK_EVERY).await;
             }
         }
@@ -78,6 +81,7 @@ async fn take_turn(
     let path = format!("{directory}/.lock");
     let inode = file_at(client, &path).await?.inode;
     let session = minfs_client::Session::open(client).await?;
+    senders.iter().for_each(|sender| sender.target.note_progress());
     let action = Some(lease::Action::Describe("an S3 gateway with webhooks".to_owned()));
     session.tell(Operation::Lease(Lease { action }));
     let lock = Operation::Lock(Lock {

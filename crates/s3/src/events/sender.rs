@@ -71,7 +71,7 @@ struct Waiting {
 pub(crate) struct Sender<'a> {
     session: &'a Session,
     client: Client,
-    target: &'a Target,
+    pub(crate) target: &'a Target,
     region: &'a str,
     /// The file with the cursor.
     file: String,
@@ -231,8 +231,10 @@ impl<'a> Sender<'a> {
                 file_at(&self.client, &self.file).await?;
                 self.client.set_attributes(&self.file, change).await
             };
-            // The only harm is that events come twice.
-            if let Err(error) = stored.await {
+            // The only harm is that events come twice. On a full disk the servers would let it wait.
+            let late = |_| Err(Error::Unavailable("the servers take too long".to_owned()));
+            if let Err(error) = timeout(STORE_EVERY.0, stored).await.unwrap_or_else(late) {
+                self.stored = (0, Instant::now() + 10 * STORE_EVERY.0);
                 log::warn!("the cursor of {} is not stored: {error}", self.target.name);
             }
         }
@@ -389,10 +391,12 @@ impl<'a> Sender<'a> {
         } in &of_buckets
         {
             node.iter().for_each(|node| self.note_bucket(node.clone(), true));
-            if self.buckets.contains_key(path) && !self.is_unchanged(path, node.as_ref()).await? {
-                if !self.send_prefix(path, "", true).await? && *had_content {
-                    self.target.note_loss(path, "it was deleted forever");
-                }
+            if self.buckets.contains_key(path)
+                && !self.is_unchanged(path, node.as_ref()).await?
+                && !self.send_prefix(path, "", true).await?
+                && *had_content
+            {
+                self.target.note_loss(path, "it was deleted forever");
             }
         }
         let own = &*self;

@@ -7,6 +7,7 @@ mod file;
 mod users;
 
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::future::BoxFuture;
@@ -149,7 +150,7 @@ impl Setup {
                     applied => return applied,
                 }
                 // Whoever was faster goes on alone.
-                tokio::time::sleep(std::time::Duration::from_millis(100 * tries as u64)).await;
+                tokio::time::sleep(Duration::from_millis(100 * tries as u64)).await;
             }
         })
     }
@@ -163,7 +164,12 @@ impl Setup {
 
     async fn plan(&self, client: &Client, webhooks: Option<&Webhooks>) -> Result<Plan, Failure> {
         let (client, prune) = (&client.linearizable(), self.prune);
-        let present = client.users().await?;
+        let (mut present, began) = (client.users().await?, Instant::now());
+        // A new cluster has no users in its first moment.
+        while present.is_empty() && began.elapsed() < client.options().timeout {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            present = client.users().await?;
+        }
         // Whoever does not administer / gets only itself from the servers. Others must be seen to be compared.
         let administers = |user: &User| {
             user.grants

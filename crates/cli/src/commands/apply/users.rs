@@ -96,6 +96,23 @@ pub(super) async fn plan(
         check(client, wanted, found, &mut own, prune).map_err(refused)?;
         steps.append(&mut own);
     }
+    if steps.iter().any(|step| matches!(step.action, Action::Key { .. })) {
+        // No user has this name. Before the servers see that, they find out whether they can store a secret.
+        let probe = NewKey {
+            id: "probe".to_owned(),
+            secret: "-".repeat(32),
+        };
+        match client.import_key("-", &probe).await {
+            Ok(()) | Err(Error::NotFound(_)) => (),
+            Err(error) if error.is_user_mistake() => {
+                return Err(setup.refused(
+                    "keys",
+                    &format!("they need a secured cluster or `minfs server` ({error})"),
+                ));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
     let is_named = |user: &&User| setup.users.iter().any(|it| it.name == user.name);
     let others = present.iter().filter(|user| {
         !is_named(user) && !minfs_sign_on::is_person(user) && !is_protected(client, &user.name)
