@@ -78,7 +78,8 @@ class Kubernetes:
 
         (work / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "api.key", "-out", "api.pem",
-            "-subj", "/CN=api", "-addext", "subjectAltName=IP:127.0.0.1,IP:10.77.0.1", cwd=work)
+            "-subj", "/CN=api", "-addext", "subjectAltName=IP:127.0.0.1,IP:10.77.0.1",
+            "-addext", "basicConstraints=CA:FALSE", cwd=work)
         self.trust = ssl.create_default_context(cafile=work / "api.pem")
         self.config.write_text(json.dumps({
             "apiVersion": "v1", "kind": "Config", "current-context": "test",

@@ -273,7 +273,9 @@ class Random(unittest.TestCase):
                 time.sleep(0.2)
             told, real = receiver.listing(bucket), listing(s3(), bucket)
             wrong = {key: (told.get(key), real.get(key)) for key in told | real if told.get(key) != real.get(key)}
-            self.assertFalse(wrong, f"seed {seed}: {[it for it in receiver.events(bucket) if it[1] in wrong]}")
+            events = [it["s3"]["object"] for it in receiver.records if it["key"] in wrong and it["s3"]["bucket"]["name"] == bucket]
+            histories = [site.attempt("--json", "log", f"/{bucket}/{key}").stdout for key in wrong]
+            self.assertFalse(wrong, f"seed {seed}: {events} {histories}")
         print(f"{len(receiver.records)} events give the listings of {len(buckets)} buckets")
 
     def test_a_server_that_is_killed(self):

@@ -104,7 +104,10 @@ impl Provider {
     /// The JSON that it answers. `what` names the request in messages.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, what: &str, request: RequestBuilder) -> Result<T> {
         let failed = |why: String| self.failed(format!("{what}: {why}"));
-        let sent = request.header("accept", "application/json").send().await;
+        let sent = request
+            .header("accept", "application/json, application/jwk-set+json")
+            .send()
+            .await;
         let (mut answer, mut body) = (sent.map_err(outbound::cause).map_err(failed)?, Vec::new());
         while let Some(piece) = answer.chunk().await.map_err(outbound::cause).map_err(failed)? {
             body.extend_from_slice(&piece);

@@ -11,14 +11,12 @@ use crate::shared::output::Output;
 /// clap has no groups of commands. A test compares these with its list.
 pub(crate) const TEMPLATE: &str = "\
 {about}
-
 {usage-heading} {usage}
 
 Look around
   ls           list directories           find         by name, size or time
   stat         show attributes            cat          print files
   du           sizes of directories       df           space in the cluster
-  watch        print changes as they come
 Transfer
   put          upload a file              get          download a file
   cp           copy files and trees       sync         copy only what differs
@@ -46,8 +44,8 @@ Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory
   encryption   show or require it         encrypt      convert a server's data
-  apply        users, buckets from a file
-Type less
+Automate, and type less
+  apply        users, buckets from a file watch        print changes as they come
   profile      save options by name       shell        run commands in turn
   completions  for bash, zsh and fish     help         help for a command
 

@@ -262,7 +262,8 @@ mod tests {
                     "cluster ",
                     "completions ",
                     "console ",
-                    "cp "
+                    "cp ",
+                    "csi "
                 ])
             )
         );

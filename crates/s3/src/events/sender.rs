@@ -411,11 +411,7 @@ impl<'a> Sender<'a> {
                 Found::Prefix(name, had_content) => prefixes.push((name, had_content)),
             }
         }
-        // A listing finds the keys below it, too.
-        let sent = HashMap::<Name, u64>::from_iter(changes.iter().map(|(name, it)| (name.clone(), it.stamp)));
         self.send_or_hold(changes.into_values().collect()).await?;
-        self.ahead
-            .extend(sent.into_iter().filter(|_| !prefixes.is_empty()));
         for ((bucket, prefix), had_content) in prefixes {
             if !self.send_prefix(&bucket, &prefix, false).await? && had_content {
                 self.target
@@ -490,7 +486,7 @@ impl<'a> Sender<'a> {
         let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
         // The usual case needs no request.
         if let Some(file) = file.filter(|file| stored_at(file) > after) {
-            let created = change(Some(file.clone()), stored_at(file));
+            let created = change(Some(file.clone()), file.version);
             return Ok([created]
                 .into_iter()
                 .chain(had_content.then_some(folder))
@@ -582,7 +578,14 @@ impl<'a> Sender<'a> {
                 .buckets
                 .get(&it.bucket)
                 .map_or(&[][..], |bucket| &bucket.rules);
-            rules.iter().any(|rule| rule.is_about(&it.key)) && self.ahead.get(&name_of(it)) != Some(&it.stamp)
+            // A page of the watch may be older than a listing that was read before it.
+            let is_outdated = self
+                .waiting
+                .get(&name_of(it))
+                .is_some_and(|waiting| waiting.change.stamp > it.stamp);
+            !is_outdated
+                && rules.iter().any(|rule| rule.is_about(&it.key))
+                && self.ahead.get(&name_of(it)) != Some(&it.stamp)
         };
         changes.retain(is_wanted);
         let (partial, whole): (Vec<_>, Vec<_>) = changes
