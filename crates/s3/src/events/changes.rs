@@ -28,6 +28,11 @@ pub(crate) fn is_same_object(one: &Node, other: &Node) -> bool {
     identity(one) == identity(other)
 }
 
+/// A version that stands in for thinned ones is listed from the time of the first of those.
+fn since_of(found: &FoundObject) -> u64 {
+    found.node.as_ref().map_or(0, stored_at).max(found.since)
+}
+
 /// Lists the last change of each key with a prefix, in the order of the keys.
 pub(crate) struct Listing {
     request: ListObjectsRequest,
@@ -87,7 +92,7 @@ impl Listing {
                     *goes_on &= found.until == newer.since
                         && pair.is_some_and(|(one, other)| is_same_object(one, other));
                     if *goes_on {
-                        (change.stamp, *newer) = (found.since, found);
+                        (change.stamp, *newer) = (since_of(&found), found);
                     }
                 }
                 _ => {
@@ -96,7 +101,7 @@ impl Listing {
                         bucket: self.bucket.clone(),
                         key: found.key[self.above..].to_owned(),
                         node: found.node.clone().filter(|_| is_there),
-                        stamp: if is_there { found.since } else { found.until },
+                        stamp: if is_there { since_of(&found) } else { found.until },
                     };
                     changes.extend(
                         self.open

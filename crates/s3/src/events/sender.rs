@@ -486,7 +486,7 @@ impl<'a> Sender<'a> {
         let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
         // The usual case needs no request.
         if let Some(file) = file.filter(|file| stored_at(file) > after) {
-            let created = change(Some(file.clone()), file.version);
+            let created = change(Some(file.clone()), stored_at(file));
             return Ok([created]
                 .into_iter()
                 .chain(had_content.then_some(folder))
