@@ -32,7 +32,7 @@ pub struct TemporaryId<'i> {
     pub has_expired: bool,
 }
 
-/// See the [module](self).
+/// A key that expires. It is derived from a key of its user, and not stored.
 #[derive(Debug, Clone)]
 pub struct TemporaryKey {
     /// Its id and its secret.

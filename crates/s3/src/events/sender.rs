@@ -2,24 +2,24 @@
 //!
 //! Invariant: the last state of each key that has changed up to the stored cursor has arrived.
 
+mod meanings;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, key_of};
 use minfs_client::proto::v1::ListObjectsRequest;
-use minfs_client::{
-    AttributeChange, ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Version, Watch,
-};
+use minfs_client::{AttributeChange, ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
 use tokio::time::{sleep, timeout};
 
+use self::meanings::Found;
 use super::file_at;
 use crate::events::changes::{Change, Listing, is_same_object};
 use crate::events::message;
 use crate::events::rules::{self, CREATED, DELETED, MARKED, Rule};
 use crate::events::targets::Target;
-use crate::store::attributes::{Attributes, stored_at};
+use crate::store::attributes::Attributes;
 use crate::store::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
@@ -83,13 +83,6 @@ pub(crate) struct Sender<'a> {
     waiting: HashMap<Name, Waiting>,
     /// The stamps of sent events that are later than `done`. The watch will name them, too.
     ahead: HashMap<Name, u64>,
-}
-
-/// What a changed path means.
-enum Found {
-    Key(Box<Change>),
-    /// Any key with this prefix may have changed. The flag is [`ChangedPath::had_content`].
-    Prefix(Name, bool),
 }
 
 fn name_of(change: &Change) -> Name {
@@ -429,147 +422,6 @@ impl<'a> Sender<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Whether a directory has been at its place since the cursor, so that only its attributes have changed.
-    async fn is_unchanged(&self, path: &str, node: Option<&Node>) -> Result<bool> {
-        let Some(node) = node.filter(|node| node.kind() == Kind::Directory) else {
-            return Ok(false);
-        };
-        let (target, after) = (self.session.bucket_path(path), self.after());
-        let versions = match self.client.newest_versions(&target, 16).await {
-            Err(error) if error.is_user_mistake() => return Ok(false),
-            versions => versions?,
-        };
-        let mut since = 0;
-        for version in versions.iter().rev() {
-            match version
-                .node
-                .as_ref()
-                .filter(|it| version.until == since && is_same_object(it, node))
-            {
-                Some(earlier) if earlier.version <= after => return Ok(true),
-                Some(earlier) => since = earlier.version,
-                None => break,
-            }
-        }
-        Ok(false)
-    }
-
-    async fn meaning_of(
-        &self,
-        ChangedPath {
-            path,
-            node,
-            had_content,
-        }: ChangedPath,
-    ) -> Result<Vec<Found>> {
-        let (bucket, rest) = path.split_once('/').unwrap_or_default();
-        let keys = key_of(rest)
-            .zip(key_of(&format!("{rest}/%")))
-            .filter(|_| self.buckets.contains_key(bucket));
-        let Some((key, prefix)) = keys.filter(|(key, _)| (1..=MAX_KEY_BYTES).contains(&key.len())) else {
-            return Ok(Vec::new());
-        };
-        let (after, file) = (
-            self.after(),
-            node.as_ref().filter(|node| node.kind() == Kind::File),
-        );
-        let change = |node, stamp| {
-            Found::Key(Box::new(Change {
-                bucket: bucket.to_owned(),
-                key: key.clone(),
-                node,
-                stamp,
-            }))
-        };
-        let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
-        // The usual case needs no request.
-        if let Some(file) = file.filter(|file| stored_at(file) > after) {
-            let created = change(Some(file.clone()), stored_at(file));
-            return Ok([created]
-                .into_iter()
-                .chain(had_content.then_some(folder))
-                .collect());
-        }
-        if self.is_unchanged(&path, node.as_ref()).await? {
-            return Ok(Vec::new());
-        }
-        let last = self
-            .listing(bucket, &key, false, 8)
-            .of_prefix(&self.client)
-            .await?;
-        let has_keys = had_content
-            || file.is_none()
-                && self
-                    .listing(bucket, &prefix, false, 1)
-                    .has_any(&self.client)
-                    .await?;
-        let mut found = Vec::from_iter(has_keys.then_some(folder));
-        match last {
-            Some(last) if last.stamp > after => found.push(Found::Key(last.into())),
-            // Only its attributes have changed.
-            _ if node.as_ref().is_some_and(|node| node.version > after) => (),
-            None if had_content || self.was_directory(&path).await? => (),
-            // The change has left no trace: a file was deleted forever.
-            _ => found.push(Found::Key(self.present_state(bucket, &key).await?.into())),
-        }
-        Ok(found)
-    }
-
-    async fn present_state(&self, bucket: &str, key: &str) -> Result<Change> {
-        let stamp = self.client.last_change(self.root()).await?.number();
-        let last = self
-            .listing(bucket, key, false, 8)
-            .of_prefix(&self.client)
-            .await?;
-        let (bucket, key) = (bucket.to_owned(), key.to_owned());
-        Ok(Change {
-            bucket,
-            key,
-            node: last.and_then(|last| last.node),
-            stamp,
-        })
-    }
-
-    /// The keys that have lost a version since the cursor, and are gone.
-    async fn erased(&self) -> Result<Vec<Change>> {
-        let (path, after) = (
-            format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
-            self.after(),
-        );
-        let reaches_back = move |versions: &[Version]| versions.iter().any(|it| it.until <= after);
-        let traces = match self
-            .client
-            .recent_history(path.as_str().into(), 16, reaches_back)
-            .await
-        {
-            Err(Error::NotFound(_)) => Vec::new(),
-            traces => traces?,
-        };
-        let names = traces.into_iter().filter(|it| it.until > after);
-        let names = BTreeSet::from_iter(
-            names.filter_map(|it| String::from_utf8(it.node?.extended.remove(ERASED)?).ok()),
-        );
-        let names = names.iter().filter_map(|name| name.split_once('/'));
-        let names = names.filter(|(bucket, _)| self.buckets.contains_key(*bucket));
-        let states = Vec::from_iter(names.map(|(bucket, key)| self.present_state(bucket, key).boxed()));
-        let states: Vec<_> = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
-        Ok(states.into_iter().filter(|state| state.node.is_none()).collect())
-    }
-
-    async fn was_directory(&self, path: &str) -> Result<bool> {
-        match self
-            .client
-            .newest_versions(&self.session.bucket_path(path), 1)
-            .await
-        {
-            Err(error) if error.is_user_mistake() => Ok(false),
-            last => Ok(last?
-                .iter()
-                .filter_map(|it| it.node.as_ref())
-                .any(|node| node.kind() != Kind::File)),
-        }
     }
 
     async fn send_or_hold(&mut self, mut changes: Vec<Change>) -> Result<()> {
