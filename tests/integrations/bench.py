@@ -71,6 +71,7 @@ def rate():
 def restart():
     receiver = Receiver()
     site = server(receiver.url)
+    site.minfs("mkdir", "/many")
     site.fill("/many/0", {f"{number // 1000}/{number}": "x" for number in range(10_000)})
     for number in range(1, 100):
         site.minfs("cp", "-r", "minfs:/many/0", f"minfs:/many/{number}")
