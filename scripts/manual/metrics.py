@@ -67,12 +67,24 @@ class Scrapes:
                 labels = set(re.findall(r'(\w+)="[^"]*"', line)) - {"le"}
                 family.labels = labels | (family.labels or set())
 
-    def as_table(self) -> str:
-        rows = []
-        for name, family in sorted(self.families.items()):
-            labels = ", ".join(f"`{label}`" for label in sorted(family.labels or []))
-            rows.append([f"`{name}{_SUFFIXES.get(family.type, '')}`", family.type, labels, prose(family.help)])
-        return table(["metric", "type", "labels", "meaning"], rows)
+    def rows(self) -> Iterator[tuple[str, ...]]:
+        """The name with its labels, the type and the meaning of each metric."""
+        for name, family in self.families.items():
+            labels = "{" + ",".join(sorted(family.labels)) + "}" if family.labels else ""
+            yield f"`{name}{_SUFFIXES.get(family.type, '')}{labels}`", family.type, prose(family.help)
+
+
+def _sections(scrapes: dict[str, Scrapes]) -> Iterator[str]:
+    """Each metric stands once, under the names of all servers that have it."""
+    servers_of: dict[tuple[str, ...], list[str]] = {}
+    for server, seen in scrapes.items():
+        for row in seen.rows():
+            servers_of.setdefault(row, []).append(server)
+    sections: dict[str, list[tuple[str, ...]]] = {}
+    for row, servers in sorted(servers_of.items(), key=lambda item: len(item[1])):
+        sections.setdefault(", ".join(servers), []).append(row)
+    for title, rows in sections.items():
+        yield f"## {title}\n\n{table(['metric', 'type', 'meaning'], sorted(rows))}"
 
 
 def _registered() -> set[str]:
@@ -184,4 +196,4 @@ def generate(programs: Path) -> str:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(cluster.dir / "security/ca.pem")
         wait_until(lacking)
-    return "\n\n".join(f"## {server}\n\n{seen.as_table()}" for server, seen in scrapes.items())
+    return "\n\n".join(_sections(scrapes))
