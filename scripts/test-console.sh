@@ -11,7 +11,7 @@ set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
 "$root/scripts/setup.sh" browser
-export PYTHONPATH="$root/tests/console:$HOME/.cache/minfs/playwright"
+export PYTHONPATH="$root/tests/console:$root/tests/support:$HOME/.cache/minfs/playwright"
 case "${1:-}" in
 quick)
     words=(wreck dropped odd_names printed_link another_origin metaservers_allow dead_dataserver made_public)

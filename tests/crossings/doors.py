@@ -18,7 +18,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from model import name_of, parent_of
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "console"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import servers  # noqa: E402
 
 WRITER = "writer"

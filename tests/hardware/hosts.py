@@ -20,6 +20,9 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+from wait import until  # noqa: E402
+
 NEAR, FAR = "10.66.0.1", "10.66.0.2"
 KEYS = {"MINFS_ACCESS_KEY": "tester", "MINFS_SECRET_KEY": "a-made-up-secret"}
 processes = []
@@ -52,14 +55,6 @@ def start(name, command):
 def stop(process):
     process.terminate()
     process.wait(60)
-
-
-def until(what, fact, seconds=60):
-    end = time.monotonic() + seconds
-    while not (found := fact()):
-        assert time.monotonic() < end, f"not within {seconds} s: {what}"
-        time.sleep(0.1)
-    return found
 
 
 def fetch(address, path):

@@ -1,16 +1,21 @@
 """What the tests of the ways to install share. scripts/test-install.sh runs them."""
 
+import functools
 import os
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+import wait  # noqa: E402
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ["MINFS_BIN_DIR"])
 # The arguments of `run` for an unprivileged account.
 NOBODY = {"user": "nobody", "group": "nogroup", "extra_groups": []}
+
+until = functools.partial(wait.until, seconds=120)
 
 
 def run(*command, code=0, limit=300, **options):
@@ -26,14 +31,6 @@ def run(*command, code=0, limit=300, **options):
 def succeeds(*command, **options):
     words = [str(word) for word in command]
     return subprocess.run(words, capture_output=True, timeout=120, check=False, **options).returncode == 0
-
-
-def until(what, fact, limit=120):
-    end = time.monotonic() + limit
-    while not (found := fact()):
-        assert time.monotonic() < end, f"not within {limit} s: {what}"
-        time.sleep(0.2)
-    return found
 
 
 def need(how, *programs):

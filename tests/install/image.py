@@ -89,7 +89,7 @@ def healthy(name):
 
 def start(name, *options):
     run("podman", "run", "--detach", "--pull=never", "--name", name, "--publish", f"{ADDRESS}:9000", *options, "minfs")
-    until(f"{name} is healthy", lambda: healthy(name), limit=60)
+    until(f"{name} is healthy", lambda: healthy(name), seconds=60)
 
 
 def stop(name):
@@ -211,7 +211,7 @@ class Compose:
                 return up.poll() is not None
 
             try:
-                until("docker-compose up has ended", ended, limit=240)
+                until("docker-compose up has ended", ended, seconds=240)
             finally:
                 up.kill()
         assert up.returncode == 0

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from urllib.parse import unquote
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "console"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import servers  # noqa: E402
 
 PROTO = servers.ROOT / "crates/csi/csi.proto"

@@ -1,4 +1,4 @@
-"""What the tests of this directory share. tests/console/servers.py starts their servers; tests/cluster/integrations.rs runs them."""
+"""What the tests of this directory share. tests/support/servers.py starts their servers; tests/cluster/integrations.rs runs them."""
 
 import itertools
 import json
@@ -12,7 +12,7 @@ import boto3
 import botocore.config
 from botocore.exceptions import ClientError
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "console"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import servers  # noqa: E402
 
 NUMBERS = itertools.count()

@@ -288,7 +288,7 @@ def follow(a, b, renew):
                     renew(file)
                     assert shows(content), f"{name} does not show version {content[:1]}"
                 else:
-                    until(f"{name} shows version {content[:1]}", functools.partial(shows, content), 1 + BUSY)
+                    until(f"{name} shows version {content[:1]}", functools.partial(shows, content), seconds=1 + BUSY)
 
 
 @check

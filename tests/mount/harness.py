@@ -6,6 +6,7 @@ A check is a function with `@check`. Its arguments are one new directory, as two
 import contextlib
 import ctypes
 import errno
+import functools
 import itertools
 import json
 import os
@@ -16,6 +17,9 @@ import threading
 import time
 import traceback
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+import wait  # noqa: E402
 
 PROGRAM = os.environ["PROGRAM"]
 WORK = Path(os.environ["WORK"])
@@ -31,6 +35,7 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 
 checks = []
 numbers = itertools.count()
+until = functools.partial(wait.until, seconds=EVENTUALLY)
 
 
 class Skipped(Exception):
@@ -51,14 +56,6 @@ def ask(request):
     """Has tests/cluster/mount/driver.rs do something to the cluster."""
     sys.stdout.write(f"? {request}\n")
     return int(sys.stdin.readline())
-
-
-def until(what, fact, limit=EVENTUALLY):
-    end = time.monotonic() + limit
-    while not (found := fact()):
-        assert time.monotonic() < end, f"not within {limit} s: {what}"
-        time.sleep(0.02)
-    return found
 
 
 def start(*command, **options):

@@ -255,7 +255,7 @@ class Postgres:
     def serve(self):
         with open(self.home.parent / "postgres.log", "a") as log:
             self.server = self.start("postgres", "-D", self.data, "-k", self.home, "-h", "", stdout=log)
-        until("PostgreSQL is ready", lambda: self.server.poll() is not None or self.start("pg_isready").wait() == 0, LONG)
+        until("PostgreSQL is ready", lambda: self.server.poll() is not None or self.start("pg_isready").wait() == 0, seconds=LONG)
         assert self.server.poll() is None, "PostgreSQL does not start"
 
     def kill_with(self, mount):
@@ -281,7 +281,7 @@ def postgres(a, b):
         try:
             db.run("pgbench", "--initialize", f"--scale={scaled(5)}")
             load = db.start("pgbench", "--client=4", f"--time={LONG}")
-            until("pgbench commits", lambda: int(db.value(history)) >= scaled(10_000, 100), LONG)
+            until("pgbench commits", lambda: int(db.value(history)) >= scaled(10_000, 100), seconds=LONG)
             committed = int(db.value(history))
         finally:
             children = db.kill_with(doomed)

@@ -1,4 +1,7 @@
-"""Real servers for the tests of the console. Each kind starts once, at its first use, and ends with the process."""
+"""Real servers for the tests of the console, the crossings and the integrations.
+
+Each kind starts once, at its first use, and ends with the process.
+"""
 
 import atexit
 import functools
@@ -8,16 +11,15 @@ import random
 import shutil
 import subprocess
 import tempfile
-import time
 from pathlib import Path
+
+from wait import PATIENCE, until  # noqa: F401 (the suites take both from here)
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ.get("MINFS_BIN_DIR", ROOT / "target/debug")).resolve()
 WORK = Path(tempfile.mkdtemp(prefix="minfs-console-"))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("MINFS_", "MINIO_"))}
 KEY = ("demo", "the secret of demo")
-# Long, because other tests run meanwhile.
-PATIENCE = 60
 
 processes = []
 
@@ -28,15 +30,6 @@ def end_all():
         process.kill()
         process.wait()
     shutil.rmtree(WORK, ignore_errors=True)
-
-
-def until(what, check, limit=None):
-    limit = limit or PATIENCE
-    deadline = time.monotonic() + limit
-    while not (found := check()):
-        assert time.monotonic() < deadline, f"not within {limit} s: {what}"
-        time.sleep(0.05)
-    return found
 
 
 def start(program, *arguments, environment=None):
