@@ -53,7 +53,7 @@ impl<'a> OldWrite<'a> {
             path: self.path.to_owned(),
             inode: self.inode,
             size: bytes.len() as i64,
-            md5: format!("{:032x}", u128::from_be_bytes(Md5::digest(bytes).into())),
+            md5: minfs_security::hex(&Md5::digest(bytes)),
             ..Default::default()
         };
         let answer = self.cluster.raw(self.node).finalize_write(request).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::v1;
+use minfs_security::{from_hex, hex};
 use prost::Message;
 
 use super::mounts::TimeRecord;
@@ -379,29 +380,14 @@ fn pieces_from_record(record: &EntryRecord) -> Result<Vec<Piece>, StorageError> 
 
 /// The bytes of an MD5 in 32 lower-case hexadecimal digits.
 fn packed_md5(text: &str) -> Option<Vec<u8>> {
-    let digit = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, _) = text.as_bytes().as_chunks::<2>();
-    let bytes = pairs
-        .iter()
-        .map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
-    (text.len() == 32).then(|| bytes.collect()).flatten()
+    // Upper case would not come back as it was written.
+    let is_usual = text.len() == 32 && !text.bytes().any(|digit| digit.is_ascii_uppercase());
+    is_usual.then(|| from_hex(text)).flatten()
 }
 
 /// The same as text again. Without `bytes` it is `unusual`.
 fn md5_text(bytes: &[u8], unusual: String) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    if bytes.is_empty() {
-        return unusual;
-    }
-    let mut text = vec![0; 2 * bytes.len()];
-    for (pair, byte) in text.chunks_exact_mut(2).zip(bytes) {
-        pair.copy_from_slice(&[byte >> 4, byte & 15].map(|digit| DIGITS[usize::from(digit)]));
-    }
-    String::from_utf8(text).unwrap_or_default()
+    if bytes.is_empty() { unusual } else { hex(bytes) }
 }
 
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {

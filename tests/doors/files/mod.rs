@@ -84,10 +84,7 @@ fn bytes(length: usize) -> Vec<u8> {
 
 fn md5(bytes: &[u8]) -> String {
     use md5::Digest;
-    md5::Md5::digest(bytes)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    minfs_security::hex(&md5::Md5::digest(bytes))
 }
 
 // --- Writing ---

@@ -173,9 +173,7 @@ fn lock(node: &Node, time: impl Fn(i64) -> String) -> BTreeMap<&'static str, Str
 fn extended(node: &Node) -> BTreeMap<&str, String> {
     let shown = |value: &[u8]| match std::str::from_utf8(value) {
         Ok(text) if !text.contains('\0') && !text.starts_with("0x") => text.to_owned(),
-        _ => value
-            .iter()
-            .fold("0x".to_owned(), |hex, byte| format!("{hex}{byte:02x}")),
+        _ => format!("0x{}", minfs_security::hex(value)),
     };
     let others = node.extended.iter().filter(|(name, _)| !Described::covers(name));
     others
