@@ -18,7 +18,7 @@ use crate::probe::{Probe, Sample};
 use crate::settings::{Case, Settings};
 use crate::support::cluster::{Cluster, Setup};
 use crate::system::Connection;
-use crate::trees::{Reclaim, Restore};
+use crate::trees::Reclaim;
 use crate::workload::Stock;
 
 /// The number of files for stats.
@@ -147,7 +147,6 @@ pub async fn measure(case: Case, settings: &Settings) -> Result<Measured, String
             )
             .await
         }
-        Case::Restore => disturbed_by(Restore { files: tree }, settings).await,
         Case::Refill => disturbed_by(Refill { files: state }, settings).await,
         Case::Reports => {
             let reports = Reports {

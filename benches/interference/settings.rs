@@ -64,8 +64,6 @@ pub enum Case {
     Snapshot,
     /// A tree is deleted and reclaimed.
     Reclaim,
-    /// A tree is deleted and restored.
-    Restore,
     /// A follower with an empty disk is refilled.
     Refill,
     /// DataServers report their blocks.
@@ -81,7 +79,6 @@ impl Case {
             Case::Writes => "A full write load",
             Case::Snapshot => "Every node makes a snapshot",
             Case::Reclaim => "A large tree is deleted and reclaimed",
-            Case::Restore => "A large tree is deleted and restored",
             Case::Refill => "A wiped follower is refilled",
             Case::Reports => "DataServers report their blocks",
             Case::Failover => "The leader is killed",

@@ -1,11 +1,9 @@
-//! Disturbances with a large tree: it is deleted, and expires or is restored.
+//! The disturbance by a large tree that is deleted and expires.
 
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_proto::dfs::FileType;
-use minfs_proto::v1;
-use minfs_proto::v1::file_system_client::FileSystemClient;
 
 use crate::cases::World;
 use crate::disturbances::{Disturbance, Disturbed, until};
@@ -86,67 +84,6 @@ impl Disturbance for Reclaim {
             remark: Some(format!(
                 "answered after {answered:.1?}, reclaimed after {:.2?}",
                 begun.elapsed()
-            )),
-            ..Disturbed::since(begun)
-        })
-    }
-}
-
-/// A tree is deleted and restored, again and again.
-pub struct Restore {
-    /// Its files.
-    pub files: usize,
-}
-
-/// Where it is.
-const TREE: &str = "/tree";
-
-impl Disturbance for Restore {
-    fn phases(&self) -> Vec<&'static str> {
-        vec!["undisturbed", "deleting and restoring"]
-    }
-
-    async fn prepare(&mut self, world: &mut World) -> Result<(), String> {
-        make(world, TREE, self.files).await
-    }
-
-    async fn disturb(&mut self, world: &mut World, _: usize, length: Duration) -> Result<Disturbed, String> {
-        let client = world.cluster.client(world.leader).await;
-        let mut files = FileSystemClient::new(world.cluster.channel(world.leader));
-        let restore = v1::Restore {
-            from: Some(v1::Target {
-                directory: 0,
-                path: TREE.to_owned(),
-            }),
-            to: None,
-        };
-        let request = v1::ChangeRequest {
-            operations: vec![v1::Operation {
-                operation: Some(v1::operation::Operation::Restore(restore)),
-            }],
-            atomic: false,
-        };
-        let begun = Instant::now();
-        let (mut deletes, mut restores) = (Vec::new(), Vec::new());
-        while begun.elapsed() < length {
-            let asked = Instant::now();
-            client.delete(TREE, true).await.map_err(|e| e.to_string())?;
-            deletes.push(asked.elapsed());
-            let asked = Instant::now();
-            files.change(request.clone()).await.map_err(|e| e.to_string())?;
-            restores.push(asked.elapsed());
-        }
-        let median = |times: &mut Vec<Duration>| {
-            times.sort_unstable();
-            times[times.len() / 2]
-        };
-        Ok(Disturbed {
-            remark: Some(format!(
-                "{} files, {} times: deleted in {:.1?}, restored in {:.1?} (medians)",
-                self.files,
-                deletes.len(),
-                median(&mut deletes),
-                median(&mut restores)
             )),
             ..Disturbed::since(begun)
         })

@@ -17,10 +17,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::cluster::Cluster;
 
-/// The time between two heartbeats of a real DataServer: without changes, with changes, and with changes in a long full list.
+/// The time between two heartbeats of a real DataServer: without changes, and with changes.
 const INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
-const LIST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What all DataServers have done so far.
 #[derive(Default)]
@@ -82,8 +81,8 @@ fn address(host: u64, disk: u64) -> String {
 }
 
 impl Fleet {
-    /// Starts `count` DataServers, `per_host` on each host. With `sends_lists` they are like those of the release 0.4.0.
-    pub async fn start(cluster: &Cluster, (count, per_host): (u64, u64), sends_lists: bool) -> Fleet {
+    /// Starts `count` DataServers, `per_host` on each host.
+    pub async fn start(cluster: &Cluster, count: u64, per_host: u64) -> Fleet {
         let (mut servers, counts) = (HashMap::new(), Arc::<Counts>::default());
         for n in 0..count {
             let (addr, disk) = (address(n / per_host, n % per_host), Arc::<Mutex<Disk>>::default());
@@ -95,13 +94,7 @@ impl Fleet {
                 ..HeartbeatRequest::default()
             };
             let client = cluster.any_client().await;
-            let task = tokio::spawn(report(
-                client,
-                heartbeat,
-                disk.clone(),
-                counts.clone(),
-                sends_lists,
-            ));
+            let task = tokio::spawn(report(client, heartbeat, disk.clone(), counts.clone()));
             servers.insert(addr, (disk, task.abort_handle()));
         }
         Fleet { servers, counts }
@@ -125,45 +118,27 @@ impl Fleet {
     }
 }
 
-async fn report(
-    client: Client,
-    heartbeat: HeartbeatRequest,
-    disk: Arc<Mutex<Disk>>,
-    counts: Arc<Counts>,
-    sends_lists: bool,
-) {
+async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Disk>>, counts: Arc<Counts>) {
     let mut list_from = None;
     for sequence in 1.. {
-        let (began, mut has_more) = (Instant::now(), false);
+        let began = Instant::now();
         let changes = BlockChanges {
             sequence,
             ..disk.lock().unwrap().take_changes(list_from.take())
         };
-        let answer = if sends_lists {
-            let blocks = disk.lock().unwrap().blocks.clone();
-            let request = HeartbeatRequest {
-                block_ids_report: blocks.iter().collect(),
-                ..heartbeat.clone()
-            };
-            counts
-                .bytes
-                .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
-            client.heartbeat(request).await.ok()
-        } else {
-            let request = ReportBlocksRequest::new(&heartbeat, &changes);
-            counts
-                .bytes
-                .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
-            let answer = client
-                .report_blocks(request)
-                .await
-                .ok()
-                .flatten()
-                .unwrap_or_default();
-            (list_from, has_more) = (answer.list_from, answer.has_more);
-            answer.heartbeat()
-        };
-        let orders = answer.unwrap_or_default().commands;
+        let request = ReportBlocksRequest::new(&heartbeat, &changes);
+        counts
+            .bytes
+            .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
+        let answer = client
+            .report_blocks(request)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        list_from = answer.list_from;
+        let has_more = answer.has_more;
+        let orders = answer.heartbeat().unwrap_or_default().commands;
         let [removed, added] = [
             (Action::DeleteBlock, &counts.deletes),
             (Action::CopyBlock, &counts.copies),
@@ -181,7 +156,7 @@ async fn report(
         });
         disk.lock().unwrap().change(&removed, &added);
         while list_from.is_none() && began.elapsed() < INTERVAL {
-            sleep(if sends_lists { LIST_INTERVAL } else { BUSY_INTERVAL }).await;
+            sleep(BUSY_INTERVAL).await;
             if has_more || !disk.lock().unwrap().unreported.is_empty() {
                 break;
             }

@@ -3,7 +3,7 @@
 //!     cargo bench --bench reports
 //!
 //! The MetaServers are real, and the DataServers are simulated. `MINFS_BENCH_SERVERS` (6), `MINFS_BENCH_PER_HOST` (1) and
-//! `MINFS_BENCH_BLOCKS` (4,000,000 on each) give their size. With `MINFS_BENCH_LISTS=1` they send full lists.
+//! `MINFS_BENCH_BLOCKS` (4,000,000 on each) give their size.
 //! `docs/performance/methods.md` has the method.
 #![allow(clippy::unwrap_used)]
 
@@ -194,7 +194,7 @@ async fn measure() {
     };
     let mut cluster = Cluster::formed(setup).await;
     let leader = cluster.leader().await;
-    let fleet = Fleet::start(&cluster, (servers, per_host), setting("MINFS_BENCH_LISTS", 0) > 0).await;
+    let fleet = Fleet::start(&cluster, servers, per_host).await;
     let mut site = Site {
         cluster,
         leader,
