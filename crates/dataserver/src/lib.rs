@@ -5,7 +5,7 @@
 //! 1. [`settings`]: the command line
 //! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
 //! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
-//! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `service`, `small_blocks`: the connections, what each client may take, the
+//! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `download`, `service`, `small_blocks`: the connections, what each client may take, the
 //!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
 //!    client in the same process
 //! 5. `identity`, `owning_cluster`, `blank`, `copies`, `served`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
@@ -23,6 +23,7 @@ mod block_states;
 pub mod block_store;
 mod copies;
 mod direct_reads;
+mod download;
 mod fetch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -8,8 +8,10 @@
 //!   abandoned.
 //! - An entry takes a bounded amount of [`work`]. A change that needs more is reverted.
 //!
-//! [`requests`] keeps answers for repeats, `format` raises the format, and [`state_hash`] finds a node that has applied differently.
+//! `dispatch` calls the rule of each operation, [`requests`] keeps answers for repeats, `format` raises the format, and
+//! [`state_hash`] finds a node that has applied differently.
 
+mod dispatch;
 mod format;
 mod lease_guard;
 pub mod requests;
@@ -17,25 +19,20 @@ pub mod state_hash;
 pub mod work;
 
 use minfs_leases::Need;
-use minfs_leases::table::{self, By};
+use minfs_leases::table;
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
+use self::dispatch::{perform_client_op, perform_upkeep_op};
 use self::lease_guard::guarded;
 use self::work::{MAX_WORK, Metered, Stop, allowance};
 use crate::domain::access::rights::Access;
 use crate::domain::access::users;
-use crate::domain::blocks::{coding, data_servers, epoch, replicas, replication};
-use crate::domain::command::{
-    Applied, ClientOp, Command, Condition, Expected, Group, MountOp, Op, Outcome, Refusal, UpkeepOp,
-};
-use crate::domain::content::{allocations, compose, finalize, inline, write_at};
+use crate::domain::command::{Applied, ClientOp, Command, Condition, Expected, Group, Op, Outcome, Refusal};
 use crate::domain::history::past::Cause;
-use crate::domain::history::{expiry, forget};
 use crate::domain::mounts::claims::Leases;
-use crate::domain::mounts::{bookings, leases, locks, sessions};
-use crate::domain::names::{expected, links, namespace, restore};
-use crate::domain::objects::{bucket_commands, keys};
+use crate::domain::mounts::{bookings, leases, sessions};
+use crate::domain::names::expected;
 use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::object_lock;
@@ -365,258 +362,4 @@ fn perform_each<'t, T: Tables>(
         }
     }
     Ok(answers)
-}
-
-fn perform_client_op<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
-    op: &ClientOp,
-    command: &Command,
-) -> Result<Applied, T::Error> {
-    match op {
-        ClientOp::Create {
-            target,
-            kind,
-            attributes,
-        } => namespace::create(tables, cause, target, kind, attributes),
-        ClientOp::Delete { target, recursive } => namespace::delete(tables, cause, target, *recursive),
-        ClientOp::Rename { from, to, replace } => namespace::rename(tables, cause, from, to, *replace),
-        ClientOp::SetAttributes { target, attributes } => {
-            namespace::set_attributes(tables, cause, target, attributes)
-        }
-        ClientOp::SetRules {
-            target,
-            quota,
-            keeps_versions,
-        } => namespace::set_rules(tables, cause, target, *quota, *keeps_versions),
-        ClientOp::SetReplicas { target, replicas } => {
-            finalize::set_replicas(tables, cause, target, *replicas)
-        }
-        ClientOp::Copy {
-            from,
-            at,
-            to,
-            replace,
-            purpose,
-        } => restore::copy(tables, cause, (from, *at), to, *replace, *purpose),
-        ClientOp::Restore { from, to } => restore::restore(tables, cause, from, to),
-        ClientOp::CreateSnapshot { name, at } => expiry::create_snapshot(tables, cause, name, *at),
-        ClientOp::DeleteSnapshot { name } => expiry::delete_snapshot(tables, cause, name),
-        ClientOp::Allocate {
-            target,
-            size,
-            before,
-            plan,
-            staged,
-        } => {
-            let request = allocations::Request {
-                size: *size,
-                before: *before,
-                plan: plan.as_ref(),
-                staged: *staged,
-            };
-            allocations::allocate(tables, cause, target, request)
-        }
-        ClientOp::Abandon { inode, first } => allocations::give_up(tables, cause, *inode, *first),
-        ClientOp::Finalize {
-            target,
-            inode,
-            size,
-            checksums,
-            staged,
-            attributes,
-            condition,
-        } => {
-            let content = finalize::Content {
-                inode: *inode,
-                size: *size,
-                checksums,
-                staged: *staged,
-                attributes,
-                condition: *condition,
-            };
-            finalize::finalize(tables, cause, target, content)
-        }
-        ClientOp::Put {
-            target,
-            content,
-            checksums,
-            attributes,
-            condition,
-            plan,
-        } => {
-            let new = inline::NewContent {
-                content,
-                checksums,
-                attributes,
-                condition: *condition,
-                plan: plan.as_ref(),
-            };
-            inline::put(tables, cause, target, new)
-        }
-        ClientOp::Compose {
-            target,
-            parts,
-            checksums,
-            attributes,
-            condition,
-        } => {
-            let composition = compose::Composition {
-                parts,
-                checksums,
-                attributes,
-                condition: *condition,
-                max_size: command.max_file_size,
-                is_judged_later: replaces_parts(command),
-            };
-            compose::compose(tables, cause, target, composition)
-        }
-        ClientOp::DeleteForever { target, recursive } => {
-            namespace::delete_forever(tables, cause, target, *recursive)
-        }
-        ClientOp::Require { target, version } => namespace::require(tables, cause, target, *version),
-        ClientOp::ForgetChange { target, change } => forget::forget_change(tables, cause, target, *change),
-        ClientOp::MoveInside { target } => keys::move_inside(tables, cause, target),
-        ClientOp::DeleteObject {
-            bucket,
-            key,
-            condition,
-        } => keys::delete_object(tables, cause, (bucket, key), *condition),
-        ClientOp::DeleteVersion {
-            bucket,
-            key,
-            id,
-            expired,
-            bypass_governance,
-        } => keys::delete_version(tables, cause, (bucket, key), id, (*expired, *bypass_governance)),
-        ClientOp::ConfigureBucket {
-            bucket,
-            access,
-            object_lock,
-        } => bucket_commands::configure(
-            tables,
-            (cause, command.tenure),
-            bucket,
-            access.as_deref(),
-            *object_lock,
-        ),
-        ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, cause, change),
-        ClientOp::Stage {
-            file,
-            ahead,
-            size,
-            plan,
-        } => write_at::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
-        ClientOp::Write(write) => {
-            allowed!(locks::check_not_revoked(tables, cause, &write.file)?);
-            write_at::write(tables, cause, write, command.max_file_size)
-        }
-        ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
-    }
-}
-
-fn perform_mount_op<T: Tables>(
-    tables: &mut T,
-    cause: Cause<'_>,
-    op: &MountOp,
-    command: &Command,
-) -> Result<Applied, T::Error> {
-    match op {
-        MountOp::OpenSession => sessions::open(tables, &command.caller.subject),
-        MountOp::CloseSession => {
-            let session = allowed!(locks::session_of(tables, cause)?);
-            sessions::end(tables, session.id).map(|()| Ok(Outcome::Changed))
-        }
-        MountOp::CreateUnnamed { target, attributes } => {
-            allowed!(locks::session_of(tables, cause)?);
-            links::create_unnamed(tables, cause, target, attributes)
-        }
-        MountOp::RenameWhiteout {
-            from,
-            to,
-            replaces,
-            attributes,
-        } => links::rename_whiteout(tables, cause, (from, to), *replaces, attributes),
-        MountOp::Link { file, to } => links::link(tables, cause, file, to),
-        MountOp::SetInode {
-            file,
-            attributes,
-            mtime,
-            atime,
-        } => links::set_inode(tables, cause, file, attributes, (*mtime, *atime)),
-        MountOp::Lease(op) => leases::change(tables, cause, op),
-        MountOp::Pin(file) => locks::pin(tables, cause, file),
-        MountOp::Unpin(inode) => {
-            let session = allowed!(locks::session_of(tables, cause)?);
-            locks::release_hold(tables, session.id, *inode).map(|()| Ok(Outcome::Changed))
-        }
-        MountOp::Lock { file, lock, action } => locks::lock(tables, cause, file, *lock, *action),
-    }
-}
-
-fn perform_upkeep_op<T: Tables>(tables: &mut T, now: i64, op: &UpkeepOp) -> Result<Applied, T::Error> {
-    match op {
-        UpkeepOp::AbandonWrites { runs } => allocations::abandon(tables, now, runs),
-        UpkeepOp::ReviewWrites { runs } => allocations::review(tables, now, runs),
-        UpkeepOp::ExpireEarly { entries } => expiry::expire_early(tables, now, entries),
-        UpkeepOp::RecordDelivery { delivered, dropped } => {
-            inline::record_delivery(tables, now, delivered, dropped)
-        }
-        UpkeepOp::MoveReplica { block, from, to } => match block.shard() {
-            Some(shard) => coding::move_shard(tables, shard, *from, *to),
-            None => replicas::move_replica(tables, *block, *from, *to),
-        },
-        UpkeepOp::SetErasure(erasure) => coding::set_erasure(tables, *erasure),
-        UpkeepOp::SetStorage { runs } => coding::set_storage(tables, runs),
-        UpkeepOp::AddReplica { block, to } => replicas::add_replica(tables, *block, *to),
-        UpkeepOp::SetReplication { runs, replicas } => replication::set_of_pieces(tables, runs, *replicas),
-        UpkeepOp::PlaceBlocks { runs } => replicas::place_blocks(tables, runs),
-        UpkeepOp::RegisterDataServer { id, addr, own_from } => {
-            data_servers::register(tables, id, addr, *own_from)
-        }
-        UpkeepOp::AdmitDataServer {
-            server,
-            own_from,
-            next_block,
-        } => data_servers::admit(tables, *server, *own_from, *next_block),
-        UpkeepOp::SetDataServerStatus { server, status } => {
-            data_servers::set_status(tables, *server, *status)
-        }
-        UpkeepOp::SetDataServerZone { server, zone } => data_servers::set_zone(tables, *server, zone),
-        UpkeepOp::SetDataServerAssembles {
-            server,
-            assembles,
-            wide,
-        } => data_servers::set_assembles(tables, *server, (*assembles, *wide)),
-        UpkeepOp::SetDataServerEncryption { server, encryption } => {
-            data_servers::set_encryption(tables, *server, encryption)
-        }
-        UpkeepOp::RequireEncryption(is_required) => data_servers::require_encryption(tables, *is_required),
-        UpkeepOp::SetDataServerMode { server, mode } => data_servers::set_mode(tables, *server, *mode),
-        UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
-        UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
-        UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
-        UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
-        UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
-        UpkeepOp::RecallLeases { directories, need } => {
-            let needs = directories.iter().map(|directory| (directory.0, *need));
-            leases::recall(
-                tables,
-                By {
-                    session: 0,
-                    now_ms: now,
-                },
-                needs,
-            )
-            .map(|()| Ok(Outcome::Changed))
-        }
-        UpkeepOp::RevokeLeases(revocation) => leases::revoke(tables, now, *revocation),
-        UpkeepOp::AddServedTime { ms } => expiry::add_served_time(tables, *ms),
-        UpkeepOp::BeginEpoch { skip } => {
-            allowed!(epoch::begin(tables, *skip)?);
-            sessions::end_all(tables)?;
-            Ok(Ok(Outcome::Changed))
-        }
-        UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),
-    }
 }

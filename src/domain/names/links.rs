@@ -5,7 +5,8 @@ use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::refusals;
 
 use super::inodes::{Found, Revision, resolve, revise};
-use super::namespace::{check_settings, create, rename, set_attributes_of, unplaced_entry};
+use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry};
+use super::rename::rename;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::command::{Applied, AttributeChange, Handle, NewKind, Outcome, Refusal, Replace, Target};
 use crate::domain::history::change_versions::{note_versioning, store};

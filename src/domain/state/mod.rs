@@ -1,16 +1,16 @@
 //! The records of the replicated state. [`crate::domain::tables`] reads and writes them.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Range;
 
-use chrono::{DateTime, SecondsFormat};
-use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId};
 
 mod blocks;
+mod data_server;
 mod limits;
 mod mounts;
 mod object_lock;
+mod stamp;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -18,6 +18,7 @@ mod user;
 mod version;
 
 pub use blocks::{BlockRun, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
+pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus, WITH_ENCRYPTION};
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_BOOKINGS,
@@ -26,83 +27,10 @@ pub use mounts::{
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
 };
+pub use stamp::Stamp;
 pub use storage::{Storage, WITH_SHARDS};
 pub use user::{Key, Right, User};
 pub use version::{Adoption, Origin, Role, WITH_SAFE_UNDO, WITH_VERSIONS};
-
-/// A position in the order of all changes, which is also a time: milliseconds since 1970 in the upper 48 bits, a number
-/// within the millisecond in the lower 16. Every change gets a later one than the change before, also when the leader's
-/// clock goes back.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Stamp(pub u64);
-
-impl Stamp {
-    /// Later than every change.
-    pub const PRESENT: Stamp = Stamp(u64::MAX);
-
-    /// The stamps in a millisecond.
-    const PER_MS: u64 = 1 << 16;
-
-    /// Later clock readings count as this one (the year 6429), so that there are always later stamps.
-    const MAX_MS: u64 = 1 << 47;
-
-    /// The last stamp in a millisecond: what people mean by a time, because it includes every change of that
-    /// millisecond.
-    #[cfg(test)]
-    pub fn end_of(ms: i64) -> Stamp {
-        Stamp::start_of(ms).plus(Stamp::PER_MS - 1)
-    }
-
-    fn start_of(ms: i64) -> Stamp {
-        Stamp(u64::try_from(ms).unwrap_or(0).min(Stamp::MAX_MS) * Stamp::PER_MS)
-    }
-
-    /// The stamp of the next change after this one, when the leader's clock shows `now_ms`.
-    pub fn next(self, now_ms: i64) -> Stamp {
-        self.plus(1).max(Stamp::start_of(now_ms))
-    }
-
-    /// The clock reading for `count` changes after this one that belong together: it gives them stamps in one
-    /// millisecond. People name moments in milliseconds, so they see all of the changes or none.
-    pub fn ms_for_group(self, now_ms: i64, count: u64) -> i64 {
-        let first = self.next(now_ms);
-        match first.plus(count).ms() == first.ms() {
-            true => first.ms(),
-            false => first.ms() + 1,
-        }
-    }
-
-    /// The stamp directly before this one.
-    pub fn before(self) -> Stamp {
-        Stamp(self.0.saturating_sub(1))
-    }
-
-    fn plus(self, stamps: u64) -> Stamp {
-        Stamp(self.0.saturating_add(stamps))
-    }
-
-    /// The time in Unix milliseconds.
-    pub fn ms(self) -> i64 {
-        (self.0 / Stamp::PER_MS) as i64
-    }
-
-    /// Whether the last stamp of a whole minute lies in `since..until`.
-    pub fn minute_in(since: Stamp, until: Stamp) -> bool {
-        const MINUTE: u64 = 60_000 * Stamp::PER_MS;
-        // The last stamps of minutes are `n * MINUTE + PER_MS - 1`.
-        let first = since.0.saturating_sub(Stamp::PER_MS - 1).div_ceil(MINUTE);
-        first.saturating_mul(MINUTE).saturating_add(Stamp::PER_MS - 1) < until.0
-    }
-}
-
-impl fmt::Display for Stamp {
-    /// The time in UTC, as in RFC 3339.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Requests name changes, so every number needs a text. The last one is in the year 10889.
-        let time = DateTime::from_timestamp_millis(self.ms()).expect("chrono knows 260,000 years");
-        f.write_str(&time.to_rfc3339_opts(SecondsFormat::Millis, true))
-    }
-}
 
 /// What a name in a directory stands for. Its key is `(directory, name)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -466,80 +394,6 @@ pub struct Snapshot {
     pub name: String,
     /// The moment.
     pub at: Stamp,
-}
-
-/// The format from which the state knows how servers encrypt.
-pub const WITH_ENCRYPTION: u32 = 15;
-
-/// A registered DataServer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DataServer {
-    /// Its number.
-    pub server: ServerId,
-    /// The id that it has in its own configuration.
-    pub id: String,
-    /// `host:port`.
-    pub addr: String,
-    /// Its health, as the leader recorded it.
-    pub status: ServerStatus,
-    /// The lowest block number that can belong to this cluster on this DataServer. Blocks with lower numbers belong to
-    /// another cluster: they are never read, counted, replaced or deleted. `None`: the DataServer holds such blocks and
-    /// no operator has admitted it yet, so it gets no blocks.
-    pub own_from: Option<BlockId>,
-    /// The name of its failure domain, for example a rack. Empty: it names none. All DataServers without a name are in one
-    /// zone.
-    pub zone: String,
-    /// What an operator has decided about it.
-    pub mode: ServerMode,
-    /// It gives patched blocks to clients that do not read extents.
-    pub assembles: bool,
-    /// Also those with more extents than the release 0.4.0 takes. Such a DataServer takes shards, too.
-    pub assembles_wide: bool,
-    /// What it has reported last. `None`: it is not encrypted, or does not say.
-    pub encryption: Option<minfs_proto::admin::Encryption>,
-}
-
-/// [`DataServer::own_from`] of a DataServer that registered without blocks of another cluster.
-pub const ALL_OWN: Option<BlockId> = Some(BlockId(0));
-
-/// The health of a DataServer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerStatus {
-    /// It sends heartbeats and takes new blocks.
-    Healthy,
-    /// No heartbeat came for `cluster.heartbeat_timeout`.
-    Unhealthy,
-    /// No heartbeat came for `cluster.permanent_down_threshold`. Its replicas count as lost.
-    Down,
-}
-
-/// What an operator has decided about a DataServer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ServerMode {
-    /// Nothing.
-    #[default]
-    Normal,
-    /// It gets no new blocks, and its replicas move to other DataServers.
-    Draining,
-    /// It may be silent until `until_ms`, Unix milliseconds by the leader's clock, before it counts as down. It gets no new
-    /// blocks. Later, this is the same as `Normal`.
-    Maintenance {
-        /// The end.
-        until_ms: i64,
-    },
-    /// It was down and does not come back. Its record stays, because runs name its number, but no list shows it. It is
-    /// `Normal` again when it registers.
-    Forgotten,
-}
-
-impl ServerMode {
-    /// The mode at `now_ms`: a maintenance ends by itself.
-    pub fn at(self, now_ms: i64) -> ServerMode {
-        match self {
-            ServerMode::Maintenance { until_ms } if until_ms <= now_ms => ServerMode::Normal,
-            mode => mode,
-        }
-    }
 }
 
 /// The next numbers to assign, and facts that every command needs.

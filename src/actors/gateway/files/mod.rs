@@ -1,6 +1,7 @@
 //! The service `minfs.v1.FileSystem`, for clients of today. `changes` carries out operations, `reads` answers questions
-//! about the present and the past, `locations` finds the blocks of files, `readable` describes one, `objects` lists directories as an object
-//! store does, `watch` follows changes, `sessions` serves mounts.
+//! about the present and the past, `history` lists versions and snapshots, `locations` finds the blocks of files, `tickets` renews
+//! their tickets, `readable` describes a file, `objects` lists directories as an object store does,
+//! `watch` follows changes, `sessions` serves mounts.
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use crate::encoding::DecodeError;
 
 mod beginning;
 mod changes;
+mod history;
 mod locations;
 mod objects;
 mod operations;
@@ -24,6 +26,7 @@ mod pages;
 mod readable;
 mod reads;
 mod sessions;
+mod tickets;
 mod watch;
 
 pub(super) use operations::OPERATIONS;
@@ -128,7 +131,7 @@ impl FileSystem for FileService {
     }
 
     async fn renew_ticket(&self, request: Request<Block>) -> Result<Response<Block>, Status> {
-        self.0.dispatch(request, reads::renew_ticket).await
+        self.0.dispatch(request, tickets::renew_ticket).await
     }
 
     type HistoryStream = BoxStream<HistoryPage>;
@@ -139,7 +142,7 @@ impl FileSystem for FileService {
     ) -> Result<Response<Self::HistoryStream>, Status> {
         let (call, message) = self.0.accept(request);
         self.0
-            .respond(&call, reads::history(&self.0, &call, message).await)
+            .respond(&call, history::history(&self.0, &call, message).await)
     }
 
     async fn list_snapshots(
@@ -147,7 +150,7 @@ impl FileSystem for FileService {
         request: Request<ListSnapshotsRequest>,
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
         let (call, _) = self.0.accept(request);
-        self.0.respond(&call, reads::snapshots(&self.0, &call).await)
+        self.0.respond(&call, history::snapshots(&self.0, &call).await)
     }
 
     async fn list_objects(

@@ -1,0 +1,93 @@
+//! The answer to `ReadBlock`: a stream of messages, of which one batch is read ahead. `service` starts it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use minfs_proto::dfs::ReadBlockResponse;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::block_store::BlockReader;
+use super::pipeline::BATCH;
+use super::service::{blocking, read_status};
+use super::shares::Share;
+
+/// The pieces of a block, several at a time.
+type Batches = BoxStream<'static, Result<Vec<Bytes>, Status>>;
+
+/// A message from the reading task to the response stream.
+enum ReadAhead {
+    Pieces(Vec<Bytes>),
+    Failed(Status),
+    /// The block is complete.
+    End,
+}
+
+/// The data of a block as messages. One batch is read ahead. A client that takes no data for `limit` receives
+/// an error, so that it cannot mistake the end of the stream for the end of the block. `offset`: where the range begins, if the
+/// client has asked for one.
+pub(super) fn block_messages(
+    batches: Batches,
+    mut offset: Option<u64>,
+    permit: Share,
+    limit: Duration,
+) -> BoxStream<'static, Result<ReadBlockResponse, Status>> {
+    let (ahead, consumer) = mpsc::channel(1);
+    tokio::spawn(read_ahead(batches, permit, ahead, limit));
+    let batches = futures::stream::unfold(Some(consumer), move |consumer| async move {
+        let mut consumer = consumer?;
+        match consumer.recv().await {
+            Some(ReadAhead::Pieces(pieces)) => Some((Ok(pieces), Some(consumer))),
+            Some(ReadAhead::Failed(status)) => Some((Err(status), None)),
+            Some(ReadAhead::End) => None,
+            None => {
+                let stalled = Status::cancelled(format!("nothing was taken for {limit:?}"));
+                Some((Err(stalled), None))
+            }
+        }
+    });
+    let pieces = batches.flat_map(|batch| match batch {
+        Ok(pieces) => futures::stream::iter(pieces).map(Ok).left_stream(),
+        Err(status) => futures::stream::iter([Err(status)]).right_stream(),
+    });
+    let messages = pieces.map_ok(move |chunk_data: Bytes| {
+        let end = offset.map(|offset| offset + chunk_data.len() as u64);
+        ReadBlockResponse {
+            crc32c: offset.map(|_| crc32c::crc32c(&chunk_data)),
+            offset: std::mem::replace(&mut offset, end),
+            chunk_data,
+        }
+    });
+    messages.boxed()
+}
+
+/// Reads and verifies one batch after the other on a blocking thread, unless the block is in memory already. No thread is
+/// occupied while the client is slow.
+pub(super) fn batches(reader: BlockReader) -> Batches {
+    let batches = futures::stream::try_unfold(reader, |mut reader| async move {
+        let (pieces, reader) = match reader.is_in_memory() {
+            true => (reader.next(BATCH), reader),
+            false => blocking(move || (reader.next(BATCH), reader)).await?,
+        };
+        let pieces = pieces.map_err(|e| read_status(&e))?;
+        Ok((!pieces.is_empty()).then_some((pieces, reader)))
+    });
+    batches.boxed()
+}
+
+async fn read_ahead(mut batches: Batches, _permit: Share, ahead: mpsc::Sender<ReadAhead>, limit: Duration) {
+    loop {
+        let next = match batches.next().await {
+            Some(Ok(pieces)) => ReadAhead::Pieces(pieces),
+            Some(Err(status)) => ReadAhead::Failed(status),
+            None => ReadAhead::End,
+        };
+        let has_more = matches!(next, ReadAhead::Pieces(_));
+        if !matches!(timeout(limit, ahead.send(next)).await, Ok(Ok(()))) || !has_more {
+            return;
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Questions about what the past holds: snapshots, the versions of a name, and what was deleted in a directory.
+
+use std::sync::Arc;
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::v1;
+use prost::Message;
+use tonic::codegen::BoxStream;
+
+use super::reads::{directory_at, node};
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::files::pages::{PAGE_BYTES, pages};
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
+use crate::domain::command::Refusal;
+use crate::domain::history::held_space::snapshots_holding_space;
+use crate::domain::history::past::last_that_stood;
+use crate::domain::state::{Change, PastEntry, Stamp};
+use crate::domain::tables::ReadTables;
+use crate::domain::tree::walk::{Dentry, LastLink, place_of};
+use crate::encoding::target_from_proto;
+use crate::storage::StorageError;
+use crate::storage::tables::StateView;
+
+/// All snapshots, and how far back the past is readable.
+pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::ListSnapshotsResponse, Failure> {
+    backend.neighbours.raft_node.await_read(call).await?;
+    let reader = call.reader();
+    let read = move |view: &StateView<'_>| {
+        reader.look(view)?;
+        Ok((
+            view.snapshots()?,
+            view.counters()?,
+            snapshots_holding_space(view)?,
+        ))
+    };
+    let (snapshots, counters, holding_space) = backend.scanner.scan(call, read).await?;
+    let snapshots = snapshots.into_iter().map(|snapshot| v1::Snapshot {
+        name: snapshot.name,
+        at: snapshot.at.0,
+    });
+    Ok(v1::ListSnapshotsResponse {
+        snapshots: snapshots.collect(),
+        horizon: counters.horizon.0,
+        latest_horizon: counters.latest_horizon.0,
+        holding_space,
+        keep_ms: backend.settings.history_keep.as_millis().try_into().ok(),
+    })
+}
+
+/// Earlier versions of a name, or what was deleted in a directory.
+pub(super) async fn history(
+    backend: &Arc<Backend>,
+    call: &Call,
+    request: v1::HistoryRequest,
+) -> Result<BoxStream<v1::HistoryPage>, Failure> {
+    let (target, newest) = (target_from_proto(request.target)?, request.newest);
+    if request.deleted && newest != 0 {
+        return Err(Refusal::invalid_argument("`newest` cannot be combined with `deleted`").into());
+    }
+    backend.neighbours.raft_node.await_read(call).await?;
+    let reader = call.reader();
+    let asked = (reader.clone(), target.clone());
+    if request.deleted {
+        let find = move |view: &StateView<'_>| directory_at(view, &asked.0, &asked.1, Stamp::PRESENT);
+        let directory = backend.scanner.scan(call, find).await?.inode;
+        let read = move |view: &StateView<'_>, from: String, size: usize| {
+            reader.check(view, directory, "", &target)?;
+            deleted(view, directory, from, size)
+        };
+        return Ok(pages(backend.clone(), call, String::new(), read));
+    }
+    let find = move |view: &StateView<'_>| {
+        let (look, target) = (asked.0.look(view)?, &asked.1);
+        let place = place_of(view, look.demand(), target, Stamp::PRESENT, LastLink::Keep)?;
+        let place = place.map_err(Refusal::from)?;
+        let first = view.next_past(place.directory, &place.name, Stamp::default())?;
+        if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
+            return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
+        }
+        let after = end_of_older(view, &place, newest)?;
+        // The stream does not keep the entry, which may be large.
+        Ok((Dentry { entry: None, ..place }, after))
+    };
+    let (place, after) = backend.scanner.scan(call, find).await?;
+    let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
+        reader.check(view, place.directory, &place.name, &target)?;
+        versions(view, &place, after, size)
+    };
+    Ok(pages(backend.clone(), call, after, read))
+}
+
+/// When the last past entry before the `newest` versions of a name ended. The first stamp if there is none, or `newest` is 0.
+fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Stamp, StorageError> {
+    if newest == 0 {
+        return Ok(Stamp::default());
+    }
+    let (mut left, mut until) = (newest - u32::from(place.entry.is_some()), Stamp::PRESENT);
+    while let Some(past) = view.past_before(place.directory, &place.name, until)? {
+        if left == 0 {
+            return Ok(past.until);
+        }
+        left -= u32::from(past.stood());
+        until = past.until.before();
+    }
+    Ok(Stamp::default())
+}
+
+/// The versions of a name that ended after `after`, oldest first. The present one comes last.
+fn versions(
+    view: &StateView<'_>,
+    place: &Dentry,
+    mut after: Stamp,
+    size: usize,
+) -> Result<(v1::HistoryPage, Option<Stamp>), ScanError> {
+    let (mut versions, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    while let Some((name, past)) = view.next_past(place.directory, &place.name, after)? {
+        if name != place.name {
+            break;
+        }
+        after = past.until;
+        if past.stood() {
+            let version = version(view, name, past)?;
+            bytes += version.encoded_len();
+            versions.push(version);
+        }
+        seen += 1;
+        if seen >= size || bytes >= PAGE_BYTES {
+            return Ok((v1::HistoryPage { versions }, Some(after)));
+        }
+    }
+    if let Some(present) = view.entry(place.directory, &place.name)? {
+        versions.push(v1::Version {
+            node: Some(node(view, place.name.clone(), present, Stamp::PRESENT)?),
+            ..v1::Version::default()
+        });
+    }
+    Ok((v1::HistoryPage { versions }, None))
+}
+
+/// The names from `from` on that were deleted, each with its last version. Looks at `size` names.
+fn deleted(
+    view: &StateView<'_>,
+    directory: InodeId,
+    from: String,
+    size: usize,
+) -> Result<(v1::HistoryPage, Option<String>), ScanError> {
+    let (mut versions, mut bytes) = (Vec::new(), 0);
+    let mut found = view.next_past(directory, &from, Stamp::default())?;
+    for _ in 0..size {
+        let Some((name, _)) = found else {
+            return Ok((v1::HistoryPage { versions }, None));
+        };
+        let last = last_that_stood(view, directory, &name, Stamp::PRESENT)?;
+        let last = last.filter(|last| last.ended_by == Change::Deleted);
+        if let Some(last) = last
+            && view.entry(directory, &name)?.is_none()
+        {
+            let version = version(view, name.clone(), last)?;
+            bytes += version.encoded_len();
+            versions.push(version);
+        }
+        found = view.next_past(directory, &name, Stamp::PRESENT)?;
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok((v1::HistoryPage { versions }, found.map(|(name, _)| name)))
+}
+
+fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Version, ScanError> {
+    let until = past.until;
+    Ok(v1::Version {
+        is_interim: past.is_interim(),
+        deleted_files: deleted_files(view, &past)?,
+        node: Some(node(view, name, past.entry, until.before())?),
+        until: until.0,
+        ended_by: match past.ended_by {
+            Change::Deleted => v1::Change::Deleted,
+            Change::Replaced => v1::Change::Replaced,
+            Change::Renamed => v1::Change::Renamed,
+            Change::Modified => v1::Change::Modified,
+        }
+        .into(),
+        caller: past.caller,
+    })
+}
+
+/// See `Version::deleted_files`.
+fn deleted_files(view: &StateView<'_>, past: &PastEntry) -> Result<Option<u64>, StorageError> {
+    if !past.entry.is_directory() || past.ended_by != Change::Deleted {
+        return Ok(None);
+    }
+    let horizon = view.counters()?.horizon;
+    // Expiry does not update the totals, and those of a retained directory leave out its versions.
+    let record = view.directory(past.entry.inode)?.filter(|record| {
+        record.deleted == Some(past.until) && past.until > horizon.max(record.horizon) && !record.retained
+    });
+    Ok(record.map(|record| record.totals.files))
+}

@@ -1,0 +1,228 @@
+//! The rule of a rename, which may replace what is at the new name, or exchange the two.
+//!
+//! It changes one or two directories, whatever is below them.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::ATTRIBUTES;
+use minfs_proto::refusals;
+
+use super::carry::{Operation, carry};
+use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
+use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
+use crate::domain::history::change_versions::{deleted, store, what_stays};
+use crate::domain::history::inode_names::{is_linked, moved};
+use crate::domain::history::past::{Cause, keep_as_it_was, replace};
+use crate::domain::state::{Change, Entry, EntryKind, Origin, Role, Stamp};
+use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::depth::{check_move, put_in};
+use crate::domain::tree::object_lock::check_none_below;
+use crate::domain::tree::quotas::check_quotas;
+use crate::domain::tree::totals::{Growth, add_totals, weight};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of, with_those_above};
+
+pub(crate) fn rename<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    from: &Target,
+    to: &Target,
+    mode: Replace,
+) -> Result<Applied, T::Error> {
+    let (directory, name, source) = allowed!(existing(tables, cause.to_write(), from, LastLink::Keep)?);
+    let place = allowed!(place_of(
+        tables,
+        cause.to_write(),
+        to,
+        Stamp::PRESENT,
+        LastLink::Keep
+    )?);
+    if directory == InodeId::NONE || place.directory == InodeId::NONE {
+        return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
+    }
+    // As in POSIX, nothing happens if both are names of one file.
+    let is_same_file =
+        mode != Replace::No && place.entry.as_ref().is_some_and(|old| old.inode == source.inode);
+    if (directory, &name) == (place.directory, &place.name) || is_same_file {
+        return Ok(Ok(Outcome::Changed));
+    }
+    let above_source = with_those_above(tables, directory)?;
+    let above_place = with_those_above(tables, place.directory)?;
+    if above_place.contains(&source.inode) {
+        return Ok(Err(refusals::moved_into_itself(from, to).into()));
+    }
+    let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
+    allowed!(replacement);
+    allowed!(check_may_leave(tables, cause, &source, from)?);
+    allowed!(check_move(tables, &source, place.directory)?);
+    if let Some(old) = &place.entry {
+        allowed!(check_may_leave(tables, cause, old, to)?);
+        if mode == Replace::Exchange {
+            allowed!(check_move(tables, old, directory)?);
+        }
+    }
+    let weight_moved = weight(tables, &source)?;
+    let replaced = match &place.entry {
+        Some(old) => weight(tables, old)?,
+        None => Growth::default(),
+    };
+    let source_stays = what_stays(tables, directory, &name, Some(&source))?;
+    let old_stays = what_stays(tables, place.directory, &place.name, place.entry.as_ref())?;
+    // What is above both places does not grow, unless a version stays behind.
+    let same = |above, stays| {
+        if stays == Growth::default() {
+            above
+        } else {
+            Vec::new()
+        }
+    };
+    let growth = weight_moved.minus(replaced);
+    allowed!(check_quotas(
+        tables,
+        place.directory,
+        growth.plus(old_stays),
+        &same(above_source, source_stays)
+    )?);
+    if mode == Replace::Exchange {
+        let growth = growth.reversed().plus(source_stays);
+        allowed!(check_quotas(
+            tables,
+            directory,
+            growth,
+            &same(above_place, old_stays)
+        )?);
+    }
+
+    let role = Role {
+        no_marker: mode == Replace::Exchange,
+        ..Role::default()
+    };
+    leave(tables, cause, (directory, &name), &source, weight_moved, role)?;
+    match place.entry {
+        Some(old) if mode == Replace::Exchange => {
+            leave(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                &old,
+                replaced,
+                role,
+            )?;
+            moved(
+                tables,
+                cause,
+                (place.directory, &place.name),
+                (directory, &name),
+                &old,
+            )?;
+            move_to(tables, cause, directory, &name, old, replaced)?;
+        }
+        Some(old) => {
+            mark_deleted(tables, cause, (place.directory, &place.name), &old)?;
+            replace(tables, cause, place.directory, &place.name, old)?;
+            add_totals(tables, place.directory, replaced.reversed(), None)?;
+        }
+        None => {}
+    }
+    moved(
+        tables,
+        cause,
+        (directory, &name),
+        (place.directory, &place.name),
+        &source,
+    )?;
+    move_to(tables, cause, place.directory, &place.name, source, weight_moved)?;
+    if mode != Replace::Exchange {
+        deleted(tables, cause, directory, &name)?;
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Checks that `entry` may be replaced or moved, with all that is below it.
+fn check_may_leave<T: ReadTables>(
+    tables: &T,
+    cause: Cause<'_>,
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    allowed!(check_may_take(tables, cause, entry, target)?);
+    check_none_below(tables, cause.now_ms, entry, target)
+}
+
+/// Checks that what is at `place`, if anything, may give way to `source`.
+fn check_replacement<T: ReadTables>(
+    tables: &T,
+    source: &Entry,
+    place: &Dentry,
+    above_source: &[InodeId],
+    to: &Target,
+    mode: Replace,
+) -> Result<Result<(), Refusal>, T::Error> {
+    match (&place.entry, mode) {
+        (None, Replace::No | Replace::Yes) => {}
+        (None, Replace::Exchange) => return Ok(Err(not_found(to))),
+        (Some(_), Replace::No) => return Ok(Err(already_exists(to))),
+        (Some(old), Replace::Exchange) if above_source.contains(&old.inode) => {
+            return Ok(Err(refusals::exchanged_into_itself(to).into()));
+        }
+        (Some(_), Replace::Exchange) => {}
+        (Some(old), Replace::Yes) => match (source.is_directory(), old.is_directory()) {
+            (true, false) => return Ok(Err(refusals::not_a_directory(to).into())),
+            (false, true) => return Ok(Err(refusals::is_a_directory(to).into())),
+            (true, true) if !is_empty(tables, old.inode)? => return Ok(Err(refusals::not_empty(to).into())),
+            (true, true) | (false, false) => {}
+        },
+    }
+    Ok(Ok(()))
+}
+
+/// Removes an entry that gets another place.
+fn leave<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    (directory, name): (InodeId, &str),
+    entry: &Entry,
+    weight: Growth,
+    role: Role,
+) -> Result<(), T::Error> {
+    tables.remove_entry(directory, name)?;
+    keep_as_it_was(tables, cause, (directory, name), entry, (Change::Renamed, role))?;
+    add_totals(tables, directory, weight.reversed(), Some(cause.time))
+}
+
+/// Files an entry that had another place. Its open writes go with it. A file is a new object of its new key.
+fn move_to<T: Tables>(
+    tables: &mut T,
+    cause: Cause<'_>,
+    directory: InodeId,
+    name: &str,
+    mut entry: Entry,
+    weight: Growth,
+) -> Result<(), T::Error> {
+    if let EntryKind::File { open, .. } = &entry.kind {
+        for &first in open {
+            if let Some(mut used) = tables.run(first)? {
+                used.move_to(directory, name);
+                tables.put_run(&used)?;
+            }
+        }
+    }
+    if entry.is_directory() {
+        put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
+    } else {
+        entry.origin = Origin::default();
+        // All names of a file have the same attributes.
+        if cause.has_safe_undo()
+            && entry.attributes.extended.contains_key(ATTRIBUTES)
+            && !is_linked(tables, &entry)?
+        {
+            carry(cause, &mut entry.attributes, Operation::Rename);
+        }
+        store(
+            tables,
+            cause,
+            (directory, name),
+            &mut entry,
+            &AttributeChange::default(),
+        )?;
+    }
+    add_totals(tables, directory, weight, Some(cause.time))
+}
