@@ -21,12 +21,12 @@ use crate::domain::history::change_versions::what_stays;
 use crate::domain::history::past::Cause;
 use crate::domain::names::namespace::new_entry;
 use crate::domain::state::{
-    BlockRun, Entry, EntryKind, GarbageReason, OpenWrite, Stamp, Totals, UsedRun, WITH_LIMITS, WriteState,
+    BlockRun, Entry, EntryKind, GarbageReason, OpenWrite, Totals, UsedRun, WITH_LIMITS, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{Quotas, quotas_above};
 use crate::domain::tree::totals::Growth;
-use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, is_in_tree, place_of};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, is_in_tree};
 
 /// The most plain allocations of one file that are open at once. More are refused. The server must not drop an old one
 /// instead, because a client may still write it.
@@ -47,13 +47,7 @@ pub(crate) fn place_to_write<T: ReadTables>(
     cause: Cause<'_>,
     target: &Target,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        target,
-        Stamp::PRESENT,
-        LastLink::Follow
-    )?);
+    let place = allowed!(cause.place_to_write(tables, target, LastLink::Follow)?);
     Ok(match place.entry.as_ref().is_some_and(Entry::is_directory) {
         true => Err(refusals::is_a_directory(target).into()),
         false => Ok(place),

@@ -55,7 +55,7 @@ pub(crate) fn finalize<T: Tables>(
     target: &Target,
     content: Content<'_>,
 ) -> Result<Applied, T::Error> {
-    let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Follow)?;
+    let place = cause.place_to_write(tables, target, LastLink::Follow)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     if place.entry.as_ref().is_some_and(Entry::is_directory) {
         return Ok(is_directory(target));

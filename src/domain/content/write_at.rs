@@ -30,7 +30,7 @@ use crate::domain::state::{
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::Quotas;
-use crate::domain::tree::walk::{LastLink, allowed, place_of};
+use crate::domain::tree::walk::{LastLink, allowed};
 
 /// The work of each staged block. The answer lists them all, so a command must not have many more than one allocation can.
 const BLOCK_WORK: u64 = 4;
@@ -50,13 +50,7 @@ pub(crate) fn stage<T: Tables>(
     };
     let (place, found) = match ahead {
         true => (
-            allowed!(place_of(
-                tables,
-                cause.to_write(),
-                target,
-                Stamp::PRESENT,
-                LastLink::Keep
-            )?),
+            allowed!(cause.place_to_write(tables, target, LastLink::Keep)?),
             None,
         ),
         false => {

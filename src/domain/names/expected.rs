@@ -9,7 +9,7 @@ use crate::domain::command::{ClientOp, Expected, MountOp, Refusal, Target};
 use crate::domain::history::past::Cause;
 use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, place_of};
+use crate::domain::tree::walk::LastLink;
 
 pub(crate) fn check<T: ReadTables>(
     tables: &T,
@@ -45,7 +45,7 @@ pub(crate) fn check<T: ReadTables>(
         _ => return Ok(Ok(())),
     };
     let entry_at = |target: &Target| -> Result<_, T::Error> {
-        let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Keep)?;
+        let place = cause.place_to_write(tables, target, LastLink::Keep)?;
         Ok(place.ok().and_then(|place| place.entry))
     };
     let Some(entry) = entry_at(from)? else {

@@ -19,7 +19,7 @@ use crate::domain::tables::Tables;
 use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{add_totals, weight};
-use crate::domain::tree::walk::{LastLink, allowed, place_of};
+use crate::domain::tree::walk::{LastLink, allowed};
 
 /// Gives a file or a symbolic link one more name.
 pub(crate) fn link<T: Tables>(
@@ -29,13 +29,7 @@ pub(crate) fn link<T: Tables>(
     to: &Target,
 ) -> Result<Applied, T::Error> {
     let found = allowed!(resolve(tables, cause.to_write(), file, Stamp::PRESENT)?);
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        to,
-        Stamp::PRESENT,
-        LastLink::Keep
-    )?);
+    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
     if place.entry.is_some() {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
@@ -78,13 +72,7 @@ pub(crate) fn create_unnamed<T: Tables>(
     target: &Target,
     attributes: &AttributeChange,
 ) -> Result<Applied, T::Error> {
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        target,
-        Stamp::PRESENT,
-        LastLink::Keep
-    )?);
+    let place = allowed!(cause.place_to_write(tables, target, LastLink::Keep)?);
     let mut entry = allowed!(unplaced_entry(
         tables,
         cause,

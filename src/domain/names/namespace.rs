@@ -141,13 +141,7 @@ pub(crate) fn create<T: Tables>(
     kind: &NewKind,
     attributes: &AttributeChange,
 ) -> Result<Applied, T::Error> {
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        target,
-        Stamp::PRESENT,
-        LastLink::Keep
-    )?);
+    let place = allowed!(cause.place_to_write(tables, target, LastLink::Keep)?);
     if place.entry.is_some() {
         return Ok(Err(already_exists(target)));
     }

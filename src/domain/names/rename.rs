@@ -12,13 +12,13 @@ use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace
 use crate::domain::history::change_versions::{deleted, store, what_stays};
 use crate::domain::history::inode_names::{is_linked, moved};
 use crate::domain::history::past::{Cause, keep_as_it_was, replace};
-use crate::domain::state::{Change, Entry, EntryKind, Origin, Role, Stamp};
+use crate::domain::state::{Change, Entry, EntryKind, Origin, Role};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::depth::{check_move, put_in};
 use crate::domain::tree::object_lock::check_none_below;
 use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{Growth, add_totals, weight};
-use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of, with_those_above};
+use crate::domain::tree::walk::{Dentry, LastLink, allowed, with_those_above};
 
 pub(crate) fn rename<T: Tables>(
     tables: &mut T,
@@ -28,13 +28,7 @@ pub(crate) fn rename<T: Tables>(
     mode: Replace,
 ) -> Result<Applied, T::Error> {
     let (directory, name, source) = allowed!(existing(tables, cause.to_write(), from, LastLink::Keep)?);
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        to,
-        Stamp::PRESENT,
-        LastLink::Keep
-    )?);
+    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
     if directory == InodeId::NONE || place.directory == InodeId::NONE {
         return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
     }

@@ -51,13 +51,7 @@ pub(crate) fn copy<T: Tables>(
     let Some(mut source) = source.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
-    let place = allowed!(place_of(
-        tables,
-        cause.to_write(),
-        to,
-        Stamp::PRESENT,
-        LastLink::Keep
-    )?);
+    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
     if let Some(old) = &place.entry
         && (!may_replace || old.is_directory() || source.is_directory())
     {

@@ -212,7 +212,7 @@ pub(crate) fn move_inside<T: Tables>(
     cause: Cause<'_>,
     target: &Target,
 ) -> Result<Applied, T::Error> {
-    let place = place_of(tables, cause.to_write(), target, Stamp::PRESENT, LastLink::Keep)?;
+    let place = cause.place_to_write(tables, target, LastLink::Keep)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     let is_object = |entry: &Entry| entry.inode != InodeId::ROOT && (entry.is_file() || is_folder(entry));
     let Some(entry) = place.entry.filter(is_object) else {

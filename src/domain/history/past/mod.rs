@@ -16,7 +16,7 @@ use super::thinning::unseen_before;
 use crate::domain::access::rights::{Access, Demand};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
-use crate::domain::command::Refusal;
+use crate::domain::command::{Refusal, Target};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
     WITH_CREATION_TIMES, WITH_SAFE_UNDO, WITH_VERSIONS,
@@ -24,6 +24,7 @@ use crate::domain::state::{
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{Versioning, has_objects, versioning_at};
 use crate::domain::tree::totals::{Growth, add_totals};
+use crate::domain::tree::walk::{Dentry, LastLink, Missing, place_of};
 
 mod older_formats;
 
@@ -54,6 +55,16 @@ impl<'c> Cause<'c> {
     /// To change something.
     pub(crate) fn to_write(self) -> Demand<'c> {
         self.access.to(Right::Write)
+    }
+
+    /// Where `target` leads at present, if it may be changed.
+    pub(crate) fn place_to_write<T: ReadTables>(
+        self,
+        tables: &T,
+        target: &Target,
+        last_link: LastLink,
+    ) -> Result<Result<Dentry, Missing>, T::Error> {
+        place_of(tables, self.to_write(), target, Stamp::PRESENT, last_link)
     }
 
     /// [`Origin::ctime`](crate::domain::state::Origin::ctime) of what it changes.
