@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::standalone::{Standalone, turn};
 use crate::support::blocks::content;
-use crate::support::cluster::EVENTUALLY;
+use crate::support::cluster::{EVENTUALLY, copy_directory};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::process::{Signal, program, signal};
 use crate::support::small_disk::SmallDisk;
@@ -44,17 +44,6 @@ fn refusal(command: &mut Command) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-fn copy(from: &Path, to: &Path) {
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args([from, to])
-            .status()
-            .unwrap()
-            .success()
-    );
-}
-
 /// Makes it a directory as release 0.3.0 wrote it.
 fn make_old(data: &Path) {
     fs::remove_file(data.join("parts")).unwrap();
@@ -82,7 +71,7 @@ fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
     let server = Standalone::start(&data, &[]);
     put_files(&server);
     stop(server);
-    copy(&data.join("meta"), &old);
+    copy_directory(&data.join("meta"), &old);
     let served = || fs::read_to_string(data.join("blocks/served")).ok();
     let before = served();
     let server = Standalone::start(&data, &[]);
@@ -220,9 +209,9 @@ fn a_copy_has_files_and_keys_and_leaves_the_original_alone() {
     let token = token_of_new_user(&server.server);
     put_files(&server);
     stop(server);
-    copy(&data, &dir.path().join("new"));
+    copy_directory(&data, &dir.path().join("new"));
     make_old(&data);
-    copy(&data, &dir.path().join("old"));
+    copy_directory(&data, &dir.path().join("old"));
     fs::remove_dir_all(&data).unwrap();
     for name in ["new", "old"] {
         let server = Standalone::start(&dir.path().join(name), &[]);
