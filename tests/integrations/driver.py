@@ -106,11 +106,13 @@ class Node(Driver):
 
 
 class Container:
-    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None."""
+    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None. `access`: ro for `readOnly` in `volumeMounts`."""
 
-    def __init__(self, target, propagation="slave"):
+    def __init__(self, target, propagation="slave", access=None):
         self.data = servers.local_tree({})
         script = 'mount --rbind "$0" "$1" && mount --make-r$2 "$1" && umount -l "${0%/*}" && echo && exec cat'
+        if access:
+            script = script.replace("echo", f'mount -o remount,bind,{access} "$1" && echo')
         command = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, target, self.data, propagation]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         servers.processes.append(self.process)

@@ -74,6 +74,20 @@ class Volumes(unittest.TestCase):
         self.controller.create("theirs")
         self.assertIn("No such file", Container(self.node.publish("theirs", "theirs")).run("cat .past/linked/inner/secret", user=0))
 
+    def test_a_repair_keeps_a_container_read_only_that_the_driver_was_not_told_of(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        self.controller.create("sidecar")
+        target = node.publish("sidecar", "pod")
+        writer, reader = Container(target), Container(target, access="ro")
+        for name in ["first", "second"]:
+            device = writer.run("stat -c %d .")
+            os.kill(node.mounts()[0], signal.SIGKILL)
+            servers.until("it is back", lambda device=device: (now := writer.run("stat -c %d .")) != device and now.strip().isdigit())
+            servers.until("the writer writes", lambda name=name: writer.run(f"echo text >{name} && sync {name}") == "")
+            self.assertRegex(reader.run(f"cat {name}; touch other", user=0), "text\n.*Read-only")
+        self.assertEqual(Container(target).run("touch restarted"), "")
+
     def test_a_repair_follows_no_link(self):
         node = driver.Node(*self.site.options)
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)

@@ -22,6 +22,10 @@ const ESCAPES: [(&str, &str); 4] = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\0
 
 /// One of the mounts at a path.
 pub(crate) struct Layer {
+    pub(crate) id: String,
+    pub(crate) place: PathBuf,
+    /// Whether mounts propagate to it from another one.
+    pub(crate) is_slave: bool,
     /// `MAJOR:MINOR`. All binds of a mount have the same.
     pub(crate) device: String,
     pub(crate) is_minfs: bool,
@@ -30,6 +34,37 @@ pub(crate) struct Layer {
 }
 
 impl Layer {
+    /// From the fields of a line in `mountinfo`.
+    fn parse(fields: &[&str]) -> Option<Self> {
+        let [id, _, device, _, place, options, tags @ .., kind, source, _] = fields else {
+            return None;
+        };
+        Some(Layer {
+            id: (*id).to_owned(),
+            place: unescaped(place).into(),
+            is_slave: tags.iter().any(|tag| tag.starts_with("master:")),
+            device: (*device).to_owned(),
+            is_minfs: *kind == "fuse.minfs",
+            source: unescaped(source),
+            options: (*options).to_owned(),
+        })
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.options.split(',').any(|option| option == "ro")
+    }
+
+    /// The flags that a remount must repeat.
+    pub(crate) fn kept_flags(&self) -> MountFlags {
+        let flags = self.options.split(',').map(|option| match option {
+            "nodev" => MountFlags::NODEV,
+            "noexec" => MountFlags::NOEXEC,
+            "nosuid" => MountFlags::NOSUID,
+            _ => MountFlags::empty(),
+        });
+        flags.collect()
+    }
+
     /// Whether it is a mount of this path in the cluster.
     pub(crate) fn is_of(&self, path: &str) -> bool {
         self.is_minfs && self.source.strip_prefix("minfs:") == Some(path)
@@ -42,14 +77,22 @@ fn unescaped(listed: &str) -> String {
     })
 }
 
-/// The mounts of this process, at one moment.
+/// The mounts of a process, at one moment.
 pub(crate) struct Mounts(String);
 
 impl Mounts {
     pub(crate) fn read() -> io::Result<Self> {
-        Ok(Self(
-            String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned(),
-        ))
+        Self::of(Path::new("/proc/self"))
+    }
+
+    pub(crate) fn of(process: &Path) -> io::Result<Self> {
+        let listed = fs::read(process.join("mountinfo"))?;
+        Ok(Self(String::from_utf8_lossy(&listed).into_owned()))
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = Layer> {
+        let parse = |line: &str| Layer::parse(&Vec::from_iter(line.split(' ')));
+        self.0.lines().filter_map(parse)
     }
 
     /// The places at which a kubelet has bound a `subPath` of any mount at `target`, and the paths below that mount.
@@ -92,15 +135,7 @@ impl Mounts {
     pub(crate) fn top(&self, path: &Path) -> Option<Layer> {
         let layers = self.layers(path)?;
         let is_covered = |id: &str| layers.iter().any(|fields| fields[1] == id);
-        match layers.iter().rfind(|fields| !is_covered(fields[0]))?[..] {
-            [_, _, device, _, _, options, .., kind, source, _] => Some(Layer {
-                device: device.to_owned(),
-                is_minfs: kind == "fuse.minfs",
-                source: unescaped(source),
-                options: options.to_owned(),
-            }),
-            _ => None,
-        }
+        Layer::parse(layers.iter().rfind(|fields| !is_covered(fields[0]))?)
     }
 }
 
@@ -189,13 +224,7 @@ pub(crate) fn bind(source: &Path, below: Option<&Path>, target: &Path, is_read_o
     let step = source.with_extension("ro");
     fs::create_dir_all(&step)?;
     bind(root, None, &step)?;
-    let kept = layer.options.split(',').map(|option| match option {
-        "nodev" => MountFlags::NODEV,
-        "noexec" => MountFlags::NOEXEC,
-        "nosuid" => MountFlags::NOSUID,
-        _ => MountFlags::empty(),
-    });
-    let flags = kept.collect::<MountFlags>() | MountFlags::BIND | MountFlags::RDONLY;
+    let flags = layer.kept_flags() | MountFlags::BIND | MountFlags::RDONLY;
     let bound = mount_remount(&step, flags, "")
         .and_then(|()| bind(open(&step, AS_PATH, Mode::empty())?, below, target));
     detach(&step)?;

@@ -6,6 +6,7 @@
 //!
 //! Invariant: each call can be repeated, and the process can be killed at each step.
 
+mod containers;
 mod controller;
 mod copies;
 mod kernel;

@@ -23,6 +23,7 @@ use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
+use crate::containers;
 use crate::kernel::{self, Mounts};
 use crate::request::{self, Result, hash};
 
@@ -163,6 +164,28 @@ impl Place {
     }
 }
 
+/// Binds the mount of `path` at `source` over its `dead` targets. Each comes with whether it is read-only, and with its device.
+fn repair(path: &str, (source, live): (&Path, &str), dead: &[(PathBuf, bool, String)]) -> io::Result<()> {
+    // Then all binds begin read-only, so that none is writable there for a moment.
+    let has_readers = containers::has_read_only(&Vec::from_iter(dead.iter().map(|(.., device)| &**device)))?;
+    let bind_all = || {
+        for (target, is_read_only, _) in dead {
+            kernel::bind(source, None, target, *is_read_only || has_readers)
+                .map_err(|error| with_path(target, &error))?;
+        }
+        for (target, is_read_only, _) in dead {
+            kernel::repair_sub_paths((source, live), target, *is_read_only || has_readers)?;
+            log::info!("{path} is back at {}", target.display());
+        }
+        Ok(())
+    };
+    let bound = bind_all();
+    if has_readers {
+        containers::make_writable_again(live)?;
+    }
+    bound
+}
+
 impl Staged {
     pub(crate) fn new(record: Record) -> Self {
         Staged {
@@ -237,21 +260,14 @@ impl Staged {
         };
         let (directory, live) = (process.directory.clone(), process.device.clone());
         self.process = Some(process);
-        let mut dead = self.mounted_targets()?;
-        dead.retain(|(.., device)| *device != live);
-        for (target, is_read_only, _) in &dead {
-            kernel::bind(&directory, None, target, *is_read_only)
-                .map_err(|error| failed(with_path(target, &error)))?;
-            log::info!("{} is back at {}", self.record.path, target.display());
-        }
-        for (target, is_read_only, _) in dead {
-            let (source, live, target) = (directory.clone(), live.clone(), target.to_owned());
-            let repaired =
-                spawn_blocking(move || kernel::repair_sub_paths((&source, &live), &target, is_read_only));
-            repaired
-                .await
-                .map_err(|died| failed(died.into()))?
-                .map_err(failed)?;
+        let targets = self.mounted_targets()?.into_iter();
+        let dead = targets.filter(|(.., device)| *device != live);
+        let dead =
+            Vec::from_iter(dead.map(|(target, is_read_only, old)| (target.to_owned(), is_read_only, old)));
+        if !dead.is_empty() {
+            let (source, path) = (directory.clone(), self.record.path.clone());
+            let repaired = spawn_blocking(move || repair(&path, (&source, &live), &dead)).await;
+            repaired.map_err(|died| failed(died.into()))?.map_err(failed)?;
         }
         Ok(directory)
     }

@@ -17,8 +17,8 @@ spec:
     spec:
       {{- include "csi.pod" $c | nindent 6 }}
       automountServiceAccountToken: false
-      # The first process of the pod reaps what a crashed mount leaves.
-      shareProcessNamespace: true
+      # A repair must see which containers have a volume read-only. The node's first process reaps what a crashed mount leaves.
+      hostPID: true
       priorityClassName: system-node-critical
       # The mounts store their buffered writes.
       terminationGracePeriodSeconds: 120

@@ -1,0 +1,79 @@
+//! The mounts in the other mount namespaces of a node. The driver sees them if it shares the node's processes.
+//!
+//! A kubelet does not tell the driver that a container has a volume read-only, and a mount that propagates keeps its own flags.
+//! Invariant: a repair makes a place writable only if it was writable.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
+use rustix::mount::{MountFlags, mount_remount};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+
+use crate::kernel::{Layer, Mounts};
+
+/// One process for each view of the mounts, as its directory in `/proc`, with that view.
+fn views() -> io::Result<Vec<(PathBuf, Mounts)>> {
+    let mut seen = HashSet::new();
+    let view = |entry: fs::DirEntry| {
+        let (process, _) = (entry.path(), entry.file_name().to_str()?.parse::<u32>().ok()?);
+        let link = |name| fs::read_link(process.join(name)).ok();
+        seen.insert((link("ns/mnt")?, link("root")?)).then_some(())?;
+        Some((process.clone(), Mounts::of(&process).ok()?))
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(view).collect())
+}
+
+/// Whether a process has one of these devices read-only at a place that a repair reaches.
+pub(crate) fn has_read_only(devices: &[&str]) -> io::Result<bool> {
+    let counts = |layer: Layer| devices.contains(&&*layer.device) && layer.is_read_only() && layer.is_slave;
+    Ok(views()?.iter().any(|(_, mounts)| mounts.all().any(counts)))
+}
+
+/// Makes each read-only bind of the device `live` writable that covers a writable mount of MinFS.
+pub(crate) fn make_writable_again(live: &str) -> io::Result<()> {
+    for (process, mounts) in views()? {
+        let was_writable = |new: &Layer| {
+            let mut all = mounts.all();
+            all.any(|old| old.place == new.place && old.is_minfs && !old.is_read_only())
+        };
+        for layer in mounts.all().filter(|it| it.device == live && it.is_read_only()) {
+            if was_writable(&layer)
+                && let Err(error) = make_writable(&process, &layer)
+            {
+                let (place, process) = (layer.place.display(), process.display());
+                log::error!("{place} of {process} stays read-only: {error}");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn make_writable(process: &Path, layer: &Layer) -> io::Result<()> {
+    let below = layer.place.strip_prefix("/").unwrap_or(&layer.place);
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let place = open(process.join("root").join(below), flags, Mode::empty())?;
+    // The container may have put a link on the way.
+    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    if statx(&place, "", flags, StatxFlags::MNT_ID)?
+        .stx_mnt_id
+        .to_string()
+        != layer.id
+    {
+        return Err(io::Error::other("the path leads to another mount"));
+    }
+    let (namespace, own) = (File::open(process.join("ns/mnt"))?, File::open("/proc/self/fd")?);
+    let remount = || {
+        // SAFETY: this thread keeps the descriptors of the process. Only its directories become its own.
+        unsafe { unshare_unsafe(UnshareFlags::FS) }?;
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+        rustix::process::fchdir(&own)?;
+        let name = place.as_raw_fd().to_string();
+        mount_remount(name, layer.kept_flags() | MountFlags::BIND, "")
+    };
+    let done = std::thread::scope(|scope| scope.spawn(remount).join());
+    Ok(done.map_err(|_| io::Error::other("the thread has panicked"))??)
+}
