@@ -111,6 +111,18 @@ class Events(unittest.TestCase):
             slow.write(b" and the rest")
         self.expect((PUT, "slow", 17))
 
+    def test_a_removal_right_after_the_event_stays_in_the_history_and_a_joined_file_has_its_etag(self):
+        top = sites.mount(self, self.site) / self.bucket()
+        (top / "consumed").write_text("whole")
+        self.expect((PUT, "consumed", 5))
+        (top / "consumed").unlink()
+        self.expect((DELETE, "consumed", None))
+        self.assertIn(b"deleted", self.site.minfs("log", f"/{self.name}/consumed"))
+        self.site.put("/part", os.urandom(200_000))
+        self.site.minfs("join", "/part", "/part", f"/{self.name}/joined")
+        self.expect((PUT, "joined", 400_000))
+        self.assertEqual(self.receiver.listing(self.name)["joined"], listing(self.s3, self.name)["joined"])
+
     def test_versions_and_filters(self):
         bucket = self.bucket(rule(prefix="in/", suffix=".jpg"))
         self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})

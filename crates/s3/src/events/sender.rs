@@ -38,7 +38,8 @@ const GATHER: Duration = Duration::from_millis(50);
 const TICK: Duration = Duration::from_millis(250);
 
 /// A file without a checksum waits until it has not changed for this time. A mount says after a second that it has a file open.
-const QUIET: Duration = Duration::from_secs(3);
+/// If it deletes a file within five seconds of making it, the history has no removal to announce.
+const QUIET: Duration = Duration::from_millis(5500);
 
 /// A file that stays open waits so long.
 const QUIET_IF_OPEN: Duration = Duration::from_secs(600);
@@ -506,6 +507,11 @@ impl<'a> Sender<'a> {
                 // The watch will name it again.
                 Some(node) if node.kind() == Kind::File && !is_same(&node) => outdated.push(name),
                 None => outdated.push(name),
+                // It may have got its checksum meanwhile, and with it another ETag.
+                Some(node) if is_same(&node) => complete.push(Change {
+                    node: Some(node),
+                    ..waiting.change.clone()
+                }),
                 Some(_) => complete.push(waiting.change.clone()),
             }
         }
