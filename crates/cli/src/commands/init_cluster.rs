@@ -360,9 +360,10 @@ impl Plan<'_> {
         let (listen, own) = (self.s3_listen_of(host), certificate(Role::Gateway, "-s3")?);
         let key = self.former.as_ref().map(|former| former.write_key(&dir));
         let key = key.transpose()?.unwrap_or_default();
+        let kept = former.map(|_| grow::gateway_variables()).unwrap_or_default();
         setting(
             "s3.env",
-            format!("MINFS_SERVER={servers}\nLISTEN={listen}\n{own}{key}"),
+            format!("MINFS_SERVER={servers}\nLISTEN={listen}\n{own}{key}{kept}"),
         )?;
         unit("minfs-s3.service", GATEWAY)?;
         units.push("minfs-s3.service".to_owned());

@@ -38,6 +38,9 @@ WantedBy=multi-user.target
 /// The settings that a cluster has of its own.
 const REPLACED: [&str; 5] = ["server", "raft", "etcd", "security", "monitoring"];
 
+/// The variables of the unit `minfs-server` that a gateway takes, too.
+const OF_THE_GATEWAY: [&str; 3] = ["MINFS_WEBHOOKS", "MINFS_SIGN_ON", "MINFS_ALLOW_SSE_C"];
+
 /// A server that becomes the first host.
 pub(super) struct Former {
     /// Each directory, with the id of its DataServer.
@@ -268,12 +271,21 @@ fn settings_of(home: &Path) -> Result<Map<String, Value>, Failure> {
     Ok(settings)
 }
 
+fn unit_variables() -> String {
+    let text = text(Path::new("/etc/minfs/server.env"));
+    text.ok().flatten().unwrap_or_default()
+}
+
+/// The lines of `server.env` for the gateway of the first host. Only that host has the files which they name.
+pub(super) fn gateway_variables() -> String {
+    let of_unit = unit_variables();
+    let line = |name| Some(format!("{name}=\"{}\"\n", value_of(&of_unit, name)?));
+    OF_THE_GATEWAY.into_iter().filter_map(line).collect()
+}
+
 /// The key that the server has: that of the environment, of its unit, or of its directory.
 fn key_of(home: &Path) -> Result<Option<AccessKey>, Failure> {
-    let of_unit = text(Path::new("/etc/minfs/server.env"))
-        .ok()
-        .flatten()
-        .unwrap_or_default();
+    let of_unit = unit_variables();
     for names @ [id, secret] in [VARIABLES, MINIO_VARIABLES] {
         let in_unit = value_of(&of_unit, id).zip(value_of(&of_unit, secret));
         let key = AccessKey::from_variables(names).map_err(Failure::Usage)?;
