@@ -261,7 +261,9 @@ fn data_server_settings(
     meta_servers: Vec<String>,
 ) -> minfs_dataserver::Settings {
     let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), meta_servers);
-    settings.listen.set_port(ports::of_data_server(beside));
+    settings
+        .listen
+        .set_port(minfs_daemon::addresses::data_port_beside(beside));
     settings.monitoring_port = None;
     settings.at_rest = dir.at_rest.clone();
     settings.stop_timeout = (STOP_WITHIN - REQUESTS_END_WITHIN) / 2;

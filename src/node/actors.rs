@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use minfs_daemon::addresses;
 use minfs_security::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -336,6 +337,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),
         history_keep: config.history.keep,
+        port_beside: core.is_standalone.then_some(addresses::data_port_beside),
         security: core.security.clone(),
     }
 }

@@ -85,13 +85,20 @@ impl Credentials {
 
     /// What a new user tries first.
     pub(super) fn instructions(&self, endpoint: &str, meta_server: &str, console: Option<&str>) -> String {
-        let console = console
-            .map(|link| format!("console  {link}\n"))
-            .unwrap_or_default();
+        // Other accounts can read the journal, so it gets nothing that signs in.
+        let is_logged = prints_to_journal();
+        let console = console.map(|link| match link.split_once("login?") {
+            Some((address, _)) if is_logged => format!("console  {address}\n"),
+            _ => format!("console  {link}\n"),
+        });
+        let console = console.unwrap_or_default();
         let AccessKey { id, secret } = &self.key;
         let (key, export) = match &self.origin {
             Origin::File(file) => (
-                format!("{id}, with the secret {secret}"),
+                match is_logged {
+                    true => format!("{id}, with the secret in {}", file.display()),
+                    false => format!("{id}, with the secret {secret}"),
+                },
                 format!("AWS_SHARED_CREDENTIALS_FILE={}", quoted(file)),
             ),
             // The secret stays where it is.
@@ -117,6 +124,12 @@ Try it in another terminal:
 "
         )
     }
+}
+
+/// Whether the standard output is the stream to the journal that systemd names.
+fn prints_to_journal() -> bool {
+    let output = rustix::fs::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+    output.is_ok_and(|output| std::env::var("JOURNAL_STREAM") == Ok(output))
 }
 
 /// A path for a shell.

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use minfs_daemon::addresses::parse_listen;
+use minfs_daemon::addresses::{self, parse_listen};
 use minfs_daemon::listener;
 use minfs_proto::address::HostPort;
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
@@ -16,7 +16,7 @@ use super::Result;
 /// The port for clients is the first free one from here on. The other servers have their ports at these distances.
 const FIRST_PORT: u16 = 9090;
 const RAFT_OFFSET: u16 = 1000;
-const BLOCKS_OFFSET: u16 = 1089;
+const BLOCKS_OFFSET: u16 = addresses::META_SERVER - addresses::DATA_SERVER;
 
 const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
@@ -37,11 +37,6 @@ pub(super) fn first_free(known: &[u16]) -> Result<(u16, u16)> {
     let mut ports = ports.map(|port| (port, port + RAFT_OFFSET));
     let found = ports.find(|(port, raft)| [*port, *raft, port - BLOCKS_OFFSET].into_iter().all(is_free));
     Ok(found.ok_or_else(|| format!("no port from {first} to {} is free", first + 900))?)
-}
-
-/// The port of the DataServer beside the MetaServer at this address. 0: any.
-pub(super) fn of_data_server(meta_server: &str) -> u16 {
-    HostPort::split(meta_server).map_or(0, |address| address.port.saturating_sub(BLOCKS_OFFSET))
 }
 
 /// While the returned socket is open, no other account can listen at `address` and get the requests of clients. `None`: this
@@ -68,7 +63,7 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
         return Ok(Vec::new());
     };
     let mut reserved = Vec::new();
-    for port in [address.port, of_data_server(meta_server)] {
+    for port in [address.port, addresses::data_port_beside(meta_server)] {
         let own = minfs_proto::address::localhost();
         let second = SocketAddr::new(LOCALHOST[usize::from(own.is_ipv4())], port);
         let socket = reserve((own, port).into()).and_then(|_| reserve(second));

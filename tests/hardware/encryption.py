@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -153,6 +154,23 @@ def keys_rotate_while_clients_work():
     serve(disks, KEY)
     files.check()
     assert Path("d3/key.2").exists() and Path("d1/key.1").read_bytes().startswith(b"minfs")
+
+
+def a_new_disk_takes_no_key_that_the_others_refuse():
+    new_key()
+    for name in (disks := ["d1", "d2", "d3"]):
+        disk(name)
+    process, right = serve(disks, KEY), Path("key").read_text()
+    new_key()
+    pull("d3")
+    os.remove("d3.img")
+    disk("d3")
+    run("minfs replace-disk d3")
+    until("it names the key", lambda: re.search("d3 is not used: .*key", said()))
+    Path("key").write_text(right)
+    until("the disk is used", lambda: "d3 is used again" in said())
+    stop(process)
+    serve(disks, KEY)
 
 
 def killed_at(step, command):
@@ -308,6 +326,7 @@ def server(name):
 
 
 TESTS = [
+    a_new_disk_takes_no_key_that_the_others_refuse,
     only_the_key_opens_the_disk,
     a_start_names_the_way,
     keys_rotate_while_clients_work,

@@ -11,6 +11,14 @@ pub const META_SERVER: u16 = 9090;
 pub const RAFT: u16 = 10090;
 /// The default port of a DataServer.
 pub const DATA_SERVER: u16 = 8001;
+
+/// In a `minfs server`: the port of the DataServer beside the MetaServer at this address. 0: any.
+pub fn data_port_beside(meta_server: &str) -> u16 {
+    HostPort::split(meta_server).map_or(0, |address| {
+        address.port.saturating_sub(META_SERVER - DATA_SERVER)
+    })
+}
+
 /// The default port of the S3 gateway.
 pub const S3: u16 = 9000;
 /// The default port of etcd.

@@ -53,6 +53,8 @@ pub struct GatewaySettings {
     pub member_since_ms: i64,
     /// `history.keep`.
     pub history_keep: Duration,
+    /// In a `minfs server`: the port of the DataServer that shares the disk of the MetaServer at an address.
+    pub port_beside: Option<fn(&str) -> u16>,
     /// Who may ask, and what is recorded.
     pub security: Security,
 }

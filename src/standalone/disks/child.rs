@@ -7,6 +7,7 @@
 use std::fs;
 use std::future::pending;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -300,14 +301,14 @@ async fn raise(order: &Order, disk: &Disk, (state, proposer): &(StateReader, Pro
     client.upkeep().await?;
     let (factors, mut next) = (order.label.set.replication..order.replication, BlockId(0));
     loop {
-        let mut found = state.read(|view| view.runs_from(next, RUNS_PER_COMMAND))?;
-        let Some(last) = found.last() else { return Ok(()) };
-        next = BlockId(last.run.first.0 + last.run.count);
-        found.retain(|used| factors.contains(&used.run.replication));
-        let runs = Vec::from_iter(found.iter().map(|used| Piece {
-            first: used.run.first,
-            count: used.run.count,
-        }));
+        let (state, factors) = (state.clone(), factors.clone());
+        let runs = spawn_blocking(move || state.read(|view| runs_with(view, &factors, next))).await??;
+        // A write in place passes the old factor on to new runs, which may lie before `next`. So only a whole pass can end this.
+        next = match runs.last() {
+            Some(last) => BlockId(last.blocks().end),
+            None if next == BlockId(0) => return Ok(()),
+            None => BlockId(0),
+        };
         if !runs.is_empty() {
             let replicas = order.replication;
             proposer
@@ -315,6 +316,25 @@ async fn raise(order: &Order, disk: &Disk, (state, proposer): &(StateReader, Pro
                 .await?
                 .map_err(|refusal| refusal.message)?;
         }
-        tokio::task::yield_now().await;
     }
+}
+
+/// The first runs from `next` on that have one of these factors, for one command.
+fn runs_with<T: ReadTables>(
+    tables: &T,
+    factors: &Range<u32>,
+    mut next: BlockId,
+) -> std::result::Result<Vec<Piece>, T::Error> {
+    let mut found = Vec::new();
+    while found.is_empty() {
+        let page = tables.runs_from(next, RUNS_PER_COMMAND)?;
+        let Some(last) = page.last() else { break };
+        next = BlockId(last.run.first.0 + last.run.count);
+        let low = page.iter().filter(|used| factors.contains(&used.run.replication));
+        found.extend(low.map(|used| Piece {
+            first: used.run.first,
+            count: used.run.count,
+        }));
+    }
+    Ok(found)
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::child::{Event, Order, Preparation};
 use super::set::{Disk, Found};
 use super::stand_in::stand_in;
-use super::{HANGS_AFTER, Shared, State, Status};
+use super::{HANGS_AFTER, Shared, Slot, State, Status};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
 
 /// The time between two looks for a disk. After a process has failed, it is so many times longer as it has failed in a row.
@@ -123,7 +123,24 @@ impl Keeper {
     /// Looks at the directory, and returns if its process can start.
     async fn admit(&mut self) -> Result<()> {
         let (path, encryption) = (self.path.clone(), self.shared.borrow().encryption.clone());
-        let mut look = spawn_blocking(move || (Found::at(&path, &encryption), disk_of(&path)));
+        let is_running = |slot: &&Slot| matches!(slot.status, Status::Running { .. });
+        let other = self
+            .shared
+            .borrow()
+            .slots
+            .iter()
+            .find(is_running)
+            .map(|slot| slot.path.clone());
+        let mut look = spawn_blocking(move || {
+            let found = Found::at(&path, &encryption).and_then(|found| {
+                // A new disk takes any key, and the server starts only with one that opens all disks.
+                if let (Found::Blank { .. }, Some(other)) = (&found, other) {
+                    encryption.unlock(&other)?;
+                }
+                Ok(found)
+            });
+            (found, disk_of(&path))
+        });
         let (found, device) = match timeout(HANGS_AFTER, &mut look).await {
             Ok(seen) => seen?,
             Err(_) => {

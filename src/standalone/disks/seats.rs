@@ -1,9 +1,11 @@
-//! Which disks have MetaServers: three, or five if there are five disks, each on a device of its own.
+//! Which disks have MetaServers: three, or five if there are five disks, each on a device of its own. A disk that is
+//! drained gives its MetaServer to another one.
 //!
 //! The members of the cluster are the only record of that. One step looks at them, and makes at most one change.
 //!
 //! Invariant: a MetaServer goes on alone only if it is one of exactly two voters. Then it has all that was acknowledged.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
@@ -148,12 +150,14 @@ async fn step(shared: &Shared) -> Result<()> {
     set_leader(upkeep.is_some());
     let (leader, upkeep) = leader.zip(upkeep).ok_or("the MetaServers have no leader")?;
 
-    let (mut lacks, mut blank) = (None, Vec::new());
+    let (mut lacks, mut blank, mut drained) = (None, Vec::new(), Vec::new());
     let change = {
         let state = shared.borrow();
-        for (slot, disk) in state.slots.iter().map(|slot| (slot, state.disk_of(slot))) {
+        for (at, slot) in state.slots.iter().enumerate() {
+            let disk = state.disk_of(slot);
             let known =
                 disk.and_then(|disk| upkeep.data_servers.iter().rfind(|it| it.addr == disk.data_addr()));
+            drained.extend(known.filter(|known| known.draining).map(|_| at));
             match known {
                 _ if matches!(slot.status, Status::Down { .. }) => continue,
                 // Its label shows that the disk is mounted.
@@ -173,7 +177,7 @@ async fn step(shared: &Shared) -> Result<()> {
                 slot.path.display()
             ));
         }
-        next_change(&state, leader, &statuses)
+        next_change(&state, leader, &statuses, &drained)
     };
     // An operator has removed these.
     shared.send_if_modified(|state| {
@@ -231,6 +235,7 @@ fn next_change(
     state: &State,
     leader: &GetNodeStatusResponse,
     statuses: &[GetNodeStatusResponse],
+    drained: &[usize],
 ) -> Option<Change> {
     let members = Vec::from_iter(leader.members.iter().filter(|member| !member.leaving));
     let mut seated = Vec::from_iter(members.iter().filter_map(|member| slot_of(state, &member.name)));
@@ -252,8 +257,12 @@ fn next_change(
         return Some(Change::Wait);
     }
     // On a single device, a directory can still be lost by itself.
-    let (devices, slots) = (state.devices(), &state.slots);
-    let wanted = match if devices > 1 { devices } else { slots.len() } {
+    let slots = &state.slots;
+    let staying = Vec::from_iter((0..slots.len()).filter(|at| !drained.contains(at)));
+    let devices = staying.iter().map(|at| &state.first_on_device(&slots[*at]).path);
+    let devices = BTreeSet::from_iter(devices).len();
+    seated.retain(|at| staying.contains(at));
+    let wanted = match if devices > 1 { devices } else { staying.len() } {
         5.. => 5,
         fewer => fewer.min(3),
     };
@@ -261,7 +270,11 @@ fn next_change(
         let shares = |other: &usize| other == at || devices > 1 && slots[*other].device == slots[*at].device;
         matches!(slots[*at].status, Status::Running { .. }) && !seated.iter().any(shares)
     };
-    let mut free = (0..slots.len()).filter(is_free).filter(|_| seated.len() < wanted);
+    let mut free = staying
+        .iter()
+        .copied()
+        .filter(is_free)
+        .filter(|_| seated.len() < wanted);
     if slots
         .iter()
         .any(|slot| matches!(slot.status, Status::Starting | Status::Waiting))
@@ -282,5 +295,12 @@ fn next_change(
         .iter()
         .find(is_absent)
         .filter(|_| seated.len() >= wanted.max(3));
-    absent.map(|member| Change::Remove(member.name.clone()))
+    let is_drained = |member: &&&Member| slot_of(state, &member.name).is_some_and(|at| drained.contains(&at));
+    let of_drained = members
+        .iter()
+        .find(is_drained)
+        .filter(|_| seated.len() >= wanted.max(1));
+    absent
+        .or(of_drained)
+        .map(|member| Change::Remove(member.name.clone()))
 }

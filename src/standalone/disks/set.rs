@@ -84,7 +84,10 @@ impl Disk {
 
     /// The address of its DataServer.
     pub fn data_addr(&self) -> String {
-        format!("localhost:{}", ports::of_data_server(&self.grpc_addr))
+        format!(
+            "localhost:{}",
+            minfs_daemon::addresses::data_port_beside(&self.grpc_addr)
+        )
     }
 }
 

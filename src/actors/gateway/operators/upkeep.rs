@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use minfs_proto::address::HostPort;
 use minfs_proto::admin::{
     AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
     GetUpkeepResponse,
@@ -49,7 +50,9 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
         data_servers: servers
             .map(|report| {
                 let found = found(report).unwrap_or_default();
-                data_server(report, unrecorded(report), found, now_ms)
+                let mut server = data_server(report, unrecorded(report), found, now_ms);
+                server.drained &= !has_meta_server(backend, &server.addr);
+                server
             })
             .collect(),
         garbage_runs,
@@ -71,6 +74,18 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
             .read(|view| view.counters())?
             .encryption_required,
     })
+}
+
+/// Whether the disk of this DataServer in a `minfs server` has a member, which must move before the disk can go.
+fn has_meta_server(backend: &Backend, data_addr: &str) -> bool {
+    let port = HostPort::split(data_addr).map(|address| address.port);
+    let beside = |port_of: fn(&str) -> u16| {
+        backend
+            .members()
+            .iter()
+            .any(|(_, addr)| Some(port_of(addr)) == port)
+    };
+    backend.settings.port_beside.is_some_and(beside)
 }
 
 /// Which losses the cluster survives.

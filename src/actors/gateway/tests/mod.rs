@@ -506,6 +506,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         block_size: BLOCK,
         member_since_ms: 0,
         history_keep: Duration::ZERO,
+        port_beside: None,
         security: Default::default(),
     }
 }

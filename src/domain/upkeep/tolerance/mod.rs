@@ -314,7 +314,11 @@ impl Tolerance {
         let mut found = Tolerance {
             zones: zones.min(site.majority_bears(Level::Zone)),
             hosts: hosts.min(site.majority_bears(Level::Host)),
-            disks: if meta_servers > 0 { disks } else { 0 },
+            // In a `minfs server`, each MetaServer shares its disk with a DataServer.
+            disks: match site.recovers || meta_servers == 0 {
+                true => disks.min(meta_servers),
+                false => disks,
+            },
             meta_servers,
             at_risk: zones == 0
                 && !site.has_disks_as_zones()

@@ -54,6 +54,10 @@ impl World {
     }
 
     fn tolerance(&self, backup: Backup) -> Tolerance {
+        self.tolerance_as(backup, false)
+    }
+
+    fn tolerance_as(&self, backup: Backup, recovers: bool) -> Tolerance {
         let mut all = Exposure::default();
         for file in &self.files {
             let mut one = Exposure::default();
@@ -77,7 +81,7 @@ impl World {
             answers,
         };
         let site = Site {
-            recovers: false,
+            recovers,
             data_servers: self.servers.iter().map(disk).collect(),
             voters: self.voters.iter().zip(1..).map(voter).collect(),
             replication: 3,
@@ -318,6 +322,8 @@ fn the_line_names_the_loss_and_what_to_do() {
         let line = world.tolerance(Backup::Unknown).summary;
         assert!(line.starts_with(begins), "{line}");
     }
+    let of_one_server = |count| site(&vec![1; count], &vec![1; count], 3).tolerance_as(Backup::Unknown, true);
+    assert_eq!([3, 5].map(|count| of_one_server(count).disks), [1, 2]);
     let failing = site(&[1], &[1], 1).tolerance(Backup::Failing);
     assert!(failing.at_risk && failing.summary.contains("backup has failed"));
     assert!(site(&[1], &[1], 1).tolerance(Backup::SameDisk).at_risk);
