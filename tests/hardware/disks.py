@@ -152,6 +152,22 @@ def a_server_takes_more_disks_and_new_ones():
     files.check()
 
 
+def drained_disks_give_up_their_meta_servers():
+    disks, files = new_disks(6), Files()
+    process = serve(disks[:3], "--bucket files")
+    files.put()
+    assert "Survives the loss of any 1 disk." in until("it is known", lambda: "Survives" in (line := run("minfs cluster")) and line)
+    stop(process)
+    process = serve(disks)
+    for number in range(1, 4):
+        run(f"minfs node drain localhost:800{number}")
+    stop(process)
+    serve(disks[3:])
+    os.environ["MINFS_SERVER"] = said().split("--server ")[1].split()[0]
+    files.check()
+    assert meta_servers() == 3
+
+
 def either_of_two_disks_goes_on_alone():
     disks, files = new_disks(2), Files()
     serve(disks, "--bucket files")
@@ -262,6 +278,22 @@ def coded_files_survive_two_disks_and_a_third_deletes_nothing():
     files.check()
 
 
+def one_deep_check_finds_all_lost_blocks_of_a_file():
+    serve(disks := new_disks(3), "--bucket files")
+    (files := Files()).put([13 << 20])
+    until("all replicas are there", is_whole)
+    os.mkdir("backups")
+    run("minfs backup create --with-content backups")
+    for path in [path for name in disks for path in Path(name, "blocks").glob("*/*/*/*.dat")]:
+        with open(path, "r+b") as file:
+            file.seek(100_000)
+            file.write(b"rot")
+    run("minfs fsck --deep", code=10)
+    until("the leader knows of them", lambda: "4 blocks cannot be repaired" in run("minfs fsck", code=None))
+    run("minfs backup repair backups")
+    files.check()
+
+
 def a_drain_keeps_the_shards_spread():
     meta_server("127.0.0.1", 3, "scheduler: {erasure_delay: 0s, fsck_interval: 1s}\n")
     for number in range(1, 4):
@@ -279,9 +311,11 @@ def a_drain_keeps_the_shards_spread():
 
 TESTS = [
     a_drain_keeps_the_shards_spread,
+    one_deep_check_finds_all_lost_blocks_of_a_file,
     files_users_and_keys_survive_each_disk,
     coded_files_survive_two_disks_and_a_third_deletes_nothing,
     a_server_takes_more_disks_and_new_ones,
+    drained_disks_give_up_their_meta_servers,
     either_of_two_disks_goes_on_alone,
     a_full_disk_and_damaged_settings_stop_no_start,
     directories_of_one_device_and_of_two_servers_are_named,

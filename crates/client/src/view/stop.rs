@@ -46,7 +46,10 @@ impl fmt::Display for StopRisk {
                 )
             }
             StopRisk::SingleReplica { blocks } => {
-                write!(f, "{blocks} blocks would have a single replica left")
+                write!(
+                    f,
+                    "{blocks} blocks would have a single replica left, or no spare shard"
+                )
             }
         }
     }

@@ -80,8 +80,15 @@ pub(super) async fn set(
         scheme.filter(|_| redundancy(&reports, scheme, replication, counters.next_block).is_none())
     {
         let (count, width) = (takers(&reports).count(), scheme.width());
+        let full = reports
+            .listed()
+            .filter(|it| it.runs() && !it.takes_blocks)
+            .count();
         return Err(Refusal::about_servers(match count < width {
             _ if counters.next_block >= CODED_BELOW => "the block numbers of this cluster are too high for erasure coding".to_owned(),
+            true if count + full >= width => format!(
+                "{scheme} needs {width} DataServers with space for shards, and {full} are full or take no blocks: see `minfs cluster`"
+            ),
             true => format!("{scheme} needs {width} DataServers of this release that take blocks, and there are {count}"),
             false => format!(
                 "{scheme} would put more than {} shards of a block on one host, disk or zone, and the block would be lost with it",

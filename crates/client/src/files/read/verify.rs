@@ -75,7 +75,7 @@ impl Verifier {
         let (name, size) = (&file.name, file.node.size);
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
         let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
-        let (mut compared, mut length) = (HashSet::new(), 0);
+        let (mut compared, mut length, mut lost) = (HashSet::new(), 0, None);
         while length < size {
             let page = file.page_at(length).await?;
             let Some(Placed { block, offset, .. }) = page.block_at(length) else {
@@ -86,24 +86,34 @@ impl Verifier {
                 return Err(changed(name));
             }
             length += block.size;
-            if !self.files.has_extents(block) {
-                let (data, count) = self.compare_replicas(name, block, &mut found).await?;
-                hash.add_block(&data);
-                drop(data);
-                read(block.size, count).await;
-                continue;
+            let is_patched = self.files.has_extents(block);
+            let stored = match is_patched {
+                true => Vec::from_iter(stored_blocks(block).filter(|it| compared.insert(it.id))),
+                false => vec![block],
+            };
+            for stored in stored {
+                let count = match self.compare_replicas(name, stored, &mut found).await {
+                    Ok((data, count)) => {
+                        if !is_patched {
+                            hash.add_block(&data);
+                        }
+                        count
+                    }
+                    // A DataServer finds damage only in what is read, and a repair needs to know all of it.
+                    Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == stored.id) => {
+                        lost.get_or_insert(error);
+                        1
+                    }
+                    Err(error) => return Err(lost.unwrap_or(error)),
+                };
+                read(stored.size, count).await;
             }
-            for stored in stored_blocks(block) {
-                if compared.insert(stored.id) {
-                    let (_, count) = self.compare_replicas(name, stored, &mut found).await?;
-                    read(stored.size, count).await;
-                }
-            }
-            if has_checksum {
+            if is_patched && has_checksum && lost.is_none() {
                 let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
                 hash.add_block(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
             }
         }
+        lost.map_or(Ok(()), Err)?;
         let length = length.max(file.first.end());
         if length != size {
             return Err(file.damaged(&format!("{length} bytes instead of {size}")));
