@@ -2,17 +2,23 @@
 # Upgrades a running cluster from another release to this one, one server at a time, forward and back, with kills, while
 # clients write and read (tests/cluster/upgrade.rs). No request may fail.
 #
-#   scripts/upgrade.sh [REVISION]
+#   scripts/upgrade.sh [REVISION] [-- COMMAND...]
 #
 # REVISION is release 0.3.0 or a later revision. The default is the last release in CHANGELOG.md. Its programs are built in
-# target/former, which stays for the next run.
+# target/former, which stays for the next run. A COMMAND runs instead of the test, and finds them in MINFS_FORMER_PROGRAMS.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-case "${1:-}" in
--*) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
+revision="$(sed -n 's/^Commit: `\(.*\)`$/\1/p' CHANGELOG.md | head -n 1)"
+if [[ "${1:--}" != -* ]]; then
+    revision="$1"
+    shift
+fi
+case "$#:${1:-}" in
+0:) set -- cargo test --locked --test cluster upgrade:: -- --ignored --nocapture ;;
+*:--) shift ;;
+*) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
 esac
-revision="${1:-$(sed -n 's/^Commit: `\(.*\)`$/\1/p' CHANGELOG.md | head -n 1)}"
 commit="$(git rev-parse --verify --quiet "$revision^{commit}")" || {
     echo "upgrade.sh: git does not know the revision '$revision'" >&2
     exit 2
@@ -27,5 +33,4 @@ trap remove_source EXIT
 git worktree add --quiet --detach "$source" "$commit"
 echo "upgrade.sh: building $(git log -1 --format='%h %s' "$commit")"
 (cd "$source" && CARGO_TARGET_DIR="$target/former" cargo build --locked --bins)
-MINFS_FORMER_PROGRAMS="$target/former/debug" \
-    cargo test --locked --test cluster upgrade:: -- --ignored --nocapture
+MINFS_FORMER_PROGRAMS="$target/former/debug" "$@"

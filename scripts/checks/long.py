@@ -2,7 +2,7 @@
 """Runs the long tests: each ignored test, and each proof of the manual that plain scripts/test.sh leaves out.
 
 The servers are the release build, or the programs in MINFS_BIN_DIR. The code of the tests is the debug build.
-MINFS_FORMER_PROGRAMS may name the programs of the last release; otherwise the part `upgrade` builds them.
+MINFS_FORMER_PROGRAMS may name the programs of the last release; otherwise the parts `upgrade` and `year` build them.
 """
 
 import argparse
@@ -55,12 +55,18 @@ def all_parts(full: bool) -> dict[str, Part]:
 
     cluster, units = "--test cluster", "--lib --release" if full else "--lib"
     cargo_install = "python3 -u tests/install/cargo.py"
+    year = "python3 -B -u tests/year/main.py"
     has_former = bool(os.environ.get("MINFS_FORMER_PROGRAMS"))
     return {
         "upgrade": Part(
             "rolling upgrades from the last release, which it builds",
             ignored(cluster, "upgrade::") if has_former else Step("scripts/upgrade.sh", "upgrade::"),
             tools="s3",
+        ),
+        "year": Part(
+            "a year of a site on machines with systemd: from the last release to a cluster, bad days, and a restore",
+            Step(year if has_former else f"scripts/upgrade.sh -- {year}"),
+            tools="package fuse s3 grpc", root=True,
         ),
         "faults": Part(
             "linearizability under random faults, restores, failing disks",

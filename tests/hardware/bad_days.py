@@ -278,11 +278,11 @@ def the_restore_of_the_manual_works_on_a_new_site():
     for command in commands:
         command, _, where = command.partition("#")
         command = re.sub(r"^sudo (-u minfs )?", "", command.strip()).replace("/mnt/backups", "place")
-        if command == "systemctl stop minfs-metaserver":
+        if command == "systemctl stop metaserver":
             for process in running:
                 process.kill()
                 process.wait()
-        elif command == "systemctl start minfs-metaserver":
+        elif command == "systemctl start metaserver":
             running = meta_servers()
         elif command.startswith("minfs fsck"):
             until("all files are healthy", functools.partial(works, command))

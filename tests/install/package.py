@@ -5,13 +5,11 @@ MINFS_OLD_PACKAGE names the package of an earlier release, to upgrade from. With
 import os
 import secrets
 import shutil
-import signal
-import subprocess
 import time
-from pathlib import Path
 
 import sandbox
-from common import PROGRAMS, ROOT, run, succeeds, until
+from common import PROGRAMS, ROOT, run
+from machine import Machine
 
 HOSTS = {name: f"10.32.0.{number}" for number, name in enumerate(["one", "h1", "h2", "h3", "g1a", "g1b", "g1c", "g3a", "g3b", "g3c"], 1)}
 CONTENT = secrets.token_hex(3_000_000)
@@ -38,66 +36,13 @@ def prepare(work):
     run("chmod", "-R", "a+rX", shared)
 
 
-class Host:
-    """A machine in the test's network. Called with a script, it runs that there."""
-
+class Host(Machine):
     def __init__(self, work, name):
-        self.name = name
-        self.root = work / name / "root"
-        for part in ["root", "upper", "work"]:
-            (work / name / part).mkdir(mode=0o755, parents=True)
-        layers = f"lowerdir={sandbox.debian()},upperdir={work / name}/upper,workdir={work / name}/work"
-        run("mount", "-t", "overlay", "-o", layers, "overlay", self.root)
-        (self.root / "etc/hostname").write_text(f"{name}\n")
-        # Debian's installer gives a machine's own name this address.
-        names = HOSTS | {"localhost": "127.0.0.1", name: "127.0.1.1"}
-        (self.root / "etc/hosts").write_text("".join(f"{ip} {host}\n" for host, ip in names.items()))
-        (self.root / "etc/resolv.conf").write_text("")
-        run("ip", "netns", "add", name)
-        run("ip", "link", "add", name, "up", "master", "switch", "type", "veth", "peer", "name", "eth0", "netns", name)
-        run("ip", "-netns", name, "address", "add", f"{HOSTS[name]}/24", "dev", "eth0")
-        for device in ["lo", "eth0"]:
-            run("ip", "-netns", name, "link", "set", device, "up")
-        self.options = [f"--directory={self.root}", f"--machine={name}", f"--network-namespace-path=/run/netns/{name}"]
-        self.options += [f"--bind={work}/shared:/shared", "--bind=/dev/fuse"]
+        binds = []
         for disk in ["disk1", "disk2", "disk3"]:
-            (work / name / disk).mkdir(mode=0o755)
-            self.options.append(f"--bind={work / name / disk}:/mnt/{disk}")
-        self.boot()
-        self("useradd --create-home anna")
-
-    def boot(self):
-        cgroup = Path("/sys/fs/cgroup") / f"{self.name}-{secrets.token_hex(4)}"
-        cgroup.mkdir()
-        alone = ["--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off", "--timezone=off", "--console=passive"]
-        command = ["systemd-nspawn", "--quiet", "--boot", *alone, *self.options]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, preexec_fn=lambda: sandbox.join(cgroup))
-
-        def first_process():
-            assert self.process.poll() is None, "systemd-nspawn has ended"
-            processes = cgroup / "payload/init.scope/cgroup.procs"
-            return processes.exists() and processes.read_text().split()
-
-        self.pid = until(f"systemd runs on {self.name}", first_process)[0]
-        until(f"{self.name} has booted", lambda: self("systemctl is-system-running", code=None).strip() in ("running", "degraded"))
-
-    def power_off(self):
-        os.kill(int(self.pid), signal.SIGRTMIN + 4)
-        self.process.wait(timeout=120)
-
-    def command(self, script, user):
-        environment = ["PATH=/usr/sbin:/usr/bin", "LANG=C.UTF-8", f"HOME={'/root' if user == 'root' else f'/home/{user}'}"]
-        account = ["setpriv", f"--reuid={user}", f"--regid={user}", "--init-groups", "env", "-i", *environment]
-        return ["nsenter", f"--target={self.pid}", "--all", *account, "bash", "-eo", "pipefail", "-c", f"cd; {script}"]
-
-    def __call__(self, script, user="root", **options):
-        return run(*self.command(script, user), **options)
-
-    def until(self, script, user="root"):
-        until(f"on {self.name}: {script}", lambda: succeeds(*self.command(script, user)))
-
-    def install(self, package):
-        self(f"DEBIAN_FRONTEND=noninteractive apt-get install -y -o Dpkg::Options::=--force-confold /shared/{package}.deb")
+            (work / name / disk).mkdir(mode=0o755, parents=True)
+            binds.append(f"{work / name / disk}:/mnt/{disk}")
+        super().__init__(work, name, HOSTS, binds)
 
     def running(self):
         """The units of MinFS that run, each with its process."""

@@ -11,9 +11,9 @@ from urllib.parse import unquote_plus
 class Receiver(http.server.ThreadingHTTPServer):
     request_queue_size = 128
 
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url, self.records, self.failures = f"http://127.0.0.1:{self.server_port}/hook", [], 0.0
+    def __init__(self, host="127.0.0.1"):
+        super().__init__((host, 0), Handler)
+        self.url, self.records, self.failures = f"http://{host}:{self.server_port}/hook", [], 0.0
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, *_):

@@ -1,6 +1,6 @@
 """An S3 server for `differential.py`: moto, corrected where it differs from the documentation of AWS.
 
-Each function corrects one difference. The section "Compared with another implementation" of `docs/reference/s3.md` lists them.
+Each function corrects one difference.
 """
 
 import functools

@@ -18,7 +18,7 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
-/// The most work of one command. `docs/reference/limits.md` says how long that takes.
+/// The most work of one command. `docs/performance/README.md` says how long that takes.
 pub const MAX_WORK: u64 = 400_000;
 
 /// A command may take [`MAX_WORK`] if those before it in its log entry have taken at most so much.

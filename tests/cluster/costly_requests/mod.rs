@@ -33,7 +33,7 @@ use crate::support::s3_gateway::Gateway;
 const CAP: u64 = 1536 << 20;
 
 /// The 99th percentile of the other user's puts stays below this: beside one kind of request, and beside all kinds together.
-/// `docs/reference/limits.md` states both.
+/// `docs/performance/README.md` states both.
 const P99: Duration = Duration::from_millis(350);
 const P99_TOGETHER: Duration = Duration::from_millis(500);
 
