@@ -19,7 +19,6 @@ mod operation;
 mod plot;
 mod report;
 mod results;
-#[path = "../common/run.rs"]
 mod run;
 mod settings;
 mod site;

@@ -151,13 +151,6 @@ impl Load {
         .await
     }
 
-    /// The time of the first acknowledgement after `moment`. The request may have been sent earlier.
-    pub fn first_answer_after(&self, moment: Instant) -> Option<Instant> {
-        let book = self.shared.book.lock().unwrap();
-        let answered = book.acknowledged.iter().map(|done| done.answered);
-        answered.filter(|at| *at > moment).min()
-    }
-
     /// The longest time without an acknowledgement, from `since` on.
     pub fn longest_pause(&self, since: Instant) -> Duration {
         let book = self.shared.book.lock().unwrap();
