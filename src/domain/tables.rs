@@ -5,7 +5,7 @@ use std::ops::{Range, RangeInclusive};
 
 use minfs_leases::Need;
 use minfs_leases::records::Key;
-use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
 
 use crate::domain::command::{Applied, Refusal, RequestId};
 pub use crate::domain::state::ExpiryKey;
@@ -104,8 +104,12 @@ pub trait ReadTables {
     }
     /// Says that the present change needs this, beside what its [accesses](crate::domain::mounts::claims) show.
     fn claim(&self, _directory: InodeId, _need: Need) {}
-    /// Up to `limit` runs of stored blocks whose first block is in this range, in the order of their blocks.
-    fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
+    /// Up to `limit` runs whose first block is in this range, in the order of their blocks. Those of patched blocks come last.
+    fn all_runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
+    /// The same for stored blocks only.
+    fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
+        self.all_runs_within(firsts.start..firsts.end.min(PATCHED_FROM), limit)
+    }
     /// The same from a block on.
     fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
         self.runs_within(from.0..u64::MAX, limit)

@@ -79,13 +79,16 @@ class Volumes(unittest.TestCase):
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
         self.controller.create("sidecar")
         target = node.publish("sidecar", "pod")
-        writer, reader = Container(target), Container(target, access="ro")
+        writer, reader, nested = Container(target), Container(target, access="ro"), Container(target)
+        inner = ["sh", "-c", 'mkdir "$0" && mount -t tmpfs none "$0"', nested.data / "tmp"]
+        subprocess.run(["nsenter", f"--mount=/proc/{nested.process.pid}/ns/mnt", *inner], check=True)
         for name in ["first", "second"]:
             device = writer.run("stat -c %d .")
             os.kill(node.mounts()[0], signal.SIGKILL)
             servers.until("it is back", lambda device=device: (now := writer.run("stat -c %d .")) != device and now.strip().isdigit())
             servers.until("the writer writes", lambda name=name: writer.run(f"echo text >{name} && sync {name}") == "")
             self.assertRegex(reader.run(f"cat {name}; touch other", user=0), "text\n.*Read-only")
+            self.assertIn("Read-only", nested.run("touch tmp/private", user=0))
         self.assertEqual(Container(target).run("touch restarted"), "")
 
     def test_a_repair_follows_no_link(self):

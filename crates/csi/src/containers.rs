@@ -1,7 +1,8 @@
 //! The mounts in the other mount namespaces of a node. The driver sees them if it shares the node's processes.
 //!
 //! A kubelet does not tell the driver that a container has a volume read-only, and a mount that propagates keeps its own flags.
-//! Invariant: a repair makes a place writable only if it was writable.
+//! It also covers the mounts inside the volume, and would take their writes.
+//! Invariant: a repair makes a place writable only if it was writable, and has no other mount below it.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -27,10 +28,20 @@ fn views() -> io::Result<Vec<(PathBuf, Mounts)>> {
     Ok(fs::read_dir("/proc")?.flatten().filter_map(view).collect())
 }
 
-/// Whether a process has one of these devices read-only at a place that a repair reaches.
-pub(crate) fn has_read_only(devices: &[&str]) -> io::Result<bool> {
-    let counts = |layer: Layer| devices.contains(&&*layer.device) && layer.is_read_only() && layer.is_slave;
-    Ok(views()?.iter().any(|(_, mounts)| mounts.all().any(counts)))
+fn has_inner_mounts(mounts: &Mounts, place: &Path) -> bool {
+    mounts
+        .all()
+        .any(|it| it.place != place && it.place.starts_with(place))
+}
+
+/// Whether a repair of these devices reaches a place that must not become writable.
+pub(crate) fn needs_read_only(devices: &[&str]) -> io::Result<bool> {
+    Ok(views()?.iter().any(|(_, mounts)| {
+        let mut reached = mounts
+            .all()
+            .filter(|it| it.is_slave && devices.contains(&&*it.device));
+        reached.any(|it| it.is_read_only() || has_inner_mounts(mounts, &it.place))
+    }))
 }
 
 /// Makes each read-only bind of the device `live` writable that covers a writable mount of MinFS.
@@ -42,7 +53,7 @@ pub(crate) fn make_writable_again(live: &str) -> io::Result<()> {
         };
         for layer in mounts.all().filter(|it| it.device == live && it.is_read_only()) {
             if was_writable(&layer)
-                && let Err(error) = make_writable(&process, &layer)
+                && let Err(error) = make_writable(&process, &mounts, &layer)
             {
                 let (place, process) = (layer.place.display(), process.display());
                 log::error!("{place} of {process} stays read-only: {error}");
@@ -52,7 +63,10 @@ pub(crate) fn make_writable_again(live: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn make_writable(process: &Path, layer: &Layer) -> io::Result<()> {
+fn make_writable(process: &Path, mounts: &Mounts, layer: &Layer) -> io::Result<()> {
+    if has_inner_mounts(mounts, &layer.place) {
+        return Err(io::Error::other("it covers other mounts: restart the container"));
+    }
     let below = layer.place.strip_prefix("/").unwrap_or(&layer.place);
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let place = open(process.join("root").join(below), flags, Mode::empty())?;

@@ -167,20 +167,20 @@ impl Place {
 /// Binds the mount of `path` at `source` over its `dead` targets. Each comes with whether it is read-only, and with its device.
 fn repair(path: &str, (source, live): (&Path, &str), dead: &[(PathBuf, bool, String)]) -> io::Result<()> {
     // Then all binds begin read-only, so that none is writable there for a moment.
-    let has_readers = containers::has_read_only(&Vec::from_iter(dead.iter().map(|(.., device)| &**device)))?;
+    let is_guarded = containers::needs_read_only(&Vec::from_iter(dead.iter().map(|(.., device)| &**device)))?;
     let bind_all = || {
         for (target, is_read_only, _) in dead {
-            kernel::bind(source, None, target, *is_read_only || has_readers)
+            kernel::bind(source, None, target, *is_read_only || is_guarded)
                 .map_err(|error| with_path(target, &error))?;
         }
         for (target, is_read_only, _) in dead {
-            kernel::repair_sub_paths((source, live), target, *is_read_only || has_readers)?;
+            kernel::repair_sub_paths((source, live), target, *is_read_only || is_guarded)?;
             log::info!("{path} is back at {}", target.display());
         }
         Ok(())
     };
     let bound = bind_all();
-    if has_readers {
+    if is_guarded {
         containers::make_writable_again(live)?;
     }
     bound

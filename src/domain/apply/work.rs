@@ -210,7 +210,7 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         moved(block: BlockId) -> Option<Vec<ServerId>> = |_| READ;
         server(server: ServerId) -> Option<DataServer> = |_| READ;
         servers() -> Vec<DataServer> = |found| READ + of_each(found, |_| 0);
-        runs_within(firsts: Range<u64>, limit: usize) -> Vec<UsedRun> = |found| READ + of_each(found, |_| 0);
+        all_runs_within(firsts: Range<u64>, limit: usize) -> Vec<UsedRun> = |found| READ + of_each(found, |_| 0);
         moved_in(first: BlockId, count: u64) -> Vec<(BlockId, Vec<ServerId>)> = |found| READ + of_each(found, |_| 0);
         garbage(first: BlockId) -> Option<Garbage> = |_| READ;
         garbage_of(block: BlockId) -> Option<Garbage> = |_| READ;

@@ -319,7 +319,8 @@ async fn raise(order: &Order, disk: &Disk, (state, proposer): &(StateReader, Pro
     }
 }
 
-/// The first runs from `next` on that have one of these factors, for one command.
+/// The first runs from `next` on that have one of these factors, for one command. Patched blocks count: writes inherit
+/// their factor.
 fn runs_with<T: ReadTables>(
     tables: &T,
     factors: &Range<u32>,
@@ -327,7 +328,7 @@ fn runs_with<T: ReadTables>(
 ) -> std::result::Result<Vec<Piece>, T::Error> {
     let mut found = Vec::new();
     while found.is_empty() {
-        let page = tables.runs_from(next, RUNS_PER_COMMAND)?;
+        let page = tables.all_runs_within(next.0..u64::MAX, RUNS_PER_COMMAND)?;
         let Some(last) = page.last() else { break };
         next = BlockId(last.run.first.0 + last.run.count);
         let low = page.iter().filter(|used| factors.contains(&used.run.replication));

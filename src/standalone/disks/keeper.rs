@@ -61,7 +61,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
         let why = match admitted {
             Ok(()) => {
                 ports.shutdown().await;
-                match keeper.run().await {
+                match keeper.run(owner).await {
                     Ok(Ended::AsOrdered) => continue,
                     Ok(Ended::Failed { why, is_of_meta }) => {
                         keeper.failures += 1;
@@ -84,7 +84,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
         if ports.is_empty() {
             let disk = keeper.disk();
             ports = disk
-                .map(|disk| stand_in(&keeper.shared, &disk, owner))
+                .map(|disk| stand_in(&keeper.shared, &disk, false, owner))
                 .unwrap_or_default();
         }
         let pause = INTERVAL * keeper.failures.clamp(1, 20);
@@ -235,7 +235,7 @@ impl Keeper {
     }
 
     /// Runs the process until it ends.
-    async fn run(&mut self) -> Result<Ended> {
+    async fn run(&mut self, owner: Option<Owner>) -> Result<Ended> {
         let mut preparation = None;
         self.shared
             .send_modify(|state| preparation = state.slots[self.at].restart.take());
@@ -261,6 +261,7 @@ impl Keeper {
         };
         let (mut events, mut changes) = (BufReader::new(events).lines(), self.shared.subscribe());
         let (begun, mut sent, mut silent_at) = (Instant::now(), None, None);
+        let mut ports = JoinSet::new();
         let ended = loop {
             let order = self.order(preparation)?;
             if sent.replace(order.label.set.generation) != Some(order.label.set.generation) {
@@ -297,7 +298,12 @@ impl Keeper {
             };
             silent_at = Some(Instant::now() + HANGS_AFTER);
             match event {
-                Event::Ready { has_meta } => self.mark_ready(order.label.own, has_meta),
+                Event::Ready { has_meta } => {
+                    if let Some(disk) = self.disk().filter(|_| !has_meta) {
+                        ports = stand_in(&self.shared, &disk, true, owner);
+                    }
+                    self.mark_ready(order.label.own, has_meta);
+                }
                 Event::Alive if begun.elapsed() > HANGS_AFTER => self.failures = 0,
                 Event::Alive => {}
                 Event::Raised => self.shared.send_modify(|state| {
@@ -311,6 +317,7 @@ impl Keeper {
                 Event::Failed { why, is_of_meta } => break Ended::Failed { why, is_of_meta },
             }
         };
+        ports.shutdown().await;
         // A process that waits for its disk cannot even be killed.
         let _ = timeout(INTERVAL, child.kill()).await;
         Ok(ended)

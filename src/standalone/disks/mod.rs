@@ -216,7 +216,11 @@ pub(super) async fn serve(
     state.warn();
     let (shared, mut keepers) = (Shared::new(state), JoinSet::new());
     let absent = Vec::from_iter(shared.borrow().absent().cloned());
-    let _stand_ins = Vec::from_iter(absent.iter().map(|disk| stand_in::stand_in(&shared, disk, owner)));
+    let _stand_ins = Vec::from_iter(
+        absent
+            .iter()
+            .map(|disk| stand_in::stand_in(&shared, disk, false, owner)),
+    );
     for at in 0..paths.len() {
         keepers.spawn(keeper::keep(shared.clone(), at, owner));
     }

@@ -1,4 +1,4 @@
-//! Holds the ports of a disk that is away, so that no other account can listen there.
+//! Holds the ports of a disk that is away or has no MetaServer, so that no other account can listen there.
 //!
 //! Clients know the first disk's address by default, so they are sent on from there to another MetaServer.
 //!
@@ -32,8 +32,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// So many connections of other accounts are answered at once, each for so long.
 const STRANGERS: (usize, Duration) = (64, Duration::from_secs(2));
 
-/// Holds the ports until the result is dropped.
-pub(super) fn stand_in(shared: &Shared, disk: &Disk, owner: Option<Owner>) -> JoinSet<()> {
+/// Holds the ports until the result is dropped. `runs`: the disk's DataServer has its own.
+pub(super) fn stand_in(shared: &Shared, disk: &Disk, runs: bool, owner: Option<Owner>) -> JoinSet<()> {
     let is_first = shared
         .borrow()
         .set
@@ -47,6 +47,7 @@ pub(super) fn stand_in(shared: &Shared, disk: &Disk, owner: Option<Owner>) -> Jo
     ];
     let ports = addresses
         .into_iter()
+        .take(if runs { 2 } else { 3 })
         .filter_map(|(addr, answers)| Some((HostPort::split(&addr)?.port, answers)));
     ports
         .map(|(port, answers)| hold(port, answers.then(|| shared.clone()), owner))
@@ -91,7 +92,7 @@ async fn pass_on(mut client: TcpStream, to: String) -> io::Result<()> {
 
 async fn redirect(client: TcpStream, to: String) {
     let answer = service_fn(|_| {
-        let mut status = Status::unavailable(format!("the disk of this MetaServer is away: ask {to}"));
+        let mut status = Status::unavailable(format!("this disk has no MetaServer now: ask {to}"));
         if let Ok(to) = to.parse() {
             status.metadata_mut().insert(metadata::LEADER, to);
         }

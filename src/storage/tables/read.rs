@@ -5,7 +5,7 @@ use std::ops::{Bound, Range, RangeInclusive};
 
 use heed::RoTxn;
 use minfs_leases::records::Key;
-use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 
 use super::codec::be_u64;
 use super::mounts::Kind;
@@ -242,8 +242,8 @@ macro_rules! read_tables {
                 $counters
             }
 
-            fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
-                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.min(PATCHED_FROM).to_be_bytes());
+            fn all_runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
+                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.to_be_bytes());
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut found = Vec::new();
                 for table in [self.layout.runs, self.layout.writes] {
