@@ -163,9 +163,19 @@ def drained_disks_give_up_their_meta_servers():
         run(f"minfs node drain localhost:800{number}")
     stop(process)
     serve(disks[3:])
-    os.environ["MINFS_SERVER"] = said().split("--server ")[1].split()[0]
     files.check()
     assert meta_servers() == 3
+
+
+def a_drain_counts_devices():
+    new_disks(3)
+    process = serve(["d1/a", "d1/b", "d2/a", "d3/a"], "--bucket files")
+    Files().put()
+    assert "2 devices would be left" in run("minfs node drain disk3", code=None)
+    run("minfs node drain disk1")
+    stop(process)
+    serve(["d1/b", "d2/a", "d3/a"])
+    until("nothing is at risk", lambda: "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None))
 
 
 def either_of_two_disks_goes_on_alone():
@@ -316,6 +326,7 @@ TESTS = [
     coded_files_survive_two_disks_and_a_third_deletes_nothing,
     a_server_takes_more_disks_and_new_ones,
     drained_disks_give_up_their_meta_servers,
+    a_drain_counts_devices,
     either_of_two_disks_goes_on_alone,
     a_full_disk_and_damaged_settings_stop_no_start,
     directories_of_one_device_and_of_two_servers_are_named,

@@ -2,6 +2,8 @@
 //!
 //! The leader checks the decision and records it. Its upkeep carries it out, and so does the next leader's.
 
+use std::collections::BTreeSet;
+
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{ChangeDataServerRequest, ChangeDataServerResponse};
 use minfs_proto::ids::BlockId;
@@ -13,6 +15,7 @@ use crate::actors::gateway::call::Call;
 use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::UpkeepStatus;
 use crate::actors::unix_ms;
+use crate::domain::blocks::failure_domains::DISK_ZONE;
 use crate::domain::command::Refusal;
 use crate::domain::state::{Erasure, ServerMode, ServerStatus};
 use crate::domain::upkeep::replica_map::ReplicaMap;
@@ -118,6 +121,17 @@ fn check_drain(
     if left < replication as usize {
         return refuse(format!(
             "blocks have {replication} replicas, and {left} of the {all} other DataServers take blocks"
+        ));
+    }
+    // The directories of a `minfs server` that share a device have one zone.
+    let disks = BTreeSet::from_iter(others().filter(takes_blocks).map(|other| &other.zone));
+    if server.zone.starts_with(DISK_ZONE)
+        && !disks.contains(&server.zone)
+        && disks.len() < replication as usize
+    {
+        let left = disks.len();
+        return refuse(format!(
+            "blocks have {replication} replicas, and {left} devices would be left"
         ));
     }
     let has_shards = upkeep.fsck.is_some_and(|fsck| fsck.counts.coding.coded > 0);

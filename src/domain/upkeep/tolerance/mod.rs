@@ -263,7 +263,12 @@ impl Site {
     }
 
     fn domains(&self, level: Level, counts: impl Fn(&Disk) -> bool) -> BTreeSet<&str> {
-        let disks = self.data_servers.iter().filter(|disk| counts(disk));
+        // A directory that has left a `minfs server` keeps the zone of its device, although the others may have none now.
+        let is_stale = |disk: &Disk| level == Level::Zone && !disk.runs && disk.zone.starts_with(DISK_ZONE);
+        let disks = self
+            .data_servers
+            .iter()
+            .filter(|disk| counts(disk) && !is_stale(disk));
         disks.map(|disk| disk.domain(level)).collect()
     }
 
