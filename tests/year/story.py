@@ -213,6 +213,8 @@ def runs_full(site):
     assert stored > 0
     until("the clients notice it", lambda: any(writer.failures for writer in site.writers))
     with site.still():
+        # The first MetaServer is full, too. A server would wait for 5 s.
+        site.minfs("--timeout", "4s", "ls", "/large")
         checks.every_byte_is_there(site)
         for number in range(stored):
             run("bash", "-c", '"$@" | cmp - "$0"', site.work / "large", site.program, *site.options, "cat", f"/large/{number}")

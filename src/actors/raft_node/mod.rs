@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use crate::actors::data_servers::allocation::AllocationPlanner;
 use crate::actors::store::{AppliedIndex, ClusterFormat};
 use crate::config::ReadMode;
-use crate::space::SpaceStatus;
+use crate::space::{Level, SpaceStatus};
 use crate::storage::costs::ApplyCosts;
 
 pub mod consensus;
@@ -301,9 +301,18 @@ impl Handler<AwaitRead> for RaftNodeActor {
         }
         let index = self.get_read_index(deadline, false, ctx);
         let applied = self.applied.clone();
-        Box::pin(async move { wait_until_applied(applied, index.await?, deadline).await })
+        // A full follower takes no entries, so its client should ask another node soon.
+        let is_stuck = self.space.own().level == Level::Full && !self.leadership.borrow().is_leader();
+        Box::pin(async move {
+            let index = index.await?;
+            let soon = is_stuck.then(|| Instant::now() + WAIT_IF_FULL);
+            wait_until_applied(applied, index, soon.map_or(deadline, |soon| soon.min(deadline))).await
+        })
     }
 }
+
+/// How long a read waits for the log on a follower whose disk is full.
+const WAIT_IF_FULL: Duration = Duration::from_millis(200);
 
 /// Waits until this node has applied the log up to `index`.
 async fn wait_until_applied(
