@@ -88,7 +88,8 @@ impl Network {
 
     /// Drops packets between a node and the test, where the clients run, in both directions.
     pub fn cut_clients(&self, n: usize) {
-        ip(&format!("link set {} down", self.test_cable(n))).unwrap();
+        // With the test's end down, its route would go, and packets would leave the machine by the default route.
+        ip(&format!("-n {} link set tests down", self.places[n].namespace)).unwrap();
     }
 
     /// Removes every fault.
@@ -96,7 +97,7 @@ impl Network {
         for (n, place) in self.places.iter().enumerate() {
             let namespace = &place.namespace;
             self.heal(n);
-            ip(&format!("link set {} up", self.test_cable(n))).unwrap();
+            ip(&format!("-n {namespace} link set tests up")).unwrap();
             // These commands fail when there is nothing to remove. That is no error.
             let _ = tc(&format!("-n {namespace} qdisc del dev peers root"));
             let _ = tc(&format!("qdisc del dev {} root", self.peer_cable(n)));
