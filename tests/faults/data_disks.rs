@@ -149,9 +149,10 @@ impl Ledger {
         let (mut random, mut changes, mut coded) = (StdRng::seed_from_u64(seed), 0, 0);
         let mut scheme = "2+2";
         while !self.stop.load(Ordering::Relaxed) {
+            // After a change it is unknown until the next pass.
+            let progress = self.client.erasure_coding().await.ok().and_then(|it| it.progress);
             // It is refused while DataServers are away.
             if self.client.set_erasure_coding(scheme.parse().ok()).await.is_ok() {
-                let progress = self.client.erasure_coding().await.ok().and_then(|it| it.progress);
                 coded += u32::from(progress.is_some_and(|it| it.coded_bytes > 0));
                 changes += 1;
             }
