@@ -28,18 +28,26 @@ fn views() -> io::Result<Vec<(PathBuf, Mounts)>> {
     Ok(fs::read_dir("/proc")?.flatten().filter_map(view).collect())
 }
 
+/// Whether a container has mounted something inside the volume at `place`.
 fn has_inner_mounts(mounts: &Mounts, place: &Path) -> bool {
-    mounts
-        .all()
-        .any(|it| it.place != place && it.place.starts_with(place))
+    mounts.all().filter(|it| it.place == place).any(|outer| {
+        // The repair of a `subPath` also propagates into the dead layers of its volume.
+        let is_repair = |inner: &Layer| inner.source == outer.source && inner.device != outer.device;
+        let mut inner = mounts
+            .all()
+            .filter(|it| it.parent == outer.id && it.place != place);
+        inner.any(|it| !is_repair(&it))
+    })
 }
 
-/// Whether a repair of these devices reaches a place that must not become writable.
-pub(crate) fn needs_read_only(devices: &[&str]) -> io::Result<bool> {
+/// Whether a repair of these devices reaches a place that must not become writable. The repair of the peer groups `read_only` is
+/// read-only in any case.
+pub(crate) fn needs_read_only(devices: &[&str], read_only: &[String]) -> io::Result<bool> {
+    let is_reached = |it: &Layer| {
+        devices.contains(&&*it.device) && it.master.as_ref().is_some_and(|group| !read_only.contains(group))
+    };
     Ok(views()?.iter().any(|(_, mounts)| {
-        let mut reached = mounts
-            .all()
-            .filter(|it| it.is_slave && devices.contains(&&*it.device));
+        let mut reached = mounts.all().filter(is_reached);
         reached.any(|it| it.is_read_only() || has_inner_mounts(mounts, &it.place))
     }))
 }

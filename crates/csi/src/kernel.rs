@@ -24,25 +24,34 @@ const ESCAPES: [(&str, &str); 4] = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\0
 pub(crate) struct Layer {
     pub(crate) id: String,
     pub(crate) place: PathBuf,
-    /// Whether mounts propagate to it from another one.
-    pub(crate) is_slave: bool,
+    /// The id of the mount that it lies on.
+    pub(crate) parent: String,
+    /// Its peer group, and the one from which mounts propagate to it.
+    pub(crate) peers: Option<String>,
+    pub(crate) master: Option<String>,
     /// `MAJOR:MINOR`. All binds of a mount have the same.
     pub(crate) device: String,
     pub(crate) is_minfs: bool,
-    source: String,
+    pub(crate) source: String,
     options: String,
 }
 
 impl Layer {
     /// From the fields of a line in `mountinfo`.
     fn parse(fields: &[&str]) -> Option<Self> {
-        let [id, _, device, _, place, options, tags @ .., kind, source, _] = fields else {
+        let [id, parent, device, _, place, options, tags @ .., kind, source, _] = fields else {
             return None;
+        };
+        let tag = |name| {
+            tags.iter()
+                .find_map(|tag| Some(tag.strip_prefix(name)?.to_owned()))
         };
         Some(Layer {
             id: (*id).to_owned(),
             place: unescaped(place).into(),
-            is_slave: tags.iter().any(|tag| tag.starts_with("master:")),
+            parent: (*parent).to_owned(),
+            peers: tag("shared:"),
+            master: tag("master:"),
             device: (*device).to_owned(),
             is_minfs: *kind == "fuse.minfs",
             source: unescaped(source),

@@ -166,8 +166,14 @@ impl Place {
 
 /// Binds the mount of `path` at `source` over its `dead` targets. Each comes with whether it is read-only, and with its device.
 fn repair(path: &str, (source, live): (&Path, &str), dead: &[(PathBuf, bool, String)]) -> io::Result<()> {
+    let (mounts, devices) = (
+        Mounts::read()?,
+        Vec::from_iter(dead.iter().map(|(.., device)| &**device)),
+    );
+    let read_only = dead.iter().filter(|(_, is_read_only, _)| *is_read_only);
+    let read_only = Vec::from_iter(read_only.filter_map(|(target, ..)| mounts.top(target)?.peers));
     // Then all binds begin read-only, so that none is writable there for a moment.
-    let is_guarded = containers::needs_read_only(&Vec::from_iter(dead.iter().map(|(.., device)| &**device)))?;
+    let is_guarded = containers::needs_read_only(&devices, &read_only)?;
     let bind_all = || {
         for (target, is_read_only, _) in dead {
             kernel::bind(source, None, target, *is_read_only || is_guarded)
