@@ -155,8 +155,7 @@ class Volumes(unittest.TestCase):
             if node.process.poll() is not None:
                 servers.until("its mount ends", lambda: "not connected" in follows.run("stat -f .; touch stray") or "can't cd" in follows.run(":"))
                 node.start()
-            servers.until(f"back after {name}", lambda device=device: follows.run("stat -c %d . | grep -x '[0-9]*'").strip().isdigit()
-                          and follows.run("stat -c %d .") != device)
+            servers.until(f"back after {name}", lambda device=device: (now := follows.run("stat -c %d .")) != device and now.strip().isdigit())
             self.assertEqual(follows.run(f"cat file; touch {name}; sync ."), "synced\n")
             servers.until("the reader is back", lambda: "Read-only" in reader.run("touch other"))
             self.assertNotEqual(stays.run("stat -f . >/dev/null && touch stray"), "")
