@@ -30,12 +30,14 @@ fn views() -> io::Result<Vec<(PathBuf, Mounts)>> {
 
 /// Whether a container has mounted something inside the volume at `place`.
 fn has_inner_mounts(mounts: &Mounts, place: &Path) -> bool {
-    mounts.all().filter(|it| it.place == place).any(|outer| {
+    let layers = Vec::from_iter(mounts.all().filter(|it| it.is_minfs && it.place == place));
+    let is_first = |layer: &&Layer| layers.iter().all(|other| other.id != layer.parent);
+    layers.iter().filter(is_first).any(|first| {
         // The repair of a `subPath` also propagates into the dead layers of its volume.
-        let is_repair = |inner: &Layer| inner.source == outer.source && inner.device != outer.device;
+        let is_repair = |inner: &Layer| inner.source == first.source && inner.device != first.device;
         let mut inner = mounts
             .all()
-            .filter(|it| it.parent == outer.id && it.place != place);
+            .filter(|it| it.place != place && it.place.starts_with(place));
         inner.any(|it| !is_repair(&it))
     })
 }
