@@ -403,7 +403,7 @@ pub struct Counters {
     pub next_inode: u64,
     /// The next [`BlockId`].
     pub next_block: u64,
-    /// The next [`ServerId`].
+    /// The next [`ServerId`](minfs_proto::ids::ServerId).
     pub next_server: u32,
     /// The sequence number of the oldest recorded request.
     pub first_request: u64,
