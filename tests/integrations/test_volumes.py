@@ -91,6 +91,25 @@ class Volumes(unittest.TestCase):
             self.assertIn("Read-only", nested.run("touch tmp/private", user=0))
         self.assertEqual(Container(target).run("touch restarted"), "")
 
+    def test_a_repair_keeps_a_read_only_sub_path_inside_a_writable_volume(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        self.controller.create("settings")
+        target, sub_path = node.publish("settings", "pod"), node.kubelet / "volume-subpaths/conf"
+        other = Container(target)
+        self.assertEqual(other.run("mkdir conf; echo good >conf/f; sync conf/f"), "")
+        sub_path.mkdir(parents=True)
+        subprocess.run(["mount", "--bind", target / "conf", sub_path], check=True)
+        pod = Container(target)
+        inner = ["sh", "-c", 'mount --rbind "$0" "$1" && mount --make-rslave "$1" && mount -o remount,bind,ro "$1"', sub_path, pod.data / "conf"]
+        subprocess.run(["nsenter", f"--mount=/proc/{pod.process.pid}/ns/mnt", *inner], check=True)
+        self.assertRegex(pod.run("echo data >file && sync file && echo written; echo bad >conf/f"), "written\n.*Read-only")
+        device = other.run("stat -c %d .")
+        os.kill(node.mounts()[0], signal.SIGKILL)
+        servers.until("it is back", lambda: (now := other.run("stat -c %d .")) != device and now.strip().isdigit())
+        servers.until("the other container writes", lambda: other.run("touch new && sync new") == "")
+        self.assertRegex(pod.run("cat conf/f; echo bad >conf/f", user=0), "good\n.*Read-only")
+
     def test_a_repair_follows_no_link(self):
         node = driver.Node(*self.site.options)
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
