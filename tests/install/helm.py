@@ -309,6 +309,7 @@ def inside(work, parts):
     for part in parts:
         print(f"--- {part}")
         begun, user = time.monotonic(), User(kubernetes, work / part)
+        kubernetes.dns_lag = 0
         PARTS[part](user)
         user.uninstall()
         user.shell("kubectl delete persistentvolumeclaims,secrets --all")

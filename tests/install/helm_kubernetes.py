@@ -187,10 +187,14 @@ class Kubernetes:
                 sink.shutdown(socket.SHUT_WR)
 
         def relay(client):
-            with client, suppress(OSError, IndexError), socket.create_connection(random.choice(addresses())) as server:
-                back = background(copy, server, client)
-                copy(client, server)
-                back.join()
+            try:
+                with client, socket.create_connection(random.choice(addresses())) as server:
+                    back = background(copy, server, client)
+                    copy(client, server)
+                    back.join()
+            except (OSError, IndexError) as error:
+                # The client only sees a reset.
+                print(f"no pod of {target} took a connection: {error!r}")
 
         def accept():
             with listener, suppress(OSError):
