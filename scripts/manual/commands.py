@@ -13,7 +13,7 @@ HIDDEN = {"minfs": ["mirror", "diff", "man-pages"]}
 # The introduction of the page says this once for all arguments.
 _OBVIOUS = {"Absolute path", "Absolute paths", "Its name"}
 # A text of up to so many words is repeated, because a link would not be shorter.
-_SHORT_TEXT = 5
+_SHORT_TEXT = 3
 
 # The name of a command, argument or option, and its text.
 Entry = tuple[str, str]
@@ -93,18 +93,15 @@ def _link(command: str, text: str) -> str:
 
 def _parameters(command: str, arguments: list[Entry], options: list[Entry], described: dict[Entry, str]) -> list[str]:
     """The items of a list. `described` has the command at which each option is described first; later ones link to it."""
-    own = list(arguments)
-    shared: dict[str, list[str]] = {}
+    own, shared = list(arguments), []
     for name, text in options:
         first = described.setdefault((name, text), command)
         if first == command or len(text.split()) <= _SHORT_TEXT:
             own.append((name, text))
         else:
-            shared.setdefault(first, []).append(f"`{name.partition(' <')[0].split()[-1]}`")
-    return [
-        *(f"- `{name}`: {prose(text).removeprefix('— ')}" for name, text in own),
-        *(f"- {', '.join(names)}: see {_link(first, first)}" for first, names in shared.items()),
-    ]
+            shared.append(_link(first, name.partition(" <")[0].split()[-1]))
+    items = [f"- `{name}`: {prose(text).removeprefix('— ')}" for name, text in own]
+    return [*items, f"- Also {', '.join(shared)}"] if shared else items
 
 
 def _describe(programs: Path, words: list[str], common: list[Entry], described: dict[Entry, str]) -> list[str]:

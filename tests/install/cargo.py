@@ -37,7 +37,8 @@ def main(variants):
             if (settings := Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / name).exists():
                 shutil.copy(settings, home / ".cargo")
         run("chown", "-R", "nobody:nogroup", home)
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("MINFS_", "RUSTUP_", "CARGO_BUILD_"))}
+        callers = ("MINFS_", "RUSTUP_", "CARGO_BUILD_")
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(callers)}
         environment |= {"HOME": str(home), "CARGO_HOME": str(home / ".cargo"), "PATH": f"{home}/rust/bin:/usr/bin:/bin"}
         # The second build takes what the first one has compiled.
         environment.setdefault("CARGO_TARGET_DIR", str(home / "target"))
