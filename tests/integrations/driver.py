@@ -106,21 +106,27 @@ class Node(Driver):
 
 
 class Container:
-    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None. `access`: ro for `readOnly` in `volumeMounts`."""
+    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None. `access`: ro for `readOnly` in `volumeMounts`.
 
-    def __init__(self, target, propagation="slave", access=None):
+    `last`: Python code that its only process runs before it waits."""
+
+    def __init__(self, target, propagation="slave", access=None, last=None):
         self.data = servers.local_tree({})
         script = 'mount --rbind "$0" "$1" && mount --make-r$2 "$1" && umount -l "${0%/*}" && echo && exec cat'
         if access:
             script = script.replace("echo", f'mount -o remount,bind,{access} "$1" && echo')
-        command = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, target, self.data, propagation]
+        if last:
+            script = script.replace("echo && exec cat", 'exec "$3" -c "$4"')
+        more = [sys.executable, f"import ctypes, os, threading; threading.Thread(target=os.read, args=(0, 1)).start(); {last}"]
+        command = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, target, self.data, propagation, *more]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         servers.processes.append(self.process)
         assert self.process.stdout.readline()
+        self.namespace = f"/proc/{max(map(int, os.listdir(f'/proc/{self.process.pid}/task')))}/ns/mnt"
 
     def run(self, script, user=1234):
         """Returns what it prints, with its errors."""
-        command = ["nsenter", f"--mount=/proc/{self.process.pid}/ns/mnt", "sh", "-c", f'cd "{self.data}" && exec "$@"', "sh"]
+        command = ["nsenter", f"--mount={self.namespace}", "sh", "-c", f'cd "{self.data}" && exec "$@"', "sh"]
         command += ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "sh", "-c", script]
         return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60, check=False).stdout
 

@@ -110,6 +110,47 @@ class Volumes(unittest.TestCase):
         servers.until("the other container writes", lambda: other.run("touch new && sync new") == "")
         self.assertRegex(pod.run("cat conf/f; echo bad >conf/f", user=0), "good\n.*Read-only")
 
+    def test_a_repair_finds_a_container_after_chroot_or_the_end_of_its_main_thread(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        for name, last in [
+            ("jail", "os.chroot('/usr'); print(flush=True)"),
+            ("thread", "print(flush=True); ctypes.CDLL(None).pthread_exit(0)"),
+        ]:
+            self.controller.create(name)
+            others, target = node.mounts(), node.publish(name, name)
+            writer, reader = Container(target, last=last), Container(target, access="ro", last=last)
+            device = writer.run("stat -c %d .")
+            os.kill(next(pid for pid in node.mounts() if pid not in others), signal.SIGKILL)
+            servers.until("it is back", lambda it=writer, old=device: (now := it.run("stat -c %d .")) != old and now.strip().isdigit())
+            servers.until("the writer writes", lambda it=writer: it.run("echo text >file && sync file") == "")
+            self.assertRegex(reader.run("cat file; touch other", user=0), "text\n.*Read-only")
+
+    def test_nested_and_replaced_sub_paths_are_repaired_and_can_be_unmounted(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        self.controller.create("nested")
+        target = node.publish("nested", "pod")
+        pod, places = Container(target), {path: node.kubelet / "volume-subpaths" / path.replace("/", "-") for path in ["s", "s/deep", "f"]}
+        self.assertEqual(pod.run("mkdir -p s/deep; echo old >f; sync f"), "")
+        for path, place in places.items():
+            place.parent.mkdir(exist_ok=True)
+            place.touch() if path == "f" else place.mkdir()
+            subprocess.run(["mount", "--bind", target / path, place], check=True)
+        log, back = servers.WORK / "servers.log", "/volumes/nested is back"
+        for text in ["first", "second", "third"]:
+            self.assertEqual(pod.run(f"echo {text} >new && mv new f && touch s/deep/{text} && sync ."), "")
+            repairs = log.read_text().count(back)
+            os.kill(node.mounts()[0], signal.SIGKILL)
+            servers.until("it is back", lambda repairs=repairs: log.read_text().count(back) > repairs)
+            self.assertEqual(places["f"].read_text(), f"{text}\n")
+            self.assertTrue((places["s/deep"] / text).exists() and (places["s"] / "deep" / text).exists())
+        pod.end()
+        # As a kubelet does.
+        servers.until("all are unmounted", lambda: all([subprocess.run(["umount", it], capture_output=True).returncode for it in places.values()]))
+        self.assertNotIn(str(node.kubelet / "volume-subpaths"), Path("/proc/self/mountinfo").read_text())
+        node.unpublish("nested", "pod")
+
     def test_a_repair_follows_no_link(self):
         node = driver.Node(*self.site.options)
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)

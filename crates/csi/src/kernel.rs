@@ -3,8 +3,8 @@
 //! Invariant: only a mount of MinFS is ever bound to a target, and never the directory below it.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,9 @@ const AS_PATH: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 /// How the kernel lists some characters of a path.
 const ESCAPES: [(&str, &str); 4] = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\011"), ("\n", "\\012")];
 
+/// How the root of a mount ends if it has lost its name.
+const UNLINKED: &str = "//deleted";
+
 /// One of the mounts at a path.
 pub(crate) struct Layer {
     pub(crate) id: String,
@@ -33,13 +36,27 @@ pub(crate) struct Layer {
     pub(crate) device: String,
     pub(crate) is_minfs: bool,
     pub(crate) source: String,
+    /// What it shows has lost its name: it was replaced, or looked up after a crash. Nothing can be mounted over it.
+    is_unlinked: bool,
     options: String,
 }
 
 impl Layer {
     /// From the fields of a line in `mountinfo`.
     fn parse(fields: &[&str]) -> Option<Self> {
-        let [id, parent, device, _, place, options, tags @ .., kind, source, _] = fields else {
+        let [
+            id,
+            parent,
+            device,
+            root,
+            place,
+            options,
+            tags @ ..,
+            kind,
+            source,
+            _,
+        ] = fields
+        else {
             return None;
         };
         let tag = |name| {
@@ -55,6 +72,7 @@ impl Layer {
             device: (*device).to_owned(),
             is_minfs: *kind == "fuse.minfs",
             source: unescaped(source),
+            is_unlinked: root.ends_with(UNLINKED),
             options: (*options).to_owned(),
         })
     }
@@ -91,11 +109,12 @@ pub(crate) struct Mounts(String);
 
 impl Mounts {
     pub(crate) fn read() -> io::Result<Self> {
-        Self::of(Path::new("/proc/self"))
+        Self::from(File::open("/proc/self/mountinfo")?)
     }
 
-    pub(crate) fn of(process: &Path) -> io::Result<Self> {
-        let listed = fs::read(process.join("mountinfo"))?;
+    pub(crate) fn from(mut mountinfo: File) -> io::Result<Self> {
+        let mut listed = Vec::new();
+        mountinfo.read_to_end(&mut listed)?;
         Ok(Self(String::from_utf8_lossy(&listed).into_owned()))
     }
 
@@ -116,13 +135,20 @@ impl Mounts {
             [_, _, device, root, place, ..]
                 if devices.contains(&device) && place.contains("/volume-subpaths/") =>
             {
-                // A file that was replaced is listed so.
-                let root = root.strip_suffix("//deleted").unwrap_or(root);
+                let root = root.strip_suffix(UNLINKED).unwrap_or(root);
                 Some((unescaped(place).into(), unescaped(&format!(".{root}")).into()))
             }
             _ => None,
         };
-        self.0.lines().filter_map(of_line).collect()
+        let mut all: BTreeMap<PathBuf, PathBuf> = self.0.lines().filter_map(of_line).collect();
+        // The repair of one `subPath` also propagates into the dead layers of those above it.
+        let places = Vec::from_iter(all.keys().cloned());
+        all.retain(|place, _| {
+            !places
+                .iter()
+                .any(|other| other != place && place.starts_with(other))
+        });
+        all
     }
 
     /// The fields of each mount at `path`.
@@ -184,10 +210,16 @@ pub(crate) fn repair_sub_paths(
     is_read_only: bool,
 ) -> io::Result<()> {
     for (place, below) in Mounts::read()?.sub_paths(target) {
+        let dead = || io::Result::Ok(Mounts::read()?.top(&place).filter(|top| top.device != live));
         // One bind propagates to all places of the same path.
-        if Mounts::read()?.top(&place).is_some_and(|top| top.device != live)
-            && let Err(error) = bind(source, Some(&below), &place, is_read_only)
-        {
+        if dead()?.is_none() {
+            continue;
+        }
+        // A running container keeps its own bind of such a layer, and a kubelet binds again if it finds none.
+        while dead()?.is_some_and(|top| top.is_unlinked) && source.join(&below).exists() {
+            detach(&place)?;
+        }
+        if let Err(error) = bind(source, Some(&below), &place, is_read_only) {
             log::error!("the subPath at {} stays dead: {error}", place.display());
         }
     }

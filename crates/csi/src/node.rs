@@ -19,12 +19,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use crate::NodeSettings;
 use crate::kernel::{self, Mounts};
 use crate::proto::stats::{Usage, usage::Unit};
 use crate::proto::*;
 use crate::request::{Answer, Result, capabilities, hash, options_of, path_of, required, signed};
 use crate::staged::{Place, Record, Staged, failed};
+use crate::{NodeSettings, containers};
 
 /// How long a call waits for the one before it, and for the statistics of a mount.
 const WAIT: Duration = Duration::from_secs(8);
@@ -84,6 +84,11 @@ impl Node {
         }
         let private = Path::new("/run/minfs-csi").join(hash(state.canonicalize()?.as_os_str().as_bytes()));
         kernel::make_private(&private)?;
+        if !containers::are_visible()? {
+            log::warn!(
+                "no container is visible. Give the driver hostPID: without it, a repair makes readOnly containers writable"
+            );
+        }
         let token = client.options().token.clone();
         let node = Node(Arc::new(Shared {
             id,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A target is in the record before it is mounted, so that the next process repairs it.
-//! - A repair binds over a dead mount, and never unmounts it: the pod would write to the node's disk.
+//! - A repair binds over a dead mount, and never unmounts a target: the pod would write to the node's disk.
 //! - Nothing is deleted recursively.
 
 use std::collections::BTreeMap;
