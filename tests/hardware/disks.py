@@ -170,12 +170,38 @@ def drained_disks_give_up_their_meta_servers():
 def a_drain_counts_devices():
     new_disks(3)
     process = serve(["d1/a", "d1/b", "d2/a", "d3/a"], "--bucket files")
-    Files().put()
     assert "2 devices would be left" in run("minfs node drain disk3", code=None)
+    Files().put()
     run("minfs node drain disk1")
     stop(process)
     serve(["d1/b", "d2/a", "d3/a"])
     until("nothing is at risk", lambda: "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None))
+
+
+def a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
+    disks, files = new_disks(3), Files()
+    serve(disks, "--bucket files")
+    files.put()
+    pull("d1")
+    until("it names the disk", lambda: "/d1 is not used" in said())
+    run("mkdir d2/below")
+    run("mount --bind d2/below d1")
+    run("minfs replace-disk d1")
+    until("each device has one", lambda: "/d1 is used again" in said() and meta_servers() == 2 and is_whole())
+    until("zones stand for the devices", lambda: run("minfs cluster", code=None).count(" disk:") == 3)
+    pull("d2")
+    files.check()
+
+
+def a_forgotten_disk_gives_up_its_meta_server():
+    disks, files = new_disks(4), Files()
+    serve(disks, "--bucket files")
+    files.put()
+    pull("d1")
+    until("it is forgotten", lambda: works("minfs node forget disk1"), 120)
+    until("nothing is at risk", lambda: "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None), 120)
+    pull("d2")
+    files.check()
 
 
 def either_of_two_disks_goes_on_alone():
@@ -194,6 +220,11 @@ def either_of_two_disks_goes_on_alone():
 def directories_of_one_device_and_of_two_servers_are_named():
     stop(serve(["a", "b", "c"]))
     assert "/b are on one device, and count as one disk" in said()
+    os.rename("c", "away")
+    process = serve(["a", "b", "c"])
+    assert "remove" not in said() and meta_servers() == 3, said()
+    stop(process)
+    os.rename("away", "c")
     stop(serve(["other"]))
     assert "another server" in run("minfs server --data a --data b --data other", code=1)
     assert "no server has taken it" in run("minfs replace-disk typo")
@@ -327,6 +358,8 @@ TESTS = [
     a_server_takes_more_disks_and_new_ones,
     drained_disks_give_up_their_meta_servers,
     a_drain_counts_devices,
+    a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server,
+    a_forgotten_disk_gives_up_its_meta_server,
     either_of_two_disks_goes_on_alone,
     a_full_disk_and_damaged_settings_stop_no_start,
     directories_of_one_device_and_of_two_servers_are_named,

@@ -261,7 +261,7 @@ impl Keeper {
         };
         let (mut events, mut changes) = (BufReader::new(events).lines(), self.shared.subscribe());
         let (begun, mut sent, mut silent_at) = (Instant::now(), None, None);
-        let mut ports = JoinSet::new();
+        let (mut ports, zone) = (JoinSet::new(), self.order(preparation)?.zone);
         let ended = loop {
             let order = self.order(preparation)?;
             if sent.replace(order.label.set.generation) != Some(order.label.set.generation) {
@@ -270,7 +270,8 @@ impl Keeper {
                 let _ = timeout(HANGS_AFTER, orders.write_all(line.as_bytes())).await;
             }
             let is_over = |state: &State| state.is_stopping || state.slots[self.at].restart.is_some();
-            if is_over(&changes.borrow_and_update()) {
+            // A disk that has come may share a device with another one. A DataServer gets its zone only at its start.
+            if is_over(&changes.borrow_and_update()) || order.zone != zone {
                 self.set_status(Status::Starting);
                 let stopped = async { orders.write_all(b"\n").await.and(child.wait().await) };
                 let _ = timeout(STOP_WITHIN - REQUESTS_END_WITHIN, stopped).await;

@@ -130,9 +130,16 @@ impl State {
             .count()
     }
 
-    fn order_for(&self, slot: &Slot, preparation: Option<Preparation>) -> Option<Order> {
+    /// Zones stand for devices, if some directories share one.
+    fn zone_of(&self, slot: &Slot) -> String {
+        if self.devices() == self.slots.len() {
+            return String::new();
+        }
         let zone = format!("{DISK_ZONE}{}", self.first_on_device(slot).path.display());
-        let zone = String::from(&zone[..zone.floor_char_boundary(255)]);
+        zone[..zone.floor_char_boundary(255)].to_owned()
+    }
+
+    fn order_for(&self, slot: &Slot, preparation: Option<Preparation>) -> Option<Order> {
         Some(Order {
             label: set::Label {
                 own: slot.token?,
@@ -140,11 +147,7 @@ impl State {
             },
             files: self.files.clone(),
             replication: self.replication,
-            zone: if self.devices() < self.slots.len() {
-                zone
-            } else {
-                String::new()
-            },
+            zone: self.zone_of(slot),
             process: minfs_security::this_process(),
             meta_servers: self.addresses(),
             preparation,

@@ -1,5 +1,5 @@
 //! Which disks have MetaServers: three, or five if there are five disks, each on a device of its own. A disk that is
-//! drained gives its MetaServer to another one.
+//! drained or forgotten gives its MetaServer to another one.
 //!
 //! The members of the cluster are the only record of that. One step looks at them, and makes at most one change.
 //!
@@ -157,15 +157,18 @@ async fn step(shared: &Shared) -> Result<()> {
             let disk = state.disk_of(slot);
             let known =
                 disk.and_then(|disk| upkeep.data_servers.iter().rfind(|it| it.addr == disk.data_addr()));
-            drained.extend(known.filter(|known| known.draining).map(|_| at));
+            let is_down = matches!(slot.status, Status::Down { .. });
+            let is_forgotten = is_down && disk.is_some() && state.slots.len() > 3;
+            drained.extend(known.map_or(is_forgotten, |known| known.draining).then_some(at));
             match known {
-                _ if matches!(slot.status, Status::Down { .. }) => continue,
+                _ if is_down => continue,
                 // Its label shows that the disk is mounted.
                 Some(known) if known.blank => blank.push(known.id.clone()),
                 Some(known)
                     if known.alive
                         && known.silent_ms.is_some()
                         && known.status == "healthy"
+                        && known.zone == state.zone_of(slot)
                         && slot.status != Status::Starting =>
                 {
                     continue;
@@ -259,17 +262,22 @@ fn next_change(
     // On a single device, a directory can still be lost by itself.
     let slots = &state.slots;
     let staying = Vec::from_iter((0..slots.len()).filter(|at| !drained.contains(at)));
-    let devices = staying.iter().map(|at| &state.first_on_device(&slots[*at]).path);
-    let devices = BTreeSet::from_iter(devices).len();
-    seated.retain(|at| staying.contains(at));
+    let device = |at: usize| &state.first_on_device(&slots[at]).path;
+    let devices = BTreeSet::from_iter(staying.iter().map(|at| device(*at))).len();
+    let runs = |at: usize| matches!(slots[at].status, Status::Running { .. });
+    let shares = |one: usize, other: usize| devices > 1 && device(one) == device(other);
+    // A new disk may turn out to be on the device of another one. That of a missing disk is not known.
+    let mut leaving = drained.to_vec();
+    for &at in seated.iter().filter(|_| staying.iter().all(|at| runs(*at))) {
+        let is_first = |other: &usize| *other < at && !drained.contains(other) && shares(at, *other);
+        leaving.extend(seated.iter().any(is_first).then_some(at));
+    }
+    seated.retain(|at| !leaving.contains(at));
     let wanted = match if devices > 1 { devices } else { staying.len() } {
         5.. => 5,
         fewer => fewer.min(3),
     };
-    let is_free = |at: &usize| {
-        let shares = |other: &usize| other == at || devices > 1 && slots[*other].device == slots[*at].device;
-        matches!(slots[*at].status, Status::Running { .. }) && !seated.iter().any(shares)
-    };
+    let is_free = |at: &usize| runs(*at) && !seated.iter().any(|other| other == at || shares(*at, *other));
     let mut free = staying
         .iter()
         .copied()
@@ -295,12 +303,12 @@ fn next_change(
         .iter()
         .find(is_absent)
         .filter(|_| seated.len() >= wanted.max(3));
-    let is_drained = |member: &&&Member| slot_of(state, &member.name).is_some_and(|at| drained.contains(&at));
-    let of_drained = members
+    let leaves = |member: &&&Member| slot_of(state, &member.name).is_some_and(|at| leaving.contains(&at));
+    let needless = members
         .iter()
-        .find(is_drained)
+        .find(leaves)
         .filter(|_| seated.len() >= wanted.max(1));
     absent
-        .or(of_drained)
+        .or(needless)
         .map(|member| Change::Remove(member.name.clone()))
 }
