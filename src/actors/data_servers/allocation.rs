@@ -12,6 +12,9 @@
 //! has not heard while another one has sent two heartbeats: it may have died together with the old leader, on the same
 //! machine. Nor does one in maintenance. Exception: where fewer than `cluster.min_write_replicas` others are left, all of
 //! them count again. When etcd stalls, it withdraws every DataServer.
+//!
+//! Two heartbeats can follow each other at once, so the DataServer that was not heard may well run. The client of a staged write
+//! notices a failure. So in a leader's first seconds it gets such DataServers rather than too few replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -104,13 +107,13 @@ impl Contacts {
         term: u64,
         servers: &[DataServer],
         settings: &DataServersSettings,
-        now: Instant,
+        (now, is_staged): (Instant, bool),
     ) -> Targets {
         let current = self.leadership.filter(|leadership| leadership.term == term);
         let timeouts = settings.timeouts();
         let all_are_due = self.heard.values().any(|contact| contact.heartbeats > 1);
         let mut targets = Targets::default();
-        let mut present = Vec::new();
+        let (mut present, mut unheard) = (Vec::new(), Vec::new());
         let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
         let may_take = |known: &DataServer| known.own_from.is_some() && known.mode != ServerMode::Draining;
         for (known, place) in servers.iter().zip(places).filter(|(known, _)| may_take(known)) {
@@ -126,15 +129,23 @@ impl Contacts {
                 |space| timeouts.takes_blocks(known.status, last, space, settings.block_size, now);
             if takes_blocks(contact.map_or_else(Space::default, |contact| contact.space)) {
                 targets.servers.push((known.server, place));
-                let left = contact.map_or(all_are_due, |contact| contact.left);
-                if !left && !self.withdrawn.contains(&known.server) && known.mode == ServerMode::Normal {
-                    present.push((known.server, place));
+                if !self.withdrawn.contains(&known.server) && known.mode == ServerMode::Normal {
+                    match contact {
+                        None if all_are_due => unheard.push((known.server, place)),
+                        Some(contact) if contact.left => {}
+                        None | Some(_) => present.push((known.server, place)),
+                    }
                 }
             } else if takes_blocks(Space::default()) {
                 targets.full.push(place);
             }
         }
+        let is_new = current.is_some_and(|it| now < it.since + settings.heartbeat_timeout / 2);
         if present.len() >= settings.replicas.at_least as usize {
+            if is_staged && is_new && present.len() < settings.replicas.wanted as usize {
+                present.append(&mut unheard);
+                present.sort_by_key(|(server, _)| *server);
+            }
             targets.servers = present;
         }
         targets
@@ -239,6 +250,20 @@ impl AllocationPlanner {
     /// # Errors
     /// Fewer DataServers than `cluster.min_write_replicas` take blocks, or the state cannot be read.
     pub fn plan(&mut self, size: u64, term: u64, now: Instant) -> Result<AllocationPlan, Refusal> {
+        self.plan_as(false, size, term, now)
+    }
+
+    /// The same for a write that may be staged.
+    ///
+    /// # Errors
+    /// As for [`Self::plan`].
+    pub fn plan_as(
+        &mut self,
+        is_staged: bool,
+        size: u64,
+        term: u64,
+        now: Instant,
+    ) -> Result<AllocationPlan, Refusal> {
         let servers = records(&self.state).map_err(|error| {
             log::error!("cannot read the DataServers: {error}");
             Refusal::from(refusals::data_servers_unknown(error))
@@ -246,7 +271,7 @@ impl AllocationPlanner {
         let targets = self
             .contacts
             .borrow()
-            .targets(term, &servers, &self.settings, now);
+            .targets(term, &servers, &self.settings, (now, is_staged));
         self.last_start = self.last_start.wrapping_add(1);
         let DataServersSettings {
             block_size, replicas, ..

@@ -83,11 +83,13 @@ impl RaftNodeActor {
                     Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => Default::default(),
                 };
                 for (n, op) in command.op.client_ops_mut().iter_mut().enumerate() {
+                    let is_staged = matches!(op, ClientOp::Stage { .. });
                     match op {
                         ClientOp::Allocate { size, plan, .. } | ClientOp::Stage { size, plan, .. }
                             if plan.is_none() =>
                         {
-                            *plan = Some(shared.plan(*size, || planner.plan(*size, term, now))?);
+                            *plan =
+                                Some(shared.plan(*size, || planner.plan_as(is_staged, *size, term, now))?);
                         }
                         ClientOp::Put { content, plan, .. } if plan.is_none() && !content.is_empty() => {
                             let size = content.len() as u64;

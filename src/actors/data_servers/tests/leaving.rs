@@ -123,3 +123,24 @@ async fn a_server_that_a_new_leader_does_not_hear_gets_no_blocks_when_others_hav
     harness.receive(heartbeat(3, vec![])).await.unwrap();
     assert_eq!(harness.targets().await, [1, 2, 3, 4]);
 }
+
+#[actix::test]
+async fn a_new_leader_gives_a_staged_write_all_replicas_before_it_has_heard_each_server() {
+    let harness = Harness::new().with_three();
+    harness.becomes(2, Role::Leader).await;
+    let elected = Instant::now();
+    for n in [1, 1, 2] {
+        harness.receive(heartbeat(n, vec![])).await.unwrap();
+    }
+    let replicas = |is_staged, now| {
+        let plan = harness.planner.borrow_mut().plan_as(is_staged, 1, 2, now);
+        plan.unwrap().servers.len()
+    };
+    assert_eq!(replicas(true, elected), 3);
+    assert_eq!(
+        replicas(false, elected),
+        2,
+        "an old client would not notice a dead one"
+    );
+    assert_eq!(replicas(true, elected + TIMEOUT / 2), 2);
+}
