@@ -126,6 +126,24 @@ class Volumes(unittest.TestCase):
             servers.until("the writer writes", lambda it=writer: it.run("echo text >file && sync file") == "")
             self.assertRegex(reader.run("cat file; touch other", user=0), "text\n.*Read-only")
 
+    def test_a_repair_keeps_a_mount_namespace_read_only_that_no_thread_is_in(self):
+        node = driver.Node(*self.site.options)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        self.controller.create("hidden")
+        target = node.publish("hidden", "pod")
+        reader = Container(target, access="ro")
+        # The descriptor holds the namespace, while the container's only process waits in a user namespace.
+        with open(reader.namespace) as namespace:
+            reader.end()
+            reader.namespace = f"/proc/{os.getpid()}/fd/{namespace.fileno()}"
+            script = 'umount -l "$0" && exec unshare --map-root-user --mount sh -c "echo && exec cat"'
+            command = ["unshare", "--mount", "sh", "-c", script, node.kubelet]
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as away:
+                self.assertTrue(away.stdout.readline())
+                os.kill(node.mounts()[0], signal.SIGKILL)
+                servers.until("it is back", lambda: "/volumes/hidden is back" in (servers.WORK / "servers.log").read_text())
+                self.assertIn("Read-only", reader.run("touch other", user=0))
+
     def test_nested_and_replaced_sub_paths_are_repaired_and_can_be_unmounted(self):
         node = driver.Node(*self.site.options)
         self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
@@ -139,12 +157,18 @@ class Volumes(unittest.TestCase):
             subprocess.run(["mount", "--bind", target / path, place], check=True)
         log, back = servers.WORK / "servers.log", "/volumes/nested is back"
         for text in ["first", "second", "third"]:
-            self.assertEqual(pod.run(f"echo {text} >new && mv new f && touch s/deep/{text} && sync ."), "")
+            servers.until("it writes", lambda text=text: pod.run(f"echo {text} >new && mv new f && touch s/deep/{text} && sync .") == "")
             repairs = log.read_text().count(back)
             os.kill(node.mounts()[0], signal.SIGKILL)
             servers.until("it is back", lambda repairs=repairs: log.read_text().count(back) > repairs)
             self.assertEqual(places["f"].read_text(), f"{text}\n")
             self.assertTrue((places["s/deep"] / text).exists() and (places["s"] / "deep" / text).exists())
+        # What cannot be bound there must not leave the node's disk bare.
+        servers.until("it writes", lambda: pod.run("rm f && mkdir f && rm -r s/deep && ln -s . s/deep && sync .") == "")
+        os.kill(node.mounts()[0], signal.SIGKILL)
+        servers.until("it is back", lambda: log.read_text().count(back) > repairs + 1)
+        self.assertRaises(OSError, places["f"].write_text, "stray")
+        self.assertRaises(OSError, (places["s/deep"] / "stray").touch)
         pod.end()
         # As a kubelet does.
         servers.until("all are unmounted", lambda: all([subprocess.run(["umount", it], capture_output=True).returncode for it in places.values()]))
@@ -216,7 +240,8 @@ class Volumes(unittest.TestCase):
                 servers.until("its mount ends", lambda: "not connected" in follows.run("stat -f .; touch stray") or "can't cd" in follows.run(":"))
                 node.start()
             servers.until(f"back after {name}", lambda device=device: (now := follows.run("stat -c %d .")) != device and now.strip().isdigit())
-            self.assertEqual(follows.run(f"cat file; touch {name}; sync ."), "synced\n")
+            # Beside a process with a user namespace, it is read-only for a moment.
+            servers.until("it writes", lambda name=name: follows.run(f"cat file; touch {name}; sync .") == "synced\n")
             servers.until("the reader is back", lambda: "Read-only" in reader.run("touch other"))
             self.assertNotEqual(stays.run("stat -f . >/dev/null && touch stray"), "")
         servers.until("the subPath is back", lambda: all(os.path.exists(it / "file") for it in sub_paths))

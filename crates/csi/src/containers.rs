@@ -85,8 +85,13 @@ pub(crate) fn needs_read_only(devices: &[&str], read_only: &[String]) -> io::Res
     let is_reached = |it: &Layer| {
         devices.contains(&&*it.device) && it.master.as_ref().is_some_and(|group| !read_only.contains(group))
     };
-    Ok(views()?.any(|View { mounts, .. }| {
-        let mut reached = mounts.all().filter(is_reached);
+    let own_users = fs::read_link("/proc/self/ns/user").ok();
+    Ok(views()?.any(|View { task, mounts, .. }| {
+        let mut reached = mounts.all().filter(is_reached).peekable();
+        // In a user namespace, a process can leave its volume in a mount namespace that no thread is in, and return later.
+        if reached.peek().is_none() {
+            return fs::read_link(task.join("ns/user")).ok() != own_users;
+        }
         reached.any(|it| it.is_read_only() || has_inner_mounts(&mounts, &it.place))
     }))
 }

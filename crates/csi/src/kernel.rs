@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable::with_path;
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,
 };
@@ -216,7 +216,7 @@ pub(crate) fn repair_sub_paths(
             continue;
         }
         // A running container keeps its own bind of such a layer, and a kubelet binds again if it finds none.
-        while dead()?.is_some_and(|top| top.is_unlinked) && source.join(&below).exists() {
+        while dead()?.is_some_and(|top| top.is_unlinked) && fits(source, &below, &place).unwrap_or(false) {
             detach(&place)?;
         }
         if let Err(error) = bind(source, Some(&below), &place, is_read_only) {
@@ -224,6 +224,32 @@ pub(crate) fn repair_sub_paths(
         }
     }
     Ok(())
+}
+
+/// A pod may have put a link there.
+fn open_below(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
+    openat2(
+        root,
+        path,
+        AS_PATH,
+        Mode::empty(),
+        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
+    )
+}
+
+/// Whether a path `below` the mount at `source` can be bound at `place`. It waits for that mount.
+fn fits(source: &Path, below: &Path, place: &Path) -> io::Result<bool> {
+    let is_directory = |opened: OwnedFd| {
+        let found = statx(
+            opened,
+            "",
+            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+            StatxFlags::TYPE,
+        )?;
+        io::Result::Ok(FileType::from_raw_mode(found.stx_mode.into()) == FileType::Directory)
+    };
+    let new = open_below(&open(source, AS_PATH, Mode::empty())?, below)?;
+    Ok(is_directory(new)? == is_directory(open(place, AS_PATH, Mode::empty())?)?)
 }
 
 /// Binds the mount at `source` over whatever is at `target`. With a path `below` its root, it binds that, and waits for the mount.
@@ -245,16 +271,7 @@ pub(crate) fn bind(source: &Path, below: Option<&Path>, target: &Path, is_read_o
         return Err(ended());
     }
     let bind = |root: OwnedFd, below: Option<&Path>, target: &Path| {
-        // A pod may have put a link there.
-        let inner = below.map(|path| {
-            openat2(
-                &root,
-                path,
-                AS_PATH,
-                Mode::empty(),
-                ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
-            )
-        });
+        let inner = below.map(|path| open_below(&root, path));
         let opened = inner.unwrap_or(Ok(root))?;
         mount_bind(format!("/proc/self/fd/{}", opened.as_raw_fd()), target)
     };

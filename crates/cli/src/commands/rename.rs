@@ -25,7 +25,7 @@ pub(crate) struct Mv {
     /// Take DESTINATION as the new name, also if it is a directory
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// Exchange SOURCE and DESTINATION in one step
+    /// Exchange SOURCE and DESTINATION in one step; add -T if that is a directory
     #[arg(long, conflicts_with = "no_clobber")]
     exchange: bool,
     /// What to rename, and as the last argument the new name, or a directory that receives it
