@@ -83,7 +83,10 @@ impl RaftNodeActor {
                     Op::Client(_) | Op::Group(_) | Op::Upkeep(_) | Op::User(_) => Default::default(),
                 };
                 for (n, op) in command.op.client_ops_mut().iter_mut().enumerate() {
-                    let is_staged = matches!(op, ClientOp::Stage { .. });
+                    let is_staged = matches!(
+                        op,
+                        ClientOp::Stage { .. } | ClientOp::Allocate { staged: true, .. }
+                    );
                     match op {
                         ClientOp::Allocate { size, plan, .. } | ClientOp::Stage { size, plan, .. }
                             if plan.is_none() =>
