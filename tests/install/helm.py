@@ -256,7 +256,8 @@ def secured(user):
         user.manual("rollout restart")
     renewed = kubernetes.running()["minfs-data-0"].root / "etc/minfs/security/node.pem"
     assert renewed.read_bytes() == (security / "minfs-data-0/node.pem").read_bytes()
-    user.refused(as_anna, "CertificateRevoked")
+    # Each try must fail. If the alert of TLS comes before the request is sent, the message names only a broken pipe.
+    until("the cause is named", lambda: "CertificateRevoked" in user.shell(f"! {as_anna} 2>&1"))
 
 
 def yaml_of(guide, words):
