@@ -215,7 +215,7 @@ pub(crate) fn repair_sub_paths(
         if dead()?.is_none() {
             continue;
         }
-        // A running container keeps its own bind of such a layer, and a kubelet binds again if it finds none.
+        // This unmount is safe: a running container keeps its own bind mount, and a kubelet makes a new one before a restart.
         while dead()?.is_some_and(|top| top.is_unlinked) && fits(source, &below, &place).unwrap_or(false) {
             detach(&place)?;
         }

@@ -266,7 +266,7 @@ fn next_change(
     let devices = BTreeSet::from_iter(staying.iter().map(|at| device(*at))).len();
     let runs = |at: usize| matches!(slots[at].status, Status::Running { .. });
     let shares = |one: usize, other: usize| devices > 1 && device(one) == device(other);
-    // A new disk may turn out to be on the device of another one. That of a missing disk is not known.
+    // Two MetaServers on one device: the later one leaves. This waits until all disks run, because a missing disk has no known device.
     let mut leaving = drained.to_vec();
     for &at in seated.iter().filter(|_| staying.iter().all(|at| runs(*at))) {
         let is_first = |other: &usize| *other < at && !drained.contains(other) && shares(at, *other);
