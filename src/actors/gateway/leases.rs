@@ -7,17 +7,16 @@ use std::time::{Duration, Instant};
 use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_OPERATIONS;
-use minfs_proto::path::CleanPath;
 
 use super::call::Call;
 use super::neighbours::RaftNodeClient;
+use super::rights::Look;
 use super::slow::Wait;
 use super::status::Failure;
-use crate::domain::command::{Op, Outcome, Target, UpkeepOp, UserChange, UserOp};
+use crate::domain::command::{Op, Outcome, UpkeepOp};
 use crate::domain::mounts::claims::Leases;
-use crate::domain::state::{Entry, Right, SessionId, Stamp};
+use crate::domain::state::{Right, SessionId};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, find};
 use crate::storage::tables::StateView;
 use crate::storage::{StateReader, StorageError};
 
@@ -61,19 +60,9 @@ impl Recaller {
 
     /// A snapshot has all that has returned in mounts. A right that is taken away is gone from their caches, too.
     async fn propose_among_mounts(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
-        if op.creates_snapshot() && self.administered(call, &CleanPath::root())?.is_some() {
+        if op.creates_snapshot() && self.may_administer(call)? {
             self.raft_node.await_read(call).await?;
             self.recall(call, vec![InodeId::ROOT], Need::Flush).await?;
-        }
-        // A queued change that is refused would end its session, with all closed files and locks in other directories.
-        if let Op::User(UserOp {
-            change: UserChange::Grant { path, .. } | UserChange::Revoke { path },
-            ..
-        }) = op
-        {
-            self.raft_node.await_read(call).await?;
-            let directory = self.administered(call, path)?;
-            self.recall(call, Vec::from_iter(directory), Need::Flush).await?;
         }
         let outcome = self.until_applied(call, op).await?;
         // It has happened, so its outcome must get out.
@@ -85,27 +74,10 @@ impl Recaller {
         Ok(outcome)
     }
 
-    /// The directory at `path`, if the caller administers it.
-    fn administered(&self, call: &Call, path: &CleanPath) -> Result<Option<InodeId>, StorageError> {
-        let (directory, path) = (InodeId::ROOT, path.clone());
-        let target = Target { directory, path };
-        self.state.read(|view| {
-            let Ok(look) = call.reader().look(view) else {
-                return Ok(None);
-            };
-            let found = find(
-                view,
-                look.access.to(Right::Administer),
-                &target,
-                Stamp::PRESENT,
-                LastLink::Keep,
-            )?;
-            Ok(found
-                .ok()
-                .flatten()
-                .filter(Entry::is_directory)
-                .map(|entry| entry.inode))
-        })
+    fn may_administer(&self, call: &Call) -> Result<bool, StorageError> {
+        let may = |look: Look| look.access.check_path(Right::Administer, "/").is_ok();
+        self.state
+            .read(|view| Ok(call.reader().look(view).is_ok_and(may)))
     }
 
     /// Recalls leases, and waits until they are gone.

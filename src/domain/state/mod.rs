@@ -22,7 +22,7 @@ pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus, WITH_ENCRYP
 pub use limits::{Reservation, Reserved, WITH_LIMITS};
 pub use mounts::{
     HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_BOOKINGS,
-    WITH_CREATION_TIMES, WITH_LEASES, WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
+    WITH_CREATION_TIMES, WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES, WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
 };
 pub use object_lock::{
     BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,

@@ -5,7 +5,7 @@ use minfs_leases::{Mode, Need};
 
 use super::*;
 use crate::domain::command::LeaseOp;
-use crate::domain::state::WITH_LEASES;
+use crate::domain::state::{WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES};
 
 /// A session has a lease on `/a/b`, which has the file `f` and the directory `c`. `/link` is a name of `f`, too.
 fn leased(mode: Mode) -> (Rig, SessionId) {
@@ -68,6 +68,57 @@ fn a_change_waits_for_the_leases_that_it_touches_and_for_no_others() {
                     Reason::LimitReached
                 );
                 assert!(!is_leased(&rig.apply(op.clone())));
+            }
+        }
+    }
+}
+
+/// Apply decides it: a lease can be taken between any earlier look and the change.
+#[test]
+fn a_right_changes_only_while_no_write_lease_is_below_it() {
+    let of_anna = |change| {
+        let user = "anna".to_owned();
+        Op::from(UserOp { user, change })
+    };
+    let revoke = |at| of_anna(UserChange::Revoke { path: path(at) });
+    let grant = |at, right| {
+        let path = path(at);
+        of_anna(UserChange::Grant { path, right })
+    };
+    let anna = |rig: &Rig| rig.storage.reader().read(|view| view.user("anna")).unwrap();
+    for (op, is_below) in [
+        (revoke("/a"), true),
+        (revoke("/a/b"), true),
+        (grant("/a", Right::Read), true),
+        (grant("/", Right::Read), true),
+        (revoke("/a/b/c"), false),
+        (revoke("/missing"), false),
+    ] {
+        for (format, mode) in [
+            (WITH_FLUSH_BEFORE_RIGHTS, Mode::Write),
+            (WITH_FLUSH_BEFORE_RIGHTS, Mode::Read),
+            (WITH_LEASES, Mode::Write),
+        ] {
+            let (mut rig, session) = leased(mode);
+            rig.add_user("anna", "/a");
+            for at in ["/a/b", "/a/b/c", "/missing"] {
+                rig.ok(grant(at, Right::Write));
+            }
+            rig.ok(UpkeepOp::RaiseFormat { format });
+            let waits = is_below && mode == Mode::Write && format != WITH_LEASES;
+            let before = anna(&rig);
+            assert_eq!(
+                is_leased(&rig.apply(op.clone())),
+                waits,
+                "{format} {mode:?} {op:?}"
+            );
+            assert_eq!(anna(&rig) == before, waits);
+            if waits {
+                rig.step(session, give_back(&rig)).unwrap();
+                let again = rig.step(session, take(&rig, "/a/b", mode));
+                assert_eq!(refused(again), Reason::LimitReached);
+                assert_eq!(rig.apply(op.clone()), Ok(Outcome::Changed));
+                assert_ne!(anna(&rig), before);
             }
         }
     }
