@@ -138,12 +138,15 @@ async fn a_node_whose_state_differs_stops_and_names_the_index_and_the_others_go_
     cluster.level().await;
     assert!(list(&cluster, odd, "/").await.contains(&"/only-here".to_owned()));
     assert_verdicts(&cluster, 1, Some((odd, "differs")));
-    // The leader may have gone on to compare with the third node while this one started. So it knows only an upper bound.
-    let differs = "states differ at or before index ";
+    // The leader may have gone on to compare with the third node while this one started. Then it knows only an upper bound.
+    let differs = "states differ at ";
     cluster.logged(leader, differs).await;
     let log = cluster.log(leader);
-    let (bound, _) = log.split_once(differs).unwrap().1.split_once(':').unwrap();
-    assert!(bound.parse::<u64>().unwrap() >= index, "{log}");
+    let (place, _) = log.split_once(differs).unwrap().1.split_once(':').unwrap();
+    match place.strip_prefix("or before index ") {
+        Some(bound) => assert!(bound.parse::<u64>().unwrap() >= index, "{log}"),
+        None => assert_eq!(place, format!("index {index}"), "{log}"),
+    }
     cluster.terminate(odd).await;
 
     cluster.start(odd);

@@ -77,6 +77,8 @@ def readers_take_their_host_then_their_zone_then_the_fastest():
     run(f"{there} env MINFS_ZONE=a minfs get /file got")
     assert carried()[1] - went < 1 << 20
     nearest.send_signal(signal.SIGSTOP)
+    # Its threads go on until the one that has got the signal runs.
+    os.waitpid(nearest.pid, os.WUNTRACED)
     began = time.monotonic()
     assert from_far("env MINFS_ZONE=a") >= 12
     assert time.monotonic() - began < 15, "it has waited for the replica that hangs"

@@ -6,7 +6,7 @@ use std::process::Child;
 use std::time::Duration;
 
 pub use rustix::process::Signal;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// The program of this name in the directory `MINFS_BIN_DIR`, or else that of this build.
 pub fn program(name: &str) -> PathBuf {
@@ -17,9 +17,14 @@ pub fn program(name: &str) -> PathBuf {
     }
 }
 
-/// Sends `signal` to a process that nobody has waited for yet.
+/// Sends `signal` to a process that nobody has waited for yet. After SIGSTOP, waits until all its threads have stopped.
 pub fn signal(process: &Child, signal: Signal) {
-    kill_process(Pid::from_child(process), signal).unwrap();
+    let pid = Pid::from_child(process);
+    kill_process(pid, signal).unwrap();
+    if signal == Signal::STOP {
+        let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(pid), stopped).unwrap();
+    }
 }
 
 /// The processor time that a process has used, in all its threads.
