@@ -147,7 +147,8 @@ impl Ledger {
     /// Returns how often the scheme was set, and how often files were coded then.
     async fn change_schemes(&self, seed: u64) -> (u32, u32) {
         let (mut random, mut changes, mut coded) = (StdRng::seed_from_u64(seed), 0, 0);
-        let mut scheme = "2+2";
+        // It goes on while one DataServer is away, which is most of the time. It stays until it has had an effect.
+        let mut scheme = "2+1";
         while !self.stop.load(Ordering::Relaxed) {
             // After a change it is unknown until the next pass.
             let progress = self.client.erasure_coding().await.ok().and_then(|it| it.progress);
@@ -156,7 +157,9 @@ impl Ledger {
                 coded += u32::from(progress.is_some_and(|it| it.coded_bytes > 0));
                 changes += 1;
             }
-            scheme = ["off", "off", "2+1", "2+2", "3+1"].choose(&mut random).unwrap();
+            if coded > 0 {
+                scheme = ["off", "off", "2+1", "2+2", "3+1"].choose(&mut random).unwrap();
+            }
             for _ in 0..random.random_range(1..100) {
                 if !self.stop.load(Ordering::Relaxed) {
                     tokio::time::sleep(Duration::from_millis(100)).await;
