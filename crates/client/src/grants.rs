@@ -65,14 +65,20 @@ impl Grants {
         self.0.is_empty()
     }
 
-    /// The changes that give `user` these rights at these paths.
+    /// The changes that give `user` these rights at these paths. Those that lower a right come last, so that a right which moves
+    /// to another path is never missing.
     pub fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
         let all = self.0.iter().map(|(path, right)| Grant {
             path: path.clone(),
             right: (*right).into(),
         });
-        all.filter(|grant| !user.grants.contains(grant))
-            .map(Change::Grant)
+        let mut new = Vec::from_iter(all.filter(|grant| !user.grants.contains(grant)));
+        new.sort_by_key(|new| {
+            user.grants
+                .iter()
+                .any(|old| old.path == new.path && old.right() > new.right())
+        });
+        new.into_iter().map(Change::Grant)
     }
 
     /// The changes that take its grants at other paths away.
@@ -82,5 +88,32 @@ impl Grants {
             .iter()
             .filter(|grant| !self.0.contains_key(&grant.path));
         others.map(|grant| Change::Revoke(grant.path.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_right_is_lowered_after_the_others_are_given() {
+        let grant = |path: &str, right: Right| Grant {
+            path: path.to_owned(),
+            right: right.into(),
+        };
+        let user = User {
+            grants: vec![grant("/u", Right::Write), grant("/u/c", Right::Read)],
+            ..User::default()
+        };
+        let wanted = [
+            ("/u/b", Right::Write),
+            ("/u/c", Right::Write),
+            ("/u", Right::Read),
+        ];
+        let grants = Grants(wanted.map(|(path, right)| (path.to_owned(), right)).into());
+        assert_eq!(
+            Vec::from_iter(grants.grants(&user)),
+            wanted.map(|(path, right)| Change::Grant(grant(path, right)))
+        );
     }
 }

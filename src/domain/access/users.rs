@@ -2,16 +2,14 @@
 //!
 //! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
 
-use minfs_leases::Need;
 use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
-use super::rights::{Access, Demand, first_user, user};
-use crate::domain::command::{Applied, Outcome, Refusal, Target, UserChange, UserOp};
-use crate::domain::state::{Key, Right, Stamp, User, WITH_FLUSH_BEFORE_RIGHTS, WITH_LIMITS};
+use super::rights::{Access, first_user, user};
+use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
+use crate::domain::state::{Key, Right, User, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
-use crate::domain::tree::walk::{LastLink, find};
 
 /// The first number of a user that is given none.
 const FIRST_UID: u32 = 1000;
@@ -60,24 +58,8 @@ pub(crate) fn change<T: Tables>(
     if let Err(refusal) = edit(&mut user, now_ms, change) {
         return Ok(Err(refusal));
     }
-    if let UserChange::Grant { path, .. } | UserChange::Revoke { path } = change {
-        claim_queued_changes(tables, path)?;
-    }
     tables.put_user(&user)?;
     Ok(Ok(Outcome::Changed))
-}
-
-/// A right changes only while no mount may queue changes at `path` or below. A queued change that is refused would end its
-/// session, with all closed files and locks in other directories.
-fn claim_queued_changes<T: Tables>(tables: &T, path: &CleanPath) -> Result<(), T::Error> {
-    let target = Target::from(path.clone());
-    if tables.counters()?.format >= WITH_FLUSH_BEFORE_RIGHTS
-        && let Ok(Some(entry)) = find(tables, Demand::UNCHECKED, &target, Stamp::PRESENT, LastLink::Keep)?
-        && entry.is_directory()
-    {
-        tables.claim(entry.inode, Need::Flush);
-    }
-    Ok(())
 }
 
 /// Replaces the encrypted secret of a key. A key that was deleted meanwhile stays deleted.

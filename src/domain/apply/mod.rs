@@ -30,7 +30,7 @@ use crate::domain::access::rights::Access;
 use crate::domain::access::users;
 use crate::domain::command::{Applied, ClientOp, Command, Condition, Expected, Group, Op, Outcome, Refusal};
 use crate::domain::history::past::Cause;
-use crate::domain::mounts::claims::{Counted, Leases};
+use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{bookings, leases, sessions};
 use crate::domain::names::expected;
 use crate::domain::state::{Counters, Directory, Right, Stamp, Time, WITH_LEASES, WITH_LIMITS};
@@ -176,13 +176,11 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         }
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
         Op::User(op) => {
-            tables.claims.counted = Counted::Writes;
-            let change = |tables: &mut Metered<'_, T>| users::change(tables, now, &access, op);
-            let outcome = allowed!(guarded(tables, now, change)?);
-            let has_happened = !matches!(outcome, Outcome::Leased { .. });
-            if let Some(user) = command.op.restricted_user()
-                && tables.claims.are_possible
-                && has_happened
+            let outcome = allowed!(users::change(tables, now, &access, op)?);
+            if let Some(user) = command
+                .op
+                .restricted_user()
+                .filter(|_| tables.claims.are_possible)
             {
                 leases::recall_of_user(tables, user)?;
             }
