@@ -78,6 +78,34 @@ def a_right_that_is_taken_away_costs_no_file_elsewhere(a, b):
 
 
 @check
+def a_key_or_a_user_that_is_deleted_costs_no_closed_file(a, b):
+    def write_until(name, *deletion):
+        token, closed = local() / "token", []
+        key = json.loads(minfs("--json", "user", "token", "bert", "--to", token))["key"]
+        (a / name).mkdir()
+
+        def work(top):
+            with contextlib.suppress(OSError):
+                for n in range(100_000):
+                    (top / str(n)).write_text("closed")
+                    closed.append(str(n))
+
+        def delete():
+            until("the mount queues changes", lambda: len(closed) > 20)
+            minfs("user", *(word.format(key=key) for word in deletion))
+
+        with Mount("--security-dir", CERTIFICATES / "guest", "--token-file", token, remote(a / name)) as mount:
+            together(lambda: work(mount.path), delete)
+            mount.kill()
+        assert {(b / name / file).read_text() for file in closed} == {"closed"}, name
+
+    minfs("user", "add", "bert")
+    minfs("user", "grant", "bert", "write", remote(a))
+    write_until("key", "key", "bert", "--delete", "{key}")
+    write_until("user", "delete", "bert")
+
+
+@check
 def an_open_file_that_leaves_the_rights_gives_no_old_bytes(a, b):
     (a / "own").mkdir()
     write_durably(a / "own/f", b"old")

@@ -65,7 +65,7 @@ pub enum Need {
     Read = 0,
     /// It changes something there. Any lease is in the way.
     Change = 1,
-    /// Nothing may be queued there or below, also not by its own session: for a snapshot, a quota or versioning.
+    /// Nothing may be queued there or below, also not by its own session: for a snapshot, a quota, versioning or a right.
     Flush = 2,
     /// It moves or deletes the directory. Any lease there or below is in the way.
     Move = 3,

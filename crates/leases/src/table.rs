@@ -36,6 +36,12 @@ pub const MAX_GIVEN_BACK: usize = 32;
 /// A back-off lasts ten times as long as its recall took, within these milliseconds.
 const BACKOFF_MS: (i64, i64) = (1000, 30_000);
 
+/// [`flush`] waits no longer, so that no mount can keep a right by being slow.
+pub const FLUSH_MS: i64 = 15_000;
+
+/// Its back-off outlasts the pause between two tries of a client.
+const FLUSH_BACKOFF_MS: i64 = 3000;
+
 /// Directories share so many records of back-offs. So nobody has to remove these.
 const SLOTS: u64 = 1 << 16;
 
@@ -358,6 +364,34 @@ pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)
         }
     }
     Ok(holders.len())
+}
+
+/// Recalls the write leases of `sessions` at and below `directories`, and keeps new ones away. Who waits repeats this. Returns a
+/// directory to wait for, unless there is none or a recall has stood for [`FLUSH_MS`].
+pub fn flush<S: StoreMut>(
+    store: &mut S,
+    now_ms: i64,
+    sessions: &[u64],
+    directories: &[u64],
+) -> Result<Option<u64>, S::Error> {
+    let (mut leased, need) = (None, Need::Flush);
+    for &directory in directories {
+        let holders = rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)?;
+        for (holder, number) in holders.into_iter().filter(|it| sessions.contains(&it.0)) {
+            match get::<_, Recall>(store, (RECALL, holder, number))?.since_ms {
+                // A clock that has gone back must not prolong it.
+                Some(since_ms) if (now_ms - since_ms).abs() >= FLUSH_MS => return Ok(None),
+                _ if number == 0 => recall_from(store, holder, (directory, need), Some(now_ms))?,
+                _ => {}
+            }
+            leased = Some(directory);
+        }
+    }
+    let (until_ms, except) = (now_ms + FLUSH_BACKOFF_MS, 0);
+    for &directory in directories.iter().filter(|_| leased.is_some()) {
+        put(store, slot((directory, need)), &Backoff { until_ms, except })?;
+    }
+    Ok(leased)
 }
 
 fn recall_from<S: StoreMut>(

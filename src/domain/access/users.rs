@@ -8,6 +8,7 @@ use minfs_proto::refusals;
 
 use super::rights::{Access, first_user, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
+use crate::domain::mounts::leases;
 use crate::domain::state::{Key, Right, User, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -40,10 +41,6 @@ pub(crate) fn change<T: Tables>(
     if administers(&user) && !is_kept(&user, change) && !others_administer(tables, name)? {
         return Ok(Err(refusals::last_administrator(name).into()));
     }
-    if *change == UserChange::Delete {
-        tables.remove_user(name)?;
-        return Ok(Ok(Outcome::Changed));
-    }
     // A signature names only the id of its key.
     if let UserChange::AddKey { id, .. } = change
         && tables.counters()?.format >= WITH_LIMITS
@@ -58,7 +55,18 @@ pub(crate) fn change<T: Tables>(
     if let Err(refusal) = edit(&mut user, now_ms, change) {
         return Ok(Err(refusal));
     }
-    tables.put_user(&user)?;
+    let at_stake = match change {
+        UserChange::Grant { path, .. } | UserChange::Revoke { path } => vec![path.as_str()],
+        UserChange::Delete | UserChange::DeleteKey { .. } => user.grants.keys().map(String::as_str).collect(),
+        UserChange::Add { .. } | UserChange::AddKey { .. } => Vec::new(),
+    };
+    if let Some(leased) = leases::flush_of_user(tables, now_ms, name, &at_stake)? {
+        return Ok(Ok(leased));
+    }
+    match change {
+        UserChange::Delete => tables.remove_user(name)?,
+        _ => tables.put_user(&user)?,
+    }
     Ok(Ok(Outcome::Changed))
 }
 

@@ -9,18 +9,20 @@ use std::collections::BTreeSet;
 use minfs_leases::table::{self, By, Revocation};
 use minfs_leases::{Mode, Need, RESERVED_INODES};
 use minfs_proto::ids::{ID_LIMIT, InodeId};
+use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
 use super::claims::{Counted, Leases};
 use super::locks::session_of;
 use super::{bookings, sessions};
+use crate::domain::access::rights::Demand;
 use crate::domain::command::{Applied, ClientOp, LeaseOp, MountOp, NewKind, Outcome, Refusal, Target};
 use crate::domain::history::past::Cause;
-use crate::domain::state::{Right, SessionId};
+use crate::domain::state::{Right, SessionId, Stamp, WITH_FLUSH_BEFORE_RIGHTS};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::quotas_above;
-use crate::domain::tree::walk::{allowed, is_in_tree, with_those_above};
+use crate::domain::tree::walk::{LastLink, allowed, find, is_in_tree, with_those_above};
 
 /// One command stops recalling after so many leases. Whoever waits sends it again.
 const RECALLED_AT_ONCE: usize = 10_000;
@@ -87,6 +89,36 @@ pub(crate) fn recall<T: Tables>(
         }
     }
     Ok(())
+}
+
+/// Recalls the write leases of a user who is about to lose a right at `paths`. Returns the answer if that must wait: a queued change
+/// that is refused would end its session, with all closed files and locks in other directories.
+pub(crate) fn flush_of_user<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    user: &str,
+    paths: &[&str],
+) -> Result<Option<Outcome>, T::Error> {
+    if tables.counters()?.format < WITH_FLUSH_BEFORE_RIGHTS {
+        return Ok(None);
+    }
+    let sessions = tables.sessions()?.into_iter().filter(|it| it.user == user);
+    let (sessions, mut directories) = (Vec::from_iter(sessions.map(|it| it.id.0)), Vec::new());
+    for path in paths.iter().filter_map(|path| CleanPath::parse(path).ok()) {
+        let found = find(
+            tables,
+            Demand::UNCHECKED,
+            &path.into(),
+            Stamp::PRESENT,
+            LastLink::Keep,
+        )?;
+        directories.extend(found.ok().flatten().map(|entry| entry.inode.0));
+    }
+    let leased = table::flush(&mut Leases(tables), now_ms, &sessions, &directories)?;
+    Ok(leased.map(|directory| Outcome::Leased {
+        directory: InodeId(directory),
+        need: Need::Flush,
+    }))
 }
 
 /// Recalls the leases of a user who may have lost a right.

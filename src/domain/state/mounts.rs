@@ -20,7 +20,7 @@ pub const WITH_STEADY_WRITES: u32 = 15;
 /// The first format with write leases below quotas.
 pub const WITH_BOOKINGS: u32 = 15;
 
-/// The first format in which a change of a right waits for the write leases below its path.
+/// The first format in which a user loses a right only after its mounts have committed what they have queued.
 pub const WITH_FLUSH_BEFORE_RIGHTS: u32 = 15;
 
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path

@@ -1,6 +1,6 @@
 //! Which changes meet a lease, and what a step that has returned does. `minfs_leases` has the simulation of the protocol.
 
-use minfs_leases::table::Revocation;
+use minfs_leases::table::{FLUSH_MS, Revocation};
 use minfs_leases::{Mode, Need};
 
 use super::*;
@@ -73,54 +73,89 @@ fn a_change_waits_for_the_leases_that_it_touches_and_for_no_others() {
     }
 }
 
+fn of_anna(change: UserChange) -> Op {
+    let user = "anna".to_owned();
+    Op::from(UserOp { user, change })
+}
+
+fn revoke(at: &str) -> Op {
+    of_anna(UserChange::Revoke { path: path(at) })
+}
+
+fn grant(at: &str, right: Right) -> Op {
+    let path = path(at);
+    of_anna(UserChange::Grant { path, right })
+}
+
+/// Like [`leased`], in a session of `holder`. Anna has some rights and a key.
+fn leased_by(holder: &str, mode: Mode, format: u32) -> (Rig, SessionId) {
+    let (mut rig, first) = leased(mode);
+    rig.step(first, give_back(&rig)).unwrap();
+    rig.ok(UpkeepOp::RaiseFormat { format });
+    for name in ["anna", "bob"] {
+        rig.add_user(name, "/a");
+    }
+    for at in ["/a/b", "/a/b/c", "/a/b/f", "/missing"] {
+        rig.ok(grant(at, Right::Write));
+    }
+    let (id, sealed) = ("key".to_owned(), vec![1]);
+    rig.ok(of_anna(UserChange::AddKey { id, sealed }));
+    rig.subject = user(holder, vec![]);
+    let session = rig.open_session();
+    rig.step(session, take(&rig, "/a/b", mode)).unwrap();
+    rig.subject = Subject::Anyone;
+    (rig, session)
+}
+
 /// Apply decides it: a lease can be taken between any earlier look and the change.
 #[test]
-fn a_right_changes_only_while_no_write_lease_is_below_it() {
-    let of_anna = |change| {
-        let user = "anna".to_owned();
-        Op::from(UserOp { user, change })
-    };
-    let revoke = |at| of_anna(UserChange::Revoke { path: path(at) });
-    let grant = |at, right| {
-        let path = path(at);
-        of_anna(UserChange::Grant { path, right })
-    };
+fn a_user_loses_a_right_only_while_it_has_no_write_lease_there() {
     let anna = |rig: &Rig| rig.storage.reader().read(|view| view.user("anna")).unwrap();
-    for (op, is_below) in [
+    for (op, is_at_stake) in [
         (revoke("/a"), true),
         (revoke("/a/b"), true),
         (grant("/a", Right::Read), true),
-        (grant("/", Right::Read), true),
+        (of_anna(UserChange::Delete), true),
+        (of_anna(UserChange::DeleteKey { id: "key".to_owned() }), true),
         (revoke("/a/b/c"), false),
+        (revoke("/a/b/f"), false),
         (revoke("/missing"), false),
     ] {
-        for (format, mode) in [
-            (WITH_FLUSH_BEFORE_RIGHTS, Mode::Write),
-            (WITH_FLUSH_BEFORE_RIGHTS, Mode::Read),
-            (WITH_LEASES, Mode::Write),
+        for (holder, mode, format, is_in_the_way) in [
+            ("anna", Mode::Write, WITH_FLUSH_BEFORE_RIGHTS, true),
+            ("bob", Mode::Write, WITH_FLUSH_BEFORE_RIGHTS, false),
+            ("anna", Mode::Read, WITH_FLUSH_BEFORE_RIGHTS, false),
+            ("anna", Mode::Write, WITH_LEASES, false),
         ] {
-            let (mut rig, session) = leased(mode);
-            rig.add_user("anna", "/a");
-            for at in ["/a/b", "/a/b/c", "/missing"] {
-                rig.ok(grant(at, Right::Write));
-            }
-            rig.ok(UpkeepOp::RaiseFormat { format });
-            let waits = is_below && mode == Mode::Write && format != WITH_LEASES;
-            let before = anna(&rig);
-            assert_eq!(
-                is_leased(&rig.apply(op.clone())),
-                waits,
-                "{format} {mode:?} {op:?}"
-            );
-            assert_eq!(anna(&rig) == before, waits);
+            let (mut rig, session) = leased_by(holder, mode, format);
+            let (before, waits) = (anna(&rig), is_at_stake && is_in_the_way);
+            let found = (is_leased(&rig.apply(op.clone())), anna(&rig) == before);
+            assert_eq!(found, (waits, waits), "{holder} {mode:?} {format} {op:?}");
             if waits {
+                rig.subject = user("anna", vec![]);
                 rig.step(session, give_back(&rig)).unwrap();
                 let again = rig.step(session, take(&rig, "/a/b", mode));
                 assert_eq!(refused(again), Reason::LimitReached);
+                rig.subject = Subject::Anyone;
                 assert_eq!(rig.apply(op.clone()), Ok(Outcome::Changed));
                 assert_ne!(anna(&rig), before);
             }
         }
+    }
+}
+
+#[test]
+fn a_mount_that_keeps_its_write_lease_does_not_keep_its_right() {
+    for (later, waits) in [(FLUSH_MS - 1000, true), (FLUSH_MS, false), (-2 * FLUSH_MS, false)] {
+        let (mut rig, _) = leased_by("anna", Mode::Write, WITH_FLUSH_BEFORE_RIGHTS);
+        rig.now += 10 * FLUSH_MS;
+        assert!(is_leased(&rig.apply(of_anna(UserChange::Delete))));
+        rig.now += later;
+        assert_eq!(
+            is_leased(&rig.apply(of_anna(UserChange::Delete))),
+            waits,
+            "{later}"
+        );
     }
 }
 
