@@ -446,7 +446,7 @@ pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Er
 }
 
 /// Whether a path is `above` or below it. Both are clean.
-fn is_below(path: &str, above: &str) -> bool {
+pub(super) fn is_below(path: &str, above: &str) -> bool {
     let rest = path.strip_prefix(above.trim_end_matches('/'));
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -6,10 +6,10 @@ use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
-use super::rights::{Access, first_user, user};
+use super::rights::{Access, first_user, is_below, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
 use crate::domain::mounts::leases;
-use crate::domain::state::{Key, Right, User, WITH_LIMITS};
+use crate::domain::state::{Key, Right, User, WITH_FLUSH_BEFORE_RIGHTS, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The first number of a user that is given none.
@@ -56,6 +56,7 @@ pub(crate) fn change<T: Tables>(
         return Ok(Err(refusal));
     }
     let at_stake = match change {
+        _ if takes_nothing(tables, op)? => Vec::new(),
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => vec![path.as_str()],
         UserChange::Delete | UserChange::DeleteKey { .. } => user.grants.keys().map(String::as_str).collect(),
         UserChange::Add { .. } | UserChange::AddKey { .. } => Vec::new(),
@@ -68,6 +69,20 @@ pub(crate) fn change<T: Tables>(
         _ => tables.put_user(&user)?,
     }
     Ok(Ok(Outcome::Changed))
+}
+
+/// Whether a grant or a revocation leaves its user all that it may do. Then its mounts are left alone: a frozen one would lose its session.
+pub(crate) fn takes_nothing<T: ReadTables>(tables: &T, op: &UserOp) -> Result<bool, T::Error> {
+    let (path, new) = match &op.change {
+        _ if tables.counters()?.format < WITH_FLUSH_BEFORE_RIGHTS => return Ok(false),
+        UserChange::Grant { path, right } => (path.as_str(), Some(*right)),
+        UserChange::Revoke { path } => (path.as_str(), None),
+        _ => return Ok(false),
+    };
+    let mut grants = user(tables, &op.user)?.map(|it| it.grants).unwrap_or_default();
+    let old = grants.remove(path);
+    let above = grants.iter().filter(|(at, _)| is_below(path, at));
+    Ok(old <= new.max(above.map(|(_, right)| *right).max()))
 }
 
 /// Replaces the encrypted secret of a key. A key that was deleted meanwhile stays deleted.

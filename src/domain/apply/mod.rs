@@ -176,9 +176,10 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         }
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
         Op::User(op) => {
+            let may_recall = tables.claims.are_possible && !users::takes_nothing(tables, op)?;
             let outcome = allowed!(users::change(tables, now, &access, op)?);
             if let Some(user) = command.op.restricted_user()
-                && tables.claims.are_possible
+                && may_recall
                 && outcome == Outcome::Changed
             {
                 leases::recall_of_user(tables, user)?;

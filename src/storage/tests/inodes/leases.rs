@@ -1,10 +1,11 @@
 //! Which changes meet a lease, and what a step that has returned does. `minfs_leases` has the simulation of the protocol.
 
-use minfs_leases::table::{FLUSH_MS, Revocation};
+use minfs_leases::table::{FLUSH_MS, Revocation, renewal};
 use minfs_leases::{Mode, Need};
 
 use super::*;
 use crate::domain::command::LeaseOp;
+use crate::domain::mounts::claims::Leases;
 use crate::domain::state::{WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES};
 
 /// A session has a lease on `/a/b`, which has the file `f` and the directory `c`. `/link` is a name of `f`, too.
@@ -95,8 +96,9 @@ fn leased_by(holder: &str, mode: Mode, format: u32) -> (Rig, SessionId) {
     for name in ["anna", "bob"] {
         rig.add_user(name, "/a");
     }
+    rig.ok(grant("/", Right::Read));
     for at in ["/a/b", "/a/b/c", "/a/b/f", "/missing"] {
-        rig.ok(grant(at, Right::Write));
+        rig.ok(grant(at, Right::Administer));
     }
     let (id, sealed) = ("key".to_owned(), vec![1]);
     rig.ok(of_anna(UserChange::AddKey { id, sealed }));
@@ -142,6 +144,30 @@ fn a_user_loses_a_right_only_while_it_has_no_write_lease_there() {
             }
         }
     }
+}
+
+#[test]
+fn a_change_that_takes_nothing_away_recalls_nothing() {
+    let (mut rig, session) = leased_by("anna", Mode::Write, WITH_FLUSH_BEFORE_RIGHTS);
+    let is_recalled = |rig: &Rig| {
+        let renewal = rig
+            .storage
+            .reader()
+            .read(|view| renewal(&Leases(view), session.0));
+        !renewal.unwrap().is_granted
+    };
+    for op in [
+        grant("/a", Right::Write),
+        grant("/new", Right::Read),
+        grant("/a", Right::Administer),
+        grant("/a/b", Right::Read),
+        revoke("/a/b"),
+    ] {
+        let found = (rig.apply(op.clone()), is_recalled(&rig));
+        assert_eq!(found, (Ok(Outcome::Changed), false), "{op:?}");
+    }
+    rig.ok(revoke("/missing"));
+    assert!(is_recalled(&rig));
 }
 
 #[test]
