@@ -74,6 +74,26 @@ class Apply(unittest.TestCase):
         self.assertEqual(code_of(site.s3.get_bucket_policy, Bucket="photos"), "NoSuchBucketPolicy")
         self.assertEqual((site.minfs("cat", "/photos/a"), site.minfs("ls", "/").split()), (b"a", [b"home", b"photos", b"records"]))
 
+    def test_what_closes_comes_before_what_opens(self):
+        site = sites.Server()
+        keys = "&key {secret_file: anna.secret}, SAME: *key"
+        old = "users: {anna: {grants: {/a: write}, keys: {OLD: " + keys + "}}, bob: {grants: {/a: read}}, carl: {}}"
+        new = "users: {anna: {grants: {/b: write}, keys: {NEW: " + keys + "}}, bob: {}}\nbuckets: {photos: {}}"
+        changes(site, file(old))
+        self.assertEqual(
+            changes(site, "--prune", file(new, SECRET[::-1])),
+            [
+                "user anna: delete the key OLD",
+                "user bob: revoke /a",
+                "user carl: delete",
+                "user anna: change the secret of the key SAME",
+                "bucket photos: create",
+                "user anna: grant write /b",
+                "user anna: revoke /a",
+                "user anna: add the key NEW",
+            ],
+        )
+
     def test_a_wrong_file_changes_nothing_and_is_named(self):
         site = sites.Server()
         site.put("/taken", "a file")

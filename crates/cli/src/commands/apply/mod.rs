@@ -202,8 +202,7 @@ impl Setup {
             steps.append(&mut self.of_directory(wanted, present, found.is_some())?);
         }
         let (mut steps, kept): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| prune || !step.prunes);
-        // A policy that names a user changes before that user goes.
-        steps.sort_by_key(|step| step.prunes && !matches!(step.action, Action::Directory { .. }));
+        sort(&mut steps);
         for steps in steps.chunk_by(is_same_directory) {
             self.try_out(client, steps).await?;
         }
@@ -308,6 +307,21 @@ impl Setup {
             tried => Ok(tried.map(drop)?),
         }
     }
+}
+
+/// Orders the steps so that a run opens as little as it can that is closed before and after it. An old key must get no new right, and
+/// nobody must get past a policy that comes or goes. But a right that moves to another path is never missing.
+fn sort(steps: &mut [Step]) {
+    let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
+    let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
+    steps.sort_by_key(|step| match &step.action {
+        Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,
+        Action::User(_, Change::Revoke(_)) if !granted.contains(&step.subject) => 0,
+        Action::Key { replaces: true, .. } => 1,
+        Action::Directory { .. } => 2,
+        Action::User(..) => 3,
+        Action::Key { .. } => 4,
+    });
 }
 
 fn is_same_directory(one: &Step, other: &Step) -> bool {

@@ -1,6 +1,6 @@
 //! The changes that make the users match a file.
 //!
-//! Invariant: whoever applies the file can go on to its end. What takes something away comes last, and never hits that user.
+//! Invariant: whoever applies the file can go on to its end. What takes something away never hits that user.
 
 use minfs_client::keys::is_origin;
 use minfs_client::proto::admin::user_change::Change;
