@@ -15,10 +15,13 @@ const MAX_GUESSERS: usize = 65_536;
 /// How long a request waits for its turn.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
+/// By address, and by what is guessed at.
+type Counts = HashMap<(IpAddr, String), u32>;
+
 /// Wrong tokens or signatures by address.
 #[derive(Debug)]
 pub struct Guesses {
-    counts: Mutex<(Instant, HashMap<IpAddr, u32>)>,
+    counts: Mutex<(Instant, Counts)>,
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -35,7 +38,7 @@ impl Guesses {
     /// The time of one turn: at most ten guesses a second are looked at.
     pub const TURN: Duration = Duration::from_millis(100);
 
-    fn with<T>(&self, look: impl FnOnce(&mut HashMap<IpAddr, u32>) -> T) -> T {
+    fn with<T>(&self, look: impl FnOnce(&mut Counts) -> T) -> T {
         // A panic cannot leave an invalid value here, so a poisoned lock is usable.
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let (since, wrong) = &mut *counts;
@@ -48,7 +51,13 @@ impl Guesses {
 
     /// Whether ten wrong ones came from this address in the present period of ten seconds.
     pub fn are_too_many(&self, address: IpAddr) -> bool {
-        self.with(|wrong| wrong.get(&address).is_some_and(|count| *count >= MAX_WRONG))
+        self.are_too_many_at(address, "")
+    }
+
+    /// The same for those that [`Self::add_at`] has counted for this `key`.
+    pub fn are_too_many_at(&self, address: IpAddr, key: &str) -> bool {
+        let of = (address, key.to_owned());
+        self.with(|wrong| wrong.get(&of).is_some_and(|count| *count >= MAX_WRONG))
     }
 
     /// Waits until a request from this address may be looked at. False: too many wait.
@@ -66,9 +75,15 @@ impl Guesses {
 
     /// Counts a wrong one.
     pub fn add(&self, address: IpAddr) {
+        self.add_at(address, "");
+    }
+
+    /// Counts a wrong secret of one key.
+    pub fn add_at(&self, address: IpAddr, key: &str) {
+        let of = (address, key.to_owned());
         self.with(|wrong| {
-            if wrong.len() < MAX_GUESSERS || wrong.contains_key(&address) {
-                *wrong.entry(address).or_default() += 1;
+            if wrong.len() < MAX_GUESSERS || wrong.contains_key(&of) {
+                *wrong.entry(of).or_default() += 1;
             }
         });
     }

@@ -357,21 +357,24 @@ impl Backend {
         text: &str,
         address: Option<IpAddr>,
     ) -> Result<Subject, Failure> {
-        if address.is_some_and(|address| self.guesses.are_too_many(address)) {
-            return Err(Failure::TooManyGuesses);
-        }
         let wrong = Failure::Unauthenticated("the token is not valid, or its key was deleted");
         let Ok(token) = text.parse::<Token>() else {
             return Err(wrong);
         };
         let mut secret = self.secret_of(token.user(), token.key())?;
+        // Each key has its own count, and all unknown ones share one. A mount whose key was deleted repeats its token, and must
+        // not lock out the other mounts of its machine: they would lose their sessions.
+        let key = if secret.is_some() { token.key() } else { "" };
+        if address.is_some_and(|address| self.guesses.are_too_many_at(address, key)) {
+            return Err(Failure::TooManyGuesses);
+        }
         if secret.is_none() {
             // This node may not know the key yet.
             self.neighbours.raft_node.await_read(call).await?;
             secret = self.secret_of(token.user(), token.key())?;
         }
         if !secret.is_some_and(|secret| token.is_made_with(&secret)) {
-            address.inspect(|address| self.guesses.add(*address));
+            address.inspect(|address| self.guesses.add_at(*address, key));
             return Err(wrong);
         }
         let limit = |limit: &TokenLimit| {

@@ -715,6 +715,21 @@ async fn many_wrong_tokens_are_not_looked_at() {
 }
 
 #[actix::test]
+async fn wrong_tokens_lock_out_no_other_key() {
+    let secured = Secured::start().await;
+    let right = Shown::Token(secured.token("anna", "K1").await.to_string());
+    secured.token("anna", "K2").await;
+    for key in ["K2", "DELETED"] {
+        let wrong = Shown::Token(Token::new("anna", key, "old").to_string());
+        until("it is not looked at", async || {
+            secured.code(&wrong, Rpc::Stat, "/a").await == Code::ResourceExhausted
+        })
+        .await;
+        assert_eq!(secured.code(&right, Rpc::Stat, "/a").await, Code::Ok, "{key}");
+    }
+}
+
+#[actix::test]
 async fn the_record_has_whole_paths_and_not_the_guard_of_a_copy() {
     use v1::operation::Operation;
 
