@@ -116,8 +116,8 @@ pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String
         }
     }
     let new = TemporaryKey::new_origin();
-    client.import_key(&user.name, &new).await?;
-    // Many pods may sign in at once, and a user has only 16 keys. All take the first one.
+    let imported = client.import_key(&user.name, &new).await;
+    // Many pods may sign in at once, and a user has only 16 keys. All take the first one, also those whose own found no room.
     let keys = find(client, &user.name)
         .await?
         .map(|user| user.keys)
@@ -133,6 +133,6 @@ pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String
             let secret = client.key(&id).await?.secret;
             Ok((user.name, NewKey { id, secret }))
         }
-        None => Ok((user.name, new)),
+        None => Ok(imported.map(|()| (user.name, new))?),
     }
 }
