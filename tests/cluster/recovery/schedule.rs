@@ -80,16 +80,15 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     let age = metric(&monitoring, "minfs_backup_age_seconds").await.unwrap();
     assert!(age < 20.0, "{age}");
     assert_eq!(metric(&monitoring, "minfs_backup_failed").await, Some(0.0));
+    // A backup that is under way would retry for five minutes. One that begins without its place fails at once.
+    cluster.kill(0);
     s3.kill();
+    cluster.start_again(0);
     until("the failure is shown", EVENTUALLY * 2, async || {
         (metric(&monitoring, "minfs_backup_failed").await? == 1.0).then_some(())
     })
     .await;
-    assert!(
-        cluster
-            .log(0)
-            .contains("no backup was made: s3://disaster/minfs: "),
-        "{}",
-        cluster.log(0)
-    );
+    cluster
+        .logged(0, "no backup was made: s3://disaster/minfs: ")
+        .await;
 }
