@@ -8,7 +8,6 @@ use minfs_proto::refusals;
 
 use super::rights::{Access, first_user, is_below, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
-use crate::domain::mounts::leases;
 use crate::domain::state::{Key, Right, User, WITH_FLUSH_BEFORE_RIGHTS, WITH_LIMITS};
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -20,12 +19,13 @@ pub(crate) fn begin<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
     tables.put_user(&first_user())
 }
 
-/// Carries out a change of a user.
+/// Carries out a change of a user. `must_wait` gets the paths at which it loses something, and may answer instead.
 pub(crate) fn change<T: Tables>(
     tables: &mut T,
     now_ms: i64,
     access: &Access,
     op: &UserOp,
+    must_wait: impl FnOnce(&mut T, &[&str]) -> Result<Option<Outcome>, T::Error>,
 ) -> Result<Applied, T::Error> {
     let UserOp { user: name, change } = op;
     if let Err(refusal) = check_rights(access, name, change) {
@@ -61,7 +61,7 @@ pub(crate) fn change<T: Tables>(
         UserChange::Delete | UserChange::DeleteKey { .. } => user.grants.keys().map(String::as_str).collect(),
         UserChange::Add { .. } | UserChange::AddKey { .. } => Vec::new(),
     };
-    if let Some(leased) = leases::flush_of_user(tables, now_ms, name, &at_stake)? {
+    if let Some(leased) = must_wait(tables, &at_stake)? {
         return Ok(Ok(leased));
     }
     match change {

@@ -177,7 +177,8 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Op::Upkeep(op) => perform_upkeep_op(tables, command.time_ms, op),
         Op::User(op) => {
             let may_recall = tables.claims.are_possible && !users::takes_nothing(tables, op)?;
-            let outcome = allowed!(users::change(tables, now, &access, op)?);
+            let flush = |tables: &mut _, paths: &[&str]| leases::flush_of_user(tables, now, &op.user, paths);
+            let outcome = allowed!(users::change(tables, now, &access, op, flush)?);
             if let Some(user) = command.op.restricted_user()
                 && may_recall
                 && outcome == Outcome::Changed
