@@ -147,7 +147,7 @@ impl Ledger {
     /// Returns how often the scheme was set, and how often files were coded then.
     async fn change_schemes(&self, seed: u64) -> (u32, u32) {
         let (mut random, mut changes, mut coded) = (StdRng::seed_from_u64(seed), 0, 0);
-        // It goes on while one DataServer is away, which is most of the time. It stays until it has had an effect.
+        // Most of the time one DataServer is away, and only 2+1 can code files then. So it stays until a file is coded.
         let mut scheme = "2+1";
         while !self.stop.load(Ordering::Relaxed) {
             // After a change it is unknown until the next pass.

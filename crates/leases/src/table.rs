@@ -36,7 +36,7 @@ pub const MAX_GIVEN_BACK: usize = 32;
 /// A back-off lasts ten times as long as its recall took, within these milliseconds.
 const BACKOFF_MS: (i64, i64) = (1000, 30_000);
 
-/// [`flush`] waits no longer, so that no mount can keep a right by being slow.
+/// The longest wait for a [`flush`], in milliseconds. Without a limit, a slow mount could keep its right.
 pub const FLUSH_MS: i64 = 15_000;
 
 /// Its back-off outlasts the pause between two tries of a client.

@@ -362,8 +362,8 @@ impl Backend {
             return Err(wrong);
         };
         let mut secret = self.secret_of(token.user(), token.key())?;
-        // Each key has its own count, and all unknown ones share one. A mount whose key was deleted repeats its token, and must
-        // not lock out the other mounts of its machine: they would lose their sessions.
+        // Wrong tokens count for their key. All unknown keys share one count. A mount whose key was deleted repeats
+        // its token. That must not lock out the other mounts of its machine: they would lose their sessions.
         let key = if secret.is_some() { token.key() } else { "" };
         if address.is_some_and(|address| self.guesses.are_too_many_at(address, key)) {
             return Err(Failure::TooManyGuesses);

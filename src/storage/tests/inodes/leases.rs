@@ -88,7 +88,7 @@ fn grant(at: &str, right: Right) -> Op {
     of_anna(UserChange::Grant { path, right })
 }
 
-/// Like [`leased`], in a session of `holder`. Anna has some rights and a key.
+/// A session of the user `holder` has a lease on `/a/b`. The user anna has some rights and a key.
 fn leased_by(holder: &str, mode: Mode, format: u32) -> (Rig, SessionId) {
     let (mut rig, first) = leased(mode);
     rig.step(first, give_back(&rig)).unwrap();

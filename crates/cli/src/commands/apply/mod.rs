@@ -309,8 +309,8 @@ impl Setup {
     }
 }
 
-/// Orders the steps so that a run opens as little as it can that is closed before and after it. An old key must get no new right, and
-/// nobody must get past a policy that comes or goes. But a right that moves to another path is never missing.
+/// Old keys and users go first, so that they get no new right. Policies change before grants. A user who gets a grant loses its
+/// other grants afterwards, so that a right which moves to another path is never missing.
 fn sort(steps: &mut [Step]) {
     let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
     let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
