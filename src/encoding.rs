@@ -13,6 +13,7 @@ use crate::domain::command::Command;
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
+mod command_formats;
 mod commands;
 mod leases;
 mod mounts;
@@ -25,9 +26,10 @@ pub use self::buckets::{
     bucket_lock_from_proto, bucket_lock_to_proto, object_lock_to_proto, retention_mode_from_proto,
     retention_mode_to_proto,
 };
+pub use self::command_formats::{drop_newer_fields, format_of};
 pub use self::commands::{
     applied_from_proto, applied_to_proto, command_from_proto, command_to_proto, digest, digest_by,
-    drop_newer_fields, format_of, refusal_from_proto, refusal_to_proto,
+    refusal_from_proto, refusal_to_proto,
 };
 pub use self::leases::booked_to_proto;
 pub use self::mounts::{
@@ -40,13 +42,7 @@ pub use self::operations::{
 pub use self::users::{
     grant_from_proto, grant_to_proto, right_from_proto, user_op_from_proto, user_op_to_proto,
 };
-
-/// The newest format of commands and records. The state uses it as soon as all members can read it
-/// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)). `docs/formats.md` says what a change needs.
-pub const FORMAT: u32 = 15;
-
-/// The oldest format that this server reads. It writes this one until all members can read a newer one.
-pub const OLDEST_FORMAT: u32 = 5;
+pub use crate::domain::formats::{FORMAT, OLDEST_FORMAT};
 
 /// Why a message from the log or from a peer cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

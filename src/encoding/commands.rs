@@ -2,8 +2,6 @@
 
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::metadata::ANONYMOUS;
-use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::MAX_NAME_BYTES;
 use minfs_proto::raft as pb;
 use minfs_proto::v1;
@@ -17,30 +15,17 @@ use super::mounts::{
 };
 use super::users::{subject_from_proto, subject_to_proto};
 use super::{
-    DecodeError, OLDEST_FORMAT, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto,
-    mode_to_proto, operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto,
-    run_from_proto, run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
+    DecodeError, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto, mode_to_proto,
+    operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto, run_from_proto,
+    run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
 };
-use crate::domain::access::rights::{ADMIN, SINCE_FORMAT};
+use crate::domain::access::rights::ADMIN;
 use crate::domain::command::{
-    Applied, Caller, ClientOp, Command, Credential, Group, LeaseOp, Limit, MountOp, NewKind, Op, Orphan,
-    Outcome, Part, Purpose, Refusal, RefusalKind, RequestId, Subject, UpkeepOp, UserChange,
+    Applied, Caller, ClientOp, Command, Credential, Group, Op, Orphan, Outcome, Refusal, RefusalKind,
+    RequestId, Subject, UpkeepOp, UserChange,
 };
-use crate::domain::state::{
-    Piece, SessionId, Stamp, Tenure, WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_LEASES, WITH_LIMITS,
-    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_SHARDS, WITH_VERSIONS,
-};
+use crate::domain::state::{Piece, SessionId, Stamp, Tenure};
 use crate::domain::tables::ExpiryKey;
-
-/// Since this format, commands and records have the CRC-32C of a file's content, files can get more or fewer replicas, and
-/// single changes can be forgotten.
-const WITH_CRC32C: u32 = 7;
-
-/// Since this format, the MetaServers have the content of some small files.
-const WITH_CONTENTS: u32 = 9;
-
-/// Since this format, a request can require a version.
-const WITH_REQUIRE: u32 = 10;
 
 /// Encodes a command.
 pub fn command_to_proto(command: &Command) -> pb::Command {
@@ -70,169 +55,6 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
         Op::Session(group) => pb::command::Op::Session(session_group_to_proto(group)),
         Op::Upkeep(op) => upkeep_op_to_proto(op),
         Op::User(op) => pb::command::Op::ChangeUser(user_op_to_proto(op)),
-    }
-}
-
-/// The oldest format that has this command. A server that reads only older ones cannot apply it.
-pub fn format_of(command: &Command) -> u32 {
-    let of_subject = match &command.caller.subject {
-        Subject::Anyone => OLDEST_FORMAT,
-        Subject::User(own) if own.limits.iter().any(is_by_key) => WITH_SAFE_UNDO,
-        Subject::User(own) if own.user == ANONYMOUS || !own.by_policy.is_empty() => WITH_OBJECT_LOCK,
-        Subject::User(_) | Subject::DataServer => SINCE_FORMAT,
-    };
-    let of_limit = command.max_file_size.map_or(OLDEST_FORMAT, |_| WITH_LIMITS);
-    let of_tenure = command.tenure.map_or(OLDEST_FORMAT, |_| WITH_OBJECT_LOCK);
-    format_of_op(&command.op)
-        .max(of_subject)
-        .max(of_limit)
-        .max(of_tenure)
-}
-
-fn is_by_key(limit: &Limit) -> bool {
-    matches!(limit, Limit::ByKey(_))
-}
-
-fn format_of_op(op: &Op) -> u32 {
-    match op {
-        Op::Client(_) | Op::Group(_) => {
-            let formats = op.client_ops().iter().map(format_of_client_op);
-            formats.max().unwrap_or(OLDEST_FORMAT)
-        }
-        Op::Upkeep(
-            UpkeepOp::ReviewWrites { .. } | UpkeepOp::ExpireEarly { .. } | UpkeepOp::ResealKey { .. },
-        ) => WITH_LIMITS,
-        Op::Session(group) => {
-            let least = match (group.expected.is_empty(), group.returned.is_empty()) {
-                (false, _) => WITH_CREATION_TIMES,
-                (true, false) => WITH_LEASES,
-                (true, true) => WITH_MOUNTS,
-            };
-            group.ops.iter().map(format_of_client_op).fold(least, u32::max)
-        }
-        Op::Upkeep(UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_)) => WITH_LEASES,
-        Op::Upkeep(UpkeepOp::TidySessions { .. }) => WITH_MOUNTS,
-        Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => WITH_CONTENTS,
-        Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => WITH_SHARDS,
-        Op::Upkeep(UpkeepOp::MoveReplica { block, .. }) if block.shard().is_some() => WITH_SHARDS,
-        Op::Upkeep(
-            UpkeepOp::AbandonWrites { .. }
-            | UpkeepOp::MoveReplica { .. }
-            | UpkeepOp::AddReplica { .. }
-            | UpkeepOp::RegisterDataServer { .. }
-            | UpkeepOp::AdmitDataServer { .. }
-            | UpkeepOp::SetDataServerStatus { .. }
-            | UpkeepOp::ReleaseGarbage { .. }
-            | UpkeepOp::DiscardOrphans { .. }
-            | UpkeepOp::Reclaim { .. }
-            | UpkeepOp::AddServedTime { .. }
-            | UpkeepOp::BeginEpoch { .. },
-        ) => OLDEST_FORMAT,
-        Op::Upkeep(UpkeepOp::SetDataServerAssembles { wide: true, .. }) => 15,
-        Op::Upkeep(UpkeepOp::SetDataServerAssembles { .. } | UpkeepOp::PlaceBlocks { .. }) => WITH_MOUNTS,
-        Op::Upkeep(UpkeepOp::SetDataServerZone { .. } | UpkeepOp::SetDataServerMode { .. }) => 6,
-        Op::Upkeep(UpkeepOp::SetReplication { .. }) => 15,
-        Op::Upkeep(UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. }) => {
-            crate::domain::state::WITH_ENCRYPTION
-        }
-        Op::Upkeep(UpkeepOp::RaiseFormat { format }) => *format,
-        Op::User(_) => SINCE_FORMAT,
-    }
-}
-
-/// Removes what members of this format cannot read from a client's command, if the command can do without.
-pub fn drop_newer_fields(command: &mut Command, format: u32) {
-    if format < WITH_SAFE_UNDO {
-        if let Subject::User(credential) = &mut command.caller.subject {
-            credential.limits.retain(|limit| !is_by_key(limit));
-        }
-        for op in command.op.client_ops_mut() {
-            match op {
-                ClientOp::Write(write) => write.is_same_save = false,
-                ClientOp::Copy { purpose, .. } => *purpose = Purpose::Copy,
-                _ => {}
-            }
-        }
-    }
-    // There is one user then, who may do everything.
-    if let Subject::User(Credential {
-        user,
-        key: None,
-        limits,
-        ..
-    }) = &command.caller.subject
-        && format < SINCE_FORMAT
-        && user == ADMIN
-        && limits.is_empty()
-    {
-        command.caller.subject = Subject::Anyone;
-    }
-    if format < WITH_CREATION_TIMES {
-        if let Op::Session(group) = &mut command.op {
-            group.expected.clear();
-        }
-        for op in command.op.client_ops_mut() {
-            if let ClientOp::Write(write) = op {
-                write.clears_setuid = false;
-            }
-        }
-    }
-    if format < WITH_BOOKINGS {
-        for op in command.op.client_ops_mut() {
-            if let ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books, .. })) = op {
-                *books = false;
-            }
-        }
-    }
-    if format < WITH_CRC32C {
-        for op in command.op.client_ops_mut() {
-            if let ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. } = op {
-                checksums.crc32c = None;
-            }
-        }
-    }
-}
-
-fn is_of_version(part: &Part) -> bool {
-    matches!(part, Part::File { at, .. } if VERSION_MOMENTS.contains(&at.0))
-}
-
-fn format_of_client_op(op: &ClientOp) -> u32 {
-    match op {
-        ClientOp::Mount(MountOp::CreateUnnamed { .. } | MountOp::RenameWhiteout { .. }) => {
-            WITH_CREATION_TIMES
-        }
-        ClientOp::Write(write) if write.clears_setuid => WITH_CREATION_TIMES,
-        ClientOp::Write(write) if write.is_same_save => WITH_SAFE_UNDO,
-        ClientOp::Copy { purpose, .. } if *purpose != Purpose::Copy => WITH_SAFE_UNDO,
-        ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books: true, .. })) => WITH_BOOKINGS,
-        ClientOp::Stage { ahead: true, .. } | ClientOp::Mount(MountOp::Lease(_)) => WITH_LEASES,
-        ClientOp::Stage { .. } | ClientOp::Write(_) | ClientOp::Mount(_) => WITH_MOUNTS,
-        ClientOp::Create {
-            kind: NewKind::Special(_),
-            ..
-        } => WITH_MOUNTS,
-        ClientOp::ConfigureBucket { .. }
-        | ClientOp::ChangeVersion(_)
-        | ClientOp::DeleteVersion {
-            bypass_governance: true,
-            ..
-        } => WITH_OBJECT_LOCK,
-        ClientOp::Abandon { .. } => WITH_LIMITS,
-        ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
-            WITH_VERSIONS
-        }
-        ClientOp::Compose { parts, .. } if parts.iter().any(is_of_version) => WITH_VERSIONS,
-        ClientOp::Require { .. } => WITH_REQUIRE,
-        ClientOp::Put { .. } => WITH_CONTENTS,
-        ClientOp::SetReplicas { .. } | ClientOp::ForgetChange { .. } => WITH_CRC32C,
-        ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. }
-            if checksums.crc32c.is_some() =>
-        {
-            WITH_CRC32C
-        }
-        // There was no release before all of these.
-        _ => OLDEST_FORMAT,
     }
 }
 

@@ -6,10 +6,10 @@ use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation;
 
 use super::*;
-use crate::domain::access::rights::SINCE_FORMAT;
 use crate::domain::command::{
     Caller, ClientOp, Credential, Limit, Op, Subject, UpkeepOp, UserChange, UserOp,
 };
+use crate::domain::formats::WITH_USERS;
 
 #[test]
 fn a_batch_in_another_format_is_refused_with_its_number() {
@@ -261,12 +261,12 @@ fn commands_of_users_are_not_for_old_members() {
     let op = || Op::Upkeep(UpkeepOp::AddServedTime { ms: 1 });
     for (caller, format) in [
         (user("admin", vec![]), OLDEST_FORMAT),
-        (user("admin", vec![Limit::ReadOnly]), SINCE_FORMAT),
-        (user("anna", vec![]), SINCE_FORMAT),
+        (user("admin", vec![Limit::ReadOnly]), WITH_USERS),
+        (user("anna", vec![]), WITH_USERS),
     ] {
         let mut command = command_by(caller, op());
-        assert_eq!(format_of(&command), SINCE_FORMAT);
-        drop_newer_fields(&mut command, SINCE_FORMAT - 1);
+        assert_eq!(format_of(&command), WITH_USERS);
+        drop_newer_fields(&mut command, WITH_USERS - 1);
         assert_eq!(format_of(&command), format, "{command:?}");
     }
 }

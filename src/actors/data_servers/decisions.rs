@@ -10,7 +10,7 @@ use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 use crate::domain::command::UpkeepOp;
-use crate::domain::state::{WITH_ENCRYPTION, WITH_MOUNTS, WITH_STEADY_WRITES};
+use crate::domain::formats::{WITH_PATCHED_BLOCKS, WITH_WIDE_BLOCKS};
 use crate::domain::tables::ReadTables;
 
 /// What a heartbeat says that older formats have no place for.
@@ -29,7 +29,7 @@ impl DataServersActor {
         abilities: Abilities,
         ctx: &mut Context<Self>,
     ) {
-        match abilities.assembles && self.format() < WITH_ENCRYPTION {
+        match abilities.assembles && self.format() < WITH_WIDE_BLOCKS {
             true => self.early.insert(server, abilities.clone()),
             false => self.early.remove(&server),
         };
@@ -89,10 +89,10 @@ impl DataServersActor {
         let Ok((Some(known), format)) = known else {
             return;
         };
-        if assembles && format < WITH_MOUNTS {
+        if assembles && format < WITH_PATCHED_BLOCKS {
             return;
         }
-        let wide = assembles && sends_changes && format >= WITH_STEADY_WRITES;
+        let wide = assembles && sends_changes && format >= WITH_WIDE_BLOCKS;
         if (known.assembles, known.assembles_wide) == (assembles, wide)
             || !self.assembler_changes.insert(server)
         {

@@ -12,7 +12,8 @@ use super::DataServersActor;
 use super::messages::{HeartbeatError, HeartbeatReceived};
 use super::registration::committed;
 use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::state::{ServerMode, WITH_ENCRYPTION};
+use crate::domain::formats::WITH_ENCRYPTION;
+use crate::domain::state::ServerMode;
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 

@@ -18,11 +18,9 @@ use super::call::Call;
 use super::status::Failure;
 use crate::actors::data_servers::messages::{DataServerLeft, HeartbeatError};
 use crate::domain::command::Refusal;
+use crate::domain::formats::WITH_POSITIONS;
 use crate::storage::tables::StateView;
 use crate::storage::{Progress, StorageError};
-
-/// From this format on, each release that can lead checks positions.
-const FORMAT_OF_POSITIONS: u32 = 15;
 
 /// A [`position`].
 struct Position<'p> {
@@ -157,7 +155,7 @@ fn hash_at(view: &StateView<'_>, index: u64) -> Result<Option<String>, StorageEr
 pub(super) fn position(backend: &Backend, cluster: &str) -> Result<String, StorageError> {
     backend.scanner.state.read(|view| {
         let progress = view.progress()?;
-        if cluster.is_empty() || progress.format < FORMAT_OF_POSITIONS {
+        if cluster.is_empty() || progress.format < WITH_POSITIONS {
             return Ok(String::new());
         }
         let (membership, applied) = indexes(&progress);

@@ -17,7 +17,8 @@ use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::command::{ClientOp, Refusal, Target};
 use crate::domain::content::finalize::run_to_end;
-use crate::domain::state::{Entry, EntryKind, Right, Stamp, WITH_MOUNTS};
+use crate::domain::formats::WITH_PATCHED_BLOCKS;
+use crate::domain::state::{Entry, EntryKind, Right, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{LastLink, find};
 use crate::storage::StorageError;
@@ -89,7 +90,7 @@ fn is_overwrite(
 /// Old DataServers have taken the new bytes, so a refusal would leave the file with the wrong MD5. They are those that assemble
 /// no patched blocks.
 fn is_only_on_old_data_servers(view: &StateView<'_>, file: &Entry) -> Result<bool, StorageError> {
-    if view.counters()?.format < WITH_MOUNTS {
+    if view.counters()?.format < WITH_PATCHED_BLOCKS {
         return Ok(false);
     }
     for used in runs_of_file(view, file)? {

@@ -15,7 +15,8 @@ use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::actors::unix_ms;
 use crate::config::ReadMode;
 use crate::domain::command::{AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal};
-use crate::domain::state::{Tenure, WITH_LIMITS, WITH_OBJECT_LOCK};
+use crate::domain::formats::{WITH_LIMITS, WITH_OBJECT_LOCK};
+use crate::domain::state::Tenure;
 use crate::encoding::{drop_newer_fields, encode_batch, format_of};
 use crate::raft::types::{Batch, BatchOutcome};
 

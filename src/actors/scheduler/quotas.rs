@@ -11,7 +11,8 @@ use super::passes::{PassError, PassSources, reports};
 use crate::actors::proposer::Proposer;
 use crate::domain::command::UpkeepOp;
 use crate::domain::content::allocations::needs_review;
-use crate::domain::state::{BlockRun, WITH_LIMITS, WriteState};
+use crate::domain::formats::WITH_QUOTA_RESERVATIONS;
+use crate::domain::state::{BlockRun, WriteState};
 use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::replica_map::ReplicaMap;
 
@@ -32,7 +33,7 @@ impl SchedulerActor {
         let is_due = self.state.read(|view| {
             let counters = view.counters()?;
             Ok(counters.quotas
-                && counters.format >= WITH_LIMITS
+                && counters.format >= WITH_QUOTA_RESERVATIONS
                 && !view.open_writes_from(BlockId(0), 1)?.is_empty())
         });
         if !self.leadership.is_leader() || self.review.is_running || !is_due.is_ok_and(|is_due| is_due) {

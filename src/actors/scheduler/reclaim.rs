@@ -21,9 +21,10 @@ use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::domain::apply::root_without_time;
 use crate::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
+use crate::domain::formats::WITH_EARLY_EXPIRY;
 use crate::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
 use crate::domain::history::past_shares::Shortage;
-use crate::domain::state::{Stamp, WITH_LIMITS};
+use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
 use crate::storage::StorageError;
 use crate::storage::tables::StateView;
@@ -182,7 +183,7 @@ impl SchedulerActor {
             false => Shortage::Records,
         };
         let counters = view.counters()?;
-        let is_short = by_space > by_age && counters.quotas && counters.format >= WITH_LIMITS;
+        let is_short = by_space > by_age && counters.quotas && counters.format >= WITH_EARLY_EXPIRY;
         Ok(due.then_some(Expired {
             until,
             by_age,

@@ -15,6 +15,7 @@ use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::path::CleanPath;
 
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
+use crate::domain::formats::WITH_USERS;
 use crate::domain::state::{Entry, HIDDEN, Right, User};
 use crate::domain::tables::ReadTables;
 
@@ -24,8 +25,9 @@ const CHECK_OF_RIGHTS: u64 = 16;
 /// The first user of every cluster.
 pub const ADMIN: &str = "admin";
 
-/// The first format with users. Before it, there is only [`ADMIN`].
-pub const SINCE_FORMAT: u32 = 8;
+// Programs that were written for 0.5.0 know the gate by this name.
+#[doc(hidden)]
+pub use crate::domain::formats::WITH_USERS as SINCE_FORMAT;
 
 /// The owner of what is created without a signature: `nobody` on Linux.
 const NOBODY: u32 = 65_534;
@@ -440,7 +442,7 @@ pub(crate) fn first_user() -> User {
 /// Those of the tables.
 pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Error> {
     match tables.user(name)? {
-        None if name == ADMIN && tables.counters()?.format < SINCE_FORMAT => Ok(Some(first_user())),
+        None if name == ADMIN && tables.counters()?.format < WITH_USERS => Ok(Some(first_user())),
         found => Ok(found),
     }
 }

@@ -8,7 +8,8 @@ use minfs_proto::refusals;
 
 use super::rights::{Access, first_user, is_below, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
-use crate::domain::state::{Key, Right, User, WITH_FLUSH_BEFORE_RIGHTS, WITH_LIMITS};
+use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_UNIQUE_KEY_IDS};
+use crate::domain::state::{Key, Right, User};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The first number of a user that is given none.
@@ -43,7 +44,7 @@ pub(crate) fn change<T: Tables>(
     }
     // A signature names only the id of its key.
     if let UserChange::AddKey { id, .. } = change
-        && tables.counters()?.format >= WITH_LIMITS
+        && tables.counters()?.format >= WITH_UNIQUE_KEY_IDS
         && tables
             .users()?
             .iter()

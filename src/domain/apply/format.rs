@@ -5,23 +5,22 @@
 
 use minfs_proto::ids::InodeId;
 
-use crate::domain::access::rights::SINCE_FORMAT;
 use crate::domain::access::users;
 use crate::domain::command::{Applied, Outcome};
+use crate::domain::formats::{WITH_QUOTA_COUNTS, WITH_USERS, WITH_VERSIONS};
 use crate::domain::history::adoption;
-use crate::domain::state::{WITH_LIMITS, WITH_VERSIONS};
 use crate::domain::tables::Tables;
 
 /// Lets commands and records use everything that `format` has.
 pub(crate) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
-    if counters.format < SINCE_FORMAT && format >= SINCE_FORMAT {
+    if counters.format < WITH_USERS && format >= WITH_USERS {
         users::begin(tables)?;
     }
     if counters.format < WITH_VERSIONS && format >= WITH_VERSIONS {
         counters.adoption = adoption::begin(tables, &counters)?;
     }
-    if counters.format < WITH_LIMITS && format >= WITH_LIMITS && counters.quotas {
+    if counters.format < WITH_QUOTA_COUNTS && format >= WITH_QUOTA_COUNTS && counters.quotas {
         counters.uncounted_from = Some(InodeId::ROOT);
     }
     counters.format = counters.format.max(format);

@@ -4,7 +4,7 @@
 //! in bytes, too.
 
 use crate::domain::command::{Applied, Command, Outcome, RequestId};
-use crate::domain::state::WITH_LIMITS;
+use crate::domain::formats::WITH_REQUESTS_BY_SIZE;
 use crate::domain::tables::{RequestRecord, Tables};
 
 /// How long the answer to a request with an id is kept, in milliseconds of the leaders' clocks.
@@ -36,7 +36,7 @@ pub(crate) fn record<T: Tables>(
 ) -> Result<(), T::Error> {
     let time_ms = command.time_ms;
     let mut counters = tables.counters()?;
-    let numbers = match counters.format >= WITH_LIMITS {
+    let numbers = match counters.format >= WITH_REQUESTS_BY_SIZE {
         true => 1 + bytes_of(applied) / BYTES_PER_REQUEST,
         false => 1,
     };

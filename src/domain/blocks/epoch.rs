@@ -10,7 +10,8 @@ use minfs_proto::ids::{BlockId, ID_LIMIT, PATCHED_FROM};
 
 use super::extents;
 use crate::domain::command::{Applied, Outcome, Refusal};
-use crate::domain::state::{Counters, WITH_MOUNTS};
+use crate::domain::formats::WITH_PATCHED_BLOCKS;
+use crate::domain::state::Counters;
 use crate::domain::tables::Tables;
 
 /// The fewest numbers that an epoch skips: the blocks of 4 EiB. The epoch before it cannot have used more.
@@ -32,7 +33,7 @@ pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
 
 /// The limit for the numbers of stored blocks (exclusive).
 pub(crate) fn stored_limit(counters: &Counters) -> u64 {
-    match counters.format >= WITH_MOUNTS {
+    match counters.format >= WITH_PATCHED_BLOCKS {
         true => PATCHED_FROM,
         false => ID_LIMIT,
     }

@@ -12,7 +12,8 @@ use minfs_proto::ids::BlockId;
 
 use super::extents::{self, References};
 use super::replicas::discard_run;
-use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WITH_STEADY_WRITES, WriteState};
+use crate::domain::formats::WITH_STEADY_WRITES;
+use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The runs with an entry's content, in order. They are read one at a time: a file can name the same runs again and again.

@@ -3,7 +3,8 @@
 use super::extents::stored_runs;
 use super::pieces::{runs_in, runs_of};
 use crate::domain::command::{Applied, MAX_REPLICAS, Outcome, Refusal};
-use crate::domain::state::{Entry, Piece, Storage, UsedRun, WITH_CREATION_TIMES, WriteState};
+use crate::domain::formats::WITH_INHERITED_REPLICATION;
+use crate::domain::state::{Entry, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// Checks a replication factor for `target`.
@@ -54,10 +55,10 @@ pub fn runs_to_set<T: ReadTables>(
     Ok(found)
 }
 
-/// The factor that new blocks of a file inherit: that of its first block. `None`: it has none, or the format is older than 15.
+/// The factor that new blocks of a file inherit: that of its first block. `None`: it has none, or the format is too old.
 pub(crate) fn inherited<T: ReadTables>(tables: &T, file: &Entry) -> Result<Option<u32>, T::Error> {
     Ok(match file.pieces().first() {
-        Some(piece) if tables.counters()?.format >= WITH_CREATION_TIMES => {
+        Some(piece) if tables.counters()?.format >= WITH_INHERITED_REPLICATION => {
             tables.run(piece.first)?.map(|used| used.run.replication)
         }
         Some(_) | None => None,

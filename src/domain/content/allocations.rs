@@ -17,11 +17,12 @@ use crate::domain::blocks::epoch::{is_earlier, stored_limit};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::discard_run;
 use crate::domain::command::{AllocationPlan, Applied, AttributeChange, Outcome, Refusal, Target};
+use crate::domain::formats::{WITH_LIMITS, WITH_NO_REUSE_ACROSS_EPOCHS, WITH_QUOTA_RESERVATIONS};
 use crate::domain::history::change_versions::what_stays;
 use crate::domain::history::past::Cause;
 use crate::domain::names::namespace::new_entry;
 use crate::domain::state::{
-    BlockRun, Entry, EntryKind, GarbageReason, OpenWrite, Totals, UsedRun, WITH_LIMITS, WriteState,
+    BlockRun, Entry, EntryKind, GarbageReason, OpenWrite, Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{Quotas, quotas_above};
@@ -73,8 +74,9 @@ pub(crate) fn allocate<T: Tables>(
         let open = open_runs(tables, file)?;
         // A lost epoch may have finalized an earlier allocation, and a newer backup may have that file.
         let counters = tables.counters()?;
-        let is_spent =
-            |used: &UsedRun| counters.format >= WITH_LIMITS && is_earlier(&counters, used.run.first);
+        let is_spent = |used: &UsedRun| {
+            counters.format >= WITH_NO_REUSE_ACROSS_EPOCHS && is_earlier(&counters, used.run.first)
+        };
         if let Some(same) = open
             .iter()
             .find(|run| requested_size(run) == size && !is_spent(run))
@@ -294,7 +296,9 @@ pub fn needs_review<T: ReadTables>(
         // Its file may have left the directory, and lives on when it is deleted.
         _ if write.for_write => Ok(false),
         Some(_) => Ok(!is_in_tree(tables, write.parent)?),
-        None if write.staged || !is_reported || tables.counters()?.format < WITH_LIMITS => Ok(false),
+        None if write.staged || !is_reported || tables.counters()?.format < WITH_QUOTA_RESERVATIONS => {
+            Ok(false)
+        }
         None => Ok(!quotas_above(tables, write.parent)?.is_empty()),
     }
 }
@@ -364,7 +368,7 @@ pub(crate) fn give_up<T: Tables>(
 
 /// Frees the blocks of writes that a quota has refused. Clients of older releases do not give them up.
 pub(crate) fn abandon_refused<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> Result<(), T::Error> {
-    if tables.counters()?.format >= WITH_LIMITS {
+    if tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
         abandon_each(tables, now, runs)?;
     }
     Ok(())

@@ -18,6 +18,7 @@ use super::finalize::{
 use crate::domain::blocks::pieces::{add_references_in, split_before};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
+use crate::domain::formats::WITH_MANY_PIECES;
 use crate::domain::history::past::{Cause, has_versions};
 use crate::domain::history::read_versions::place_at;
 use crate::domain::names::inodes::check_other_names;
@@ -26,10 +27,9 @@ use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::Claim;
 use crate::domain::tree::walk::{LastLink, allowed, assign_inode};
 
-/// The most runs in a composed file before the format [`MANY_RUNS`] of the state. Each new version and each copy changes the
+/// The most runs in a composed file before the format [`WITH_MANY_PIECES`] of the state. Each new version and each copy changes the
 /// records of all of them.
 const FEW_RUNS: usize = 1024;
-const MANY_RUNS: u32 = 7;
 
 /// What the client says about the new version, beside its content.
 pub(crate) struct Composition<'a> {
@@ -105,7 +105,7 @@ pub(crate) fn compose<T: Tables>(
     } = composition;
     let place = allowed!(place_to_write(tables, cause, target)?);
     allowed!(check_condition(target, &place, condition));
-    let most = match tables.counters()?.format >= MANY_RUNS {
+    let most = match tables.counters()?.format >= WITH_MANY_PIECES {
         true => MAX_PIECES,
         false => FEW_RUNS,
     };

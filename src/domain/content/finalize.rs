@@ -15,6 +15,7 @@ use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::{discard_open_writes, discard_run};
 use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
+use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
@@ -24,7 +25,7 @@ use crate::domain::names::inodes::{Revision, check_other_names, spread};
 use crate::domain::names::namespace::set_attributes_of;
 use crate::domain::state::{
     Attributes, BlockRun, Change, Checksums, Entry, EntryKind, Garbage, GarbageReason, ObjectLock, Origin,
-    Piece, Right, Role, Stamp, Storage, Time, UsedRun, WITH_LIMITS, WITH_MOUNTS, WriteState,
+    Piece, Right, Role, Stamp, Storage, Time, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -339,7 +340,7 @@ pub(crate) fn staged_run<T: ReadTables>(
     };
     if (open.parent, &open.name) != (place.directory, &place.name) {
         let to_read = cause.access.to(Right::Read);
-        if tables.counters()?.format >= WITH_LIMITS
+        if tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY
             && !to_read.is_met(tables, open.parent, &open.name, None)?
         {
             return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
@@ -394,7 +395,7 @@ pub(crate) fn put_version<T: Tables>(
     let growth = growth(old.as_ref(), entry.size);
     let mut still_open = Vec::new();
     if let Some(mut old) = old {
-        let has_mounts = tables.counters()?.format >= WITH_MOUNTS;
+        let keeps_inode = tables.counters()?.format >= WITH_STABLE_INODES;
         let revision = match successor {
             Successor::New(..) => Revision::NEW,
             Successor::Rewritten => Revision::Rewrite,
@@ -405,7 +406,7 @@ pub(crate) fn put_version<T: Tables>(
             replication::raise(tables, entry.pieces(), factor)?;
         }
         // A program that has the file open must not notice a rewrite.
-        let ctime = (has_mounts && revision == Revision::Rewrite).then(|| old.ctime());
+        let ctime = (keeps_inode && revision == Revision::Rewrite).then(|| old.ctime());
         if ctime.is_some() {
             discard_open_writes(tables, cause.now_ms, &old)?;
             old = old.without_open_writes();

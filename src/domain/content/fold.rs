@@ -33,7 +33,7 @@ const MAX_FOLDED: u64 = 2048;
 
 /// What is known of a Write before its file is folded.
 pub(crate) struct Folding {
-    /// The format is [`WITH_STEADY_WRITES`](crate::domain::state::WITH_STEADY_WRITES). Before it, each Write counts the runs.
+    /// The format is [`WITH_STEADY_WRITES`](crate::domain::formats::WITH_STEADY_WRITES). Before it, each Write counts the runs.
     pub(crate) is_steady: bool,
     /// How many pieces the file had.
     pub(crate) pieces: usize,

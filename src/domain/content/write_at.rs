@@ -21,11 +21,12 @@ use super::{inline, store_layout};
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
+use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::past::Cause;
 use crate::domain::names::carry::{Operation, carry, remove};
 use crate::domain::names::inodes::{Found, Revision, resolve, revise};
 use crate::domain::state::{
-    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WITH_STEADY_WRITES, WriteState,
+    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;

@@ -1,6 +1,6 @@
 //! Gives the past entries of older formats their [`Role`]: those that were versions of objects are kept from then on.
 //!
-//! It begins when the format becomes [`WITH_VERSIONS`](crate::domain::state::WITH_VERSIONS), and goes on in the small commands of
+//! It begins when the format becomes [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS), and goes on in the small commands of
 //! `expiry`. Invariant: nothing expires until it is done.
 
 use minfs_proto::ids::InodeId;

@@ -14,9 +14,8 @@ use super::past::{Cause, file_past, keep_as_it_was, release, remove_past};
 use super::read_versions::{Record, RecordKind, Records, Version, Versions, View};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::AttributeChange;
-use crate::domain::state::{
-    Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp, WITH_VERSIONS,
-};
+use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_VERSIONS};
+use crate::domain::state::{Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{
     Bucket, Versioning, bucket_of, has_objects, id_of_gateway, is_folder, is_null, versioning_at,
@@ -53,7 +52,7 @@ pub(crate) fn store<T: Tables>(
         entry.origin.has_id = true;
         entry.attributes.extended.remove(MARKED);
         entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
-        entry.origin.lock.is_default = settings.default.is_some() && cause.has_safe_undo();
+        entry.origin.lock.is_default = settings.default.is_some() && cause.format >= WITH_CLOCK_GUARDS;
         note_lock(tables, directory, entry)?;
     }
     note_versioning(tables, entry)?;

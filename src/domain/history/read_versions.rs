@@ -12,9 +12,8 @@ use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, 
 use super::past::check_readable;
 use crate::domain::access::rights::Demand;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{
-    Entry, EntryKind, PastEntry, Stamp, WITH_LIMITS, WITH_SAFE_UNDO, WITH_STEADY_WRITES, WITH_VERSIONS,
-};
+use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_SAFE_UNDO, WITH_VERSION_SEEK, WITH_VERSIONS};
+use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
@@ -307,7 +306,7 @@ impl Versions {
 
     /// The record of the present object.
     pub(crate) fn present<T: ReadTables>(mut self, tables: &T) -> Result<Option<Record>, T::Error> {
-        self.records.only_present = tables.counters()?.format >= WITH_STEADY_WRITES;
+        self.records.only_present = tables.counters()?.format >= WITH_VERSION_SEEK;
         let newest = self.next(tables)?.map(|newest| newest.record);
         Ok(newest.filter(Record::is_present))
     }
@@ -387,7 +386,7 @@ impl Versions {
     pub fn find<T: ReadTables>(&mut self, tables: &T, id: &str) -> Result<Option<Version>, T::Error> {
         let stamp = stamp_of(id).map(Stamp);
         if let Some(stored) = stamp
-            && tables.counters()?.format >= WITH_STEADY_WRITES
+            && tables.counters()?.format >= WITH_VERSION_SEEK
             && let Some((version, rest)) = self.seek(tables, stored)?
             && version.id != NULL
         {
@@ -518,7 +517,7 @@ fn behind_links<T: ReadTables>(
 ) -> Result<(Start, Vec<Start>), T::Error> {
     let names: Vec<String> = target.path.names().map(String::from).collect();
     let (mut last, mut earlier, mut directory) = ((target.directory, 0), Vec::new(), target.directory);
-    let demand = match tables.counters()?.format >= WITH_LIMITS {
+    let demand = match tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY {
         true => demand.to_see(),
         false => Demand::UNCHECKED,
     };

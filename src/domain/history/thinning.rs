@@ -8,7 +8,8 @@
 
 use minfs_proto::ids::InodeId;
 
-use crate::domain::state::{Change, Entry, PastEntry, Stamp, WITH_SAFE_UNDO};
+use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS};
+use crate::domain::state::{Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::versioning_at;
 
@@ -23,7 +24,7 @@ pub(crate) fn unseen_before<T: ReadTables>(
     past: &PastEntry,
 ) -> Result<Option<PastEntry>, T::Error> {
     let (entry, ended_by) = (&past.entry, past.ended_by);
-    let is_interim = past.is_interim() && tables.counters()?.format >= WITH_SAFE_UNDO;
+    let is_interim = past.is_interim() && tables.counters()?.format >= WITH_INTERIM_VERSIONS;
     let before = tables.past_before(directory, name, entry.first())?;
     let before = before.filter(|before| {
         let is_superseded = match (before.ended_by, ended_by) {
@@ -72,7 +73,7 @@ pub(crate) fn is_promised<T: ReadTables>(
     let stood_at_horizon = (since..until).contains(&counters.horizon);
     // Stamps that are ahead of the clock measure no time. Only a mount's versions have another date.
     let is_ahead =
-        counters.format >= WITH_SAFE_UNDO && counters.last_stamp.ms() > now_ms.saturating_add(AHEAD_MS);
+        counters.format >= WITH_CLOCK_GUARDS && counters.last_stamp.ms() > now_ms.saturating_add(AHEAD_MS);
     let is_of_this_minute = (entry.origin.ctime).is_some_and(|ctime| ctime.ms / 60_000 == now_ms / 60_000);
     Ok(Stamp::minute_in(since, until)
         || is_ahead && !is_of_this_minute

@@ -10,8 +10,9 @@ use minfs_proto::ids::InodeId;
 
 use super::claims::Leases;
 use crate::domain::command::{ClientOp, Outcome, Source};
+use crate::domain::formats::WITH_BOOKINGS;
 use crate::domain::history::past::Cause;
-use crate::domain::state::{Directory, Totals, WITH_BOOKINGS};
+use crate::domain::state::{Directory, Totals};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{quotas_above, used};
 

@@ -10,10 +10,11 @@ use minfs_proto::refusals;
 
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Credential, Handle, LockAction, Outcome, Refusal, Subject};
+use crate::domain::formats::WITH_REVOCABLE_LOCKS;
 use crate::domain::history::inode_names::{count_deleted, other_names, unpinned};
 use crate::domain::history::past::Cause;
 use crate::domain::names::inodes::{Found, resolve};
-use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp, WITH_CREATION_TIMES};
+use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
 
@@ -168,7 +169,7 @@ fn may_keep<T: ReadTables>(
     found: &Found,
     lock: &Lock,
 ) -> Result<bool, T::Error> {
-    if holder.user.is_empty() || tables.counters()?.format < WITH_CREATION_TIMES {
+    if holder.user.is_empty() || tables.counters()?.format < WITH_REVOCABLE_LOCKS {
         return Ok(true);
     }
     let user = Subject::User(Credential {
@@ -200,7 +201,7 @@ pub(crate) fn check_not_revoked<T: ReadTables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     Ok(match cause.session {
         Some(id)
-            if tables.counters()?.format >= WITH_CREATION_TIMES
+            if tables.counters()?.format >= WITH_REVOCABLE_LOCKS
                 && tables.hold(file.inode, id)?.is_some_and(|hold| hold.is_revoked) =>
         {
             Err(refusals::lock_revoked(&file.target).into())

@@ -13,8 +13,9 @@ use super::claims::Leases;
 use super::locks::release_hold;
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
+use crate::domain::formats::{WITH_LEASES, WITH_RENEWABLE_SESSIONS};
 use crate::domain::history::inode_names::end_forward;
-use crate::domain::state::{Session, SessionId, Stamp, WITH_CREATION_TIMES, WITH_LEASES};
+use crate::domain::state::{Session, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::domain::tree::walk::{allowed, assign_inode};
 
@@ -69,7 +70,7 @@ pub fn check<T: ReadTables>(
     if allowed!(Access::of(tables, subject, now_ms)?).only_rewrites() {
         return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
     }
-    let is_renewable = tables.counters()?.format >= WITH_CREATION_TIMES;
+    let is_renewable = tables.counters()?.format >= WITH_RENEWABLE_SESSIONS;
     // It may have been opened in an older format.
     let owners = [owner(subject, false), owner(subject, is_renewable)];
     Ok(match tables.session(id)? {
@@ -130,7 +131,7 @@ pub(crate) fn once<T: Tables>(
 
 /// Begins a session.
 pub(crate) fn open<T: Tables>(tables: &mut T, subject: &Subject) -> Result<Applied, T::Error> {
-    let (user, credential) = owner(subject, tables.counters()?.format >= WITH_CREATION_TIMES);
+    let (user, credential) = owner(subject, tables.counters()?.format >= WITH_RENEWABLE_SESSIONS);
     let sessions = tables.sessions()?;
     if sessions.len() >= MAX_SESSIONS {
         return Ok(Err(refusals::too_many_sessions(MAX_SESSIONS).into()));

@@ -9,6 +9,7 @@ use minfs_proto::object_keys::{
 };
 
 use crate::domain::command::AttributeChange;
+use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::history::past::Cause;
 use crate::domain::state::{Attributes, Entry};
 use crate::domain::tables::ReadTables;
@@ -37,7 +38,7 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
     if operation == Operation::Copy {
         attributes.access.clear();
     }
-    if !cause.has_safe_undo() {
+    if cause.format < WITH_CARRIED_ATTRIBUTES {
         return;
     }
     // Fields of the attribute `ATTRIBUTES`, and whole attributes.
@@ -99,7 +100,7 @@ pub(crate) fn inherit_group<T: ReadTables>(
     new: &mut Entry,
     change: &AttributeChange,
 ) -> Result<(), T::Error> {
-    if cause.has_safe_undo()
+    if cause.format >= WITH_CARRIED_ATTRIBUTES
         && cause.session.is_none()
         && change.gid.is_none()
         && let Some(record) = tables.directory(directory)?

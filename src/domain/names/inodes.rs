@@ -11,6 +11,7 @@ use minfs_proto::refusals;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::{add_references, differing, move_references};
 use crate::domain::command::{AttributeChange, Handle, Refusal, Target};
+use crate::domain::formats::WITH_INTERIM_VERSIONS;
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::{
     Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
@@ -377,7 +378,9 @@ fn revise_name<T: Tables>(
                 (Change::Replaced, Role::NONE)
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
-            Revision::Attributes if cause.has_safe_undo() && follows_within(cause, &old, SHORT_LIFE_MS) => {
+            Revision::Attributes
+                if cause.format >= WITH_INTERIM_VERSIONS && follows_within(cause, &old, SHORT_LIFE_MS) =>
+            {
                 (Change::Modified, Role::NONE)
             }
             Revision::Attributes => (Change::Modified, Role::default()),

@@ -9,6 +9,7 @@ use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry
 use super::rename::rename;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::command::{Applied, AttributeChange, Handle, NewKind, Outcome, Refusal, Replace, Target};
+use crate::domain::formats::WITH_SETUID_CLEARING;
 use crate::domain::history::change_versions::{note_versioning, store};
 use crate::domain::history::inode_names::{
     Name, forget_deleted, is_linkable, keep_unnamed, linked, moved, present_other_names,
@@ -147,7 +148,10 @@ pub(crate) fn set_inode<T: Tables>(
     entry.attributes.atime = atime.or(entry.attributes.atime);
     let Some(mut record) = record else {
         // As on Linux. The kernel has done so only if it knew of them.
-        if cause.has_safe_undo() && change.mode.is_none() && change.uid.or(change.gid).is_some() {
+        if cause.format >= WITH_SETUID_CLEARING
+            && change.mode.is_none()
+            && change.uid.or(change.gid).is_some()
+        {
             entry.attributes.mode = without_setuid(entry.attributes.mode);
             entry.attributes.extended.remove(CAPABILITY);
         }

@@ -12,13 +12,13 @@ use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::remove_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Target};
+use crate::domain::formats::{WITH_DELETES_IN_LOCKED_BUCKETS, WITH_GUARDED_BUCKETS, WITH_GUARDED_SETTINGS};
 use crate::domain::history::change_versions::{deleted, note_versioning, store};
 use crate::domain::history::expiry::{Forgotten, forget_name};
 use crate::domain::history::inode_names::{forget_deleted, unlinked};
 use crate::domain::history::past::{Cause, keep_as_it_was, retire};
 use crate::domain::state::{
-    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time,
-    WITH_LIMITS, Writer,
+    Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time, Writer,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{changes_setting, has_objects_below};
@@ -178,7 +178,7 @@ pub(crate) fn check_settings<T: ReadTables>(
     for (attribute, new) in &change.extended {
         let old = old.extended.get(attribute).map(Vec::as_slice);
         if changes_setting(attribute, old, new.as_deref())
-            && tables.counters()?.format >= WITH_LIMITS
+            && tables.counters()?.format >= WITH_GUARDED_SETTINGS
             && !demand.is_met(tables, directory, name, None)?
         {
             return Ok(Err(
@@ -244,7 +244,7 @@ pub(super) fn check_may_take<T: ReadTables>(
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let demand = cause.access.to(Right::Administer);
-    if cause.has_safe_undo()
+    if cause.format >= WITH_GUARDED_BUCKETS
         && !entry.attributes.access.is_empty()
         && let Some(record) = tables.directory(entry.inode)?
         && !demand.is_met(tables, record.parent, &record.name, Some(entry))?
@@ -308,7 +308,7 @@ pub(crate) fn delete_forever<T: Tables>(
     )?);
     let exists = place.entry.is_some();
     if let Some(entry) = &place.entry {
-        if cause.has_safe_undo() {
+        if cause.format >= WITH_DELETES_IN_LOCKED_BUCKETS {
             allowed!(check_none_below(tables, cause.now_ms, entry, target)?);
         }
         allowed!(delete(tables, cause, target, recursive)?);

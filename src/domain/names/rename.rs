@@ -9,6 +9,7 @@ use minfs_proto::refusals;
 use super::carry::{Operation, carry};
 use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
+use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::history::change_versions::{deleted, store, what_stays};
 use crate::domain::history::inode_names::{is_linked, moved};
 use crate::domain::history::past::{Cause, keep_as_it_was, replace};
@@ -204,7 +205,7 @@ fn move_to<T: Tables>(
     } else {
         entry.origin = Origin::default();
         // All names of a file have the same attributes.
-        if cause.has_safe_undo()
+        if cause.format >= WITH_CARRIED_ATTRIBUTES
             && entry.attributes.extended.contains_key(ATTRIBUTES)
             && !is_linked(tables, &entry)?
         {

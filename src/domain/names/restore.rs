@@ -12,15 +12,14 @@ use crate::domain::access::rights::real_path;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, Outcome, Purpose, Refusal, Target};
+use crate::domain::formats::{WITH_GUARDED_SETTINGS, WITH_INTERIM_VERSIONS, WITH_SAFE_UNDO};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{
     Cause, check_readable, last_that_stood, release, replace, retire, retire_as,
 };
 use crate::domain::history::read_versions::place_at;
-use crate::domain::state::{
-    Attributes, Change, Directory, Entry, Origin, Right, Role, Stamp, WITH_LIMITS, WITH_SAFE_UNDO,
-};
+use crate::domain::state::{Attributes, Change, Directory, Entry, Origin, Right, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{changes_setting, versioning_at};
 use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put_in};
@@ -44,10 +43,12 @@ pub(crate) fn copy<T: Tables>(
     purpose: Purpose,
 ) -> Result<Applied, T::Error> {
     let to_read = cause.access.to(Right::Read);
-    let source = allowed!(match VERSION_MOMENTS.contains(&at.0) && !cause.has_safe_undo() {
-        true => place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from)),
-        false => place_at(tables, to_read, from, at, LastLink::Keep)?,
-    });
+    let source = allowed!(
+        match VERSION_MOMENTS.contains(&at.0) && cause.format < WITH_SAFE_UNDO {
+            true => place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from)),
+            false => place_at(tables, to_read, from, at, LastLink::Keep)?,
+        }
+    );
     let Some(mut source) = source.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
@@ -59,7 +60,7 @@ pub(crate) fn copy<T: Tables>(
     }
     let demand = cause.access.to(Right::Administer);
     let administers = !source.is_directory()
-        || cause.format < WITH_LIMITS
+        || cause.format < WITH_GUARDED_SETTINGS
         || demand.is_met(tables, place.directory, &place.name, None)?;
     if purpose != Purpose::Copy && !administers && !source.attributes.access.is_empty() {
         return Ok(Err(demand.refusal(&format!("{to}, which had a policy or an ACL"))));
@@ -246,7 +247,7 @@ impl Versions {
             None => {
                 let mut past = last_that_stood(tables, self.directory, name, ended)?;
                 while let Some(interim) = past.as_ref().filter(|past| past.is_interim())
-                    && tables.counters()?.format >= WITH_SAFE_UNDO
+                    && tables.counters()?.format >= WITH_INTERIM_VERSIONS
                 {
                     past = last_that_stood(tables, self.directory, name, interim.entry.first())?;
                 }
@@ -321,8 +322,9 @@ pub(crate) fn restore<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
-    let is_in_place = cause.has_safe_undo() && asked == real_path(tables, place.directory, &place.name)?;
-    if cause.has_safe_undo() && from == to && !is_in_place {
+    let is_in_place =
+        cause.format >= WITH_SAFE_UNDO && asked == real_path(tables, place.directory, &place.name)?;
+    if cause.format >= WITH_SAFE_UNDO && from == to && !is_in_place {
         return Ok(Err(refusals::not_a_directory(format_args!(
             "a link is on the way to {to}"
         ))
@@ -335,7 +337,7 @@ pub(crate) fn restore<T: Tables>(
     // The versions in a folder stay in their bucket.
     if let Some(deletion) = deletion
         && (is_in_place
-            || !cause.has_safe_undo()
+            || cause.format < WITH_SAFE_UNDO
             || !tables.directory(deletion.top)?.is_some_and(|top| top.retained))
     {
         let (at, complete) = (deletion.at.before(), true);

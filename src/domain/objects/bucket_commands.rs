@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::keys::Key;
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Target, VersionChange};
+use crate::domain::formats::WITH_INTERIM_VERSIONS;
 use crate::domain::history::past::{Cause, keep_as_it_was};
 use crate::domain::history::read_versions::{Record, RecordKind, has_roles};
 use crate::domain::names::namespace::set_attributes_of;
@@ -108,7 +109,10 @@ pub(crate) fn change_version<T: Tables>(
         // With this mark it would be no version when it ends.
         entry.attributes.extended.remove(MARKED);
         // Somebody relies on these bytes, so no mount may go on with its save.
-        entry.origin.writer.take_if(|_| cause.has_safe_undo());
+        entry
+            .origin
+            .writer
+            .take_if(|_| cause.format >= WITH_INTERIM_VERSIONS);
     }
     let Record {
         directory,

@@ -2,9 +2,6 @@
 
 use minfs_proto::ids::{BlockId, ServerId};
 
-/// The format from which the state knows how servers encrypt.
-pub const WITH_ENCRYPTION: u32 = 15;
-
 /// A registered DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataServer {

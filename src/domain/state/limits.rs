@@ -1,11 +1,8 @@
-//! What records say about limits. In formats before [`WITH_LIMITS`] all of it has its default.
+//! What records say about limits. In formats before [`WITH_LIMITS`](crate::domain::formats::WITH_LIMITS) all of it has its default.
 
 use minfs_proto::ids::InodeId;
 
 use super::Totals;
-
-/// The first format in which commands have a limit of work, trees a limit of depth, and open writes count for quotas.
-pub const WITH_LIMITS: u32 = 12;
 
 /// What open writes have reserved of a quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

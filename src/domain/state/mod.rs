@@ -18,19 +18,21 @@ mod user;
 mod version;
 
 pub use blocks::{BlockRun, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
-pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus, WITH_ENCRYPTION};
-pub use limits::{Reservation, Reserved, WITH_LIMITS};
-pub use mounts::{
-    HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, WITH_BOOKINGS,
-    WITH_CREATION_TIMES, WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES, WITH_MOUNTS, WITH_STEADY_WRITES, Writer,
-};
-pub use object_lock::{
-    BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure, WITH_OBJECT_LOCK,
-};
+pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus};
+pub use limits::{Reservation, Reserved};
+pub use mounts::{HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, Writer};
+pub use object_lock::{BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure};
 pub use stamp::Stamp;
-pub use storage::{Storage, WITH_SHARDS};
+pub use storage::Storage;
 pub use user::{Key, Right, User};
-pub use version::{Adoption, Origin, Role, WITH_SAFE_UNDO, WITH_VERSIONS};
+pub use version::{Adoption, Origin, Role};
+
+// Programs that were written for 0.5.0 find these gates here.
+#[doc(hidden)]
+pub use super::formats::{
+    WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_ENCRYPTION, WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES, WITH_LIMITS,
+    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_SHARDS, WITH_STEADY_WRITES, WITH_VERSIONS,
+};
 
 /// What a name in a directory stands for. Its key is `(directory, name)`.
 #[derive(Clone, Debug, PartialEq, Eq)]

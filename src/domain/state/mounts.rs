@@ -4,25 +4,6 @@ use minfs_proto::ids::{ID_LIMIT, InodeId};
 
 use super::Stamp;
 
-/// The first format with sessions, hard links, special files and patched blocks.
-pub const WITH_MOUNTS: u32 = 13;
-
-/// The first format with leases.
-pub const WITH_LEASES: u32 = 14;
-
-/// The first format with creation times, files without a name, expectations of steps, locks that end with their right, and
-/// writes that keep the replication factor of their file.
-pub const WITH_CREATION_TIMES: u32 = 15;
-
-/// From this format on, the work of a write in place, and of a search for a version, does not grow with the past of its file.
-pub const WITH_STEADY_WRITES: u32 = 15;
-
-/// The first format with write leases below quotas.
-pub const WITH_BOOKINGS: u32 = 15;
-
-/// The first format in which a user loses a right only after its mounts have committed what they have queued.
-pub const WITH_FLUSH_BEFORE_RIGHTS: u32 = 15;
-
 /// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path
 /// leads into it, and it has no past.
 pub const HIDDEN: InodeId = InodeId(ID_LIMIT);

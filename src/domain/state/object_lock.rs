@@ -1,9 +1,6 @@
-//! What records say about object lock. In formats before [`WITH_OBJECT_LOCK`] all of it has its default.
+//! What records say about object lock. In formats before [`WITH_OBJECT_LOCK`](crate::domain::formats::WITH_OBJECT_LOCK) all of it has its default.
 
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
-
-/// The first format with object lock, and with the access settings of buckets.
-pub const WITH_OBJECT_LOCK: u32 = 13;
 
 /// Who can end a retention early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,9 +6,6 @@ use minfs_proto::admin::StoredBlocks;
 
 use super::{BlockRun, Piece, UsedRun, WriteState};
 
-/// The first format with erasure coding.
-pub const WITH_SHARDS: u32 = 15;
-
 /// How the blocks of a run are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {

@@ -1,16 +1,9 @@
-//! What records say about versions. In formats before [`WITH_VERSIONS`] all of it has its default.
+//! What records say about versions. In formats before [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS) all of it has its default.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::MARKED;
 
 use super::{Attributes, Change, Entry, EntryKind, ObjectLock, PastEntry, Stamp, Time, Writer};
-
-/// The first format in which versions of objects stay, and in which the past knows what it has thinned out.
-pub const WITH_VERSIONS: u32 = 11;
-
-/// The first format in which operations carry attributes by the table in `names::carry`, restores name their version, and a
-/// clock that was wrong thins out nothing and locks nothing for longer.
-pub const WITH_SAFE_UNDO: u32 = 15;
 
 /// What an [`Entry`] has of the time before its `since`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
 use serde::Deserialize;
 
-use crate::domain::state::{BucketLock, Directory, Entry, Stamp, WITH_VERSIONS};
+use crate::domain::formats::WITH_VERSIONS;
+use crate::domain::state::{BucketLock, Directory, Entry, Stamp};
 use crate::domain::tables::ReadTables;
 
 /// The versioning of a bucket that has had it enabled.

@@ -10,7 +10,8 @@ use minfs_proto::refusals;
 
 use super::walk::{continued, with_those_above};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Directory, Entry, Origin, Stamp, Time, WITH_LIMITS, WITH_MOUNTS, WITH_SAFE_UNDO};
+use crate::domain::formats::{WITH_ARRIVAL_STAMPS, WITH_LIMITS, WITH_SUBDIRECTORY_COUNTS};
+use crate::domain::state::{Directory, Entry, Origin, Stamp, Time};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The children that a search reads at once.
@@ -92,7 +93,7 @@ pub(crate) fn place_new_directory<T: Tables>(
 ) -> Result<(), T::Error> {
     let record = Directory {
         mtime_ns: mtime.ns,
-        subdirectories: (tables.counters()?.format >= WITH_MOUNTS).then_some(0),
+        subdirectories: (tables.counters()?.format >= WITH_SUBDIRECTORY_COUNTS).then_some(0),
         ..Directory::new(parent, name, mtime.ms)
     };
     place_directory(tables, inode, &record)
@@ -128,7 +129,7 @@ pub(crate) fn put_in<T: Tables>(
             parent: directory,
             name: name.to_owned(),
             deleted: None,
-            arrived: if tables.counters()?.format >= WITH_SAFE_UNDO {
+            arrived: if tables.counters()?.format >= WITH_ARRIVAL_STAMPS {
                 stamp
             } else {
                 record.arrived

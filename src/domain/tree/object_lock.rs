@@ -18,9 +18,10 @@ use serde_json::value::RawValue;
 
 use super::buckets::bucket_of;
 use crate::domain::command::{Refusal, Target};
+use crate::domain::formats::WITH_DELETES_IN_LOCKED_BUCKETS;
 use crate::domain::state::{
     Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
-    Tenure, WITH_SAFE_UNDO,
+    Tenure,
 };
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -140,8 +141,9 @@ pub(crate) fn check_may_delete<T: ReadTables>(
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let counters = tables.counters()?;
-    let may_be_kept =
-        entry.is_directory() && counters.lock_clock.is_some() && counters.format >= WITH_SAFE_UNDO;
+    let may_be_kept = entry.is_directory()
+        && counters.lock_clock.is_some()
+        && counters.format >= WITH_DELETES_IN_LOCKED_BUCKETS;
     if !may_be_kept || bucket_of(tables, directory, name)?.is_none_or(|bucket| bucket.object_lock.is_none()) {
         return check_none_below(tables, date_ms, entry, target);
     }

@@ -13,9 +13,9 @@ use super::totals::{Growth, add_totals};
 use super::walk::{allowed, path_of};
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Refusal, Target};
+use crate::domain::formats::{WITH_BOOKINGS, WITH_LIMITS, WITH_QUOTA_COUNTS, WITH_QUOTA_RESERVATIONS};
 use crate::domain::state::{
-    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun,
-    WITH_BOOKINGS, WITH_LIMITS, WriteState,
+    Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -191,10 +191,12 @@ pub(crate) struct Quotas(Vec<(InodeId, Directory)>);
 impl Quotas {
     /// Those of a write in `directory`.
     pub(crate) fn at<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Quotas, T::Error> {
-        Ok(Quotas(match tables.counters()?.format >= WITH_LIMITS {
-            true => quotas_above(tables, directory)?,
-            false => Vec::new(),
-        }))
+        Ok(Quotas(
+            match tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
+                true => quotas_above(tables, directory)?,
+                false => Vec::new(),
+            },
+        ))
     }
 
     /// Those of these directories, as far as they still exist.
@@ -360,7 +362,7 @@ pub(crate) fn check_may_end<T: ReadTables>(
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let counters = tables.counters()?;
-    if counters.format >= WITH_LIMITS
+    if counters.format >= WITH_QUOTA_COUNTS
         && counters.quotas
         && entry.is_directory()
         && let Some(record) = tables.directory(entry.inode)?
@@ -384,7 +386,7 @@ pub(crate) fn count_change<T: Tables>(
 ) -> Result<(), T::Error> {
     tables.claim(directory, Need::Flush);
     let counters = tables.counters()?;
-    if counters.format < WITH_LIMITS || counters.uncounted_from.is_some_and(|from| directory >= from) {
+    if counters.format < WITH_QUOTA_COUNTS || counters.uncounted_from.is_some_and(|from| directory >= from) {
         return Ok(());
     }
     let count = |quota| i64::from(quota != Quota::default());

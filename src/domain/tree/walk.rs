@@ -10,7 +10,8 @@ use minfs_proto::refusals;
 
 use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::state::{Entry, EntryKind, ExpiryKey, Origin, Stamp, WITH_LIMITS, WITH_VERSIONS};
+use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_VERSIONS};
+use crate::domain::state::{Entry, EntryKind, ExpiryKey, Origin, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The most symbolic links on one path, as on Linux.
@@ -206,7 +207,7 @@ impl<'t> Walk<'t> {
             if name == ".." {
                 // Else a link that goes in and out of a directory would tell that it exists.
                 if !demand.is_unlimited()
-                    && tables.counters()?.format >= WITH_LIMITS
+                    && tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY
                     && !demand.to_see().is_met(tables, directory, "", None)?
                 {
                     return Ok(Err(Missing::Denied(demand.refusal(self.target))));

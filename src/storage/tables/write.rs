@@ -17,6 +17,7 @@ use super::{
     last_unreleased, past_key, snapshot_key, unreleased_key, user_key,
 };
 use crate::domain::command::RequestId;
+use crate::domain::formats::WITH_UNREWRITTEN_SSE_C;
 use crate::domain::state::{
     Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry, Piece, Session,
     SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
@@ -243,7 +244,7 @@ impl Tables for StateTxn<'_> {
         // The parts of SSE-C never fill whole blocks. Old clients could not decrypt them, and the past would keep a second copy.
         let is_exempt = || {
             let attributes = entry.attributes.extended.get(object_keys::ATTRIBUTES);
-            self.counters.format >= crate::domain::state::WITH_ENCRYPTION
+            self.counters.format >= WITH_UNREWRITTEN_SSE_C
                 && attributes.is_some_and(|json| object_keys::is_sealed(json))
         };
         self.set_rewrite(&key, entry.needs_rewrite() && parent != HIDDEN && !is_exempt())?;

@@ -9,9 +9,10 @@ use crate::domain::access::rights::Access;
 use crate::domain::command::{
     Credential, Handle, Limit, LockAction, MountOp, SessionGroup, Subject, UserChange, UserOp,
 };
+use crate::domain::formats::WITH_MOUNTS;
 use crate::domain::history::inode_names::link_count;
 use crate::domain::names::inodes::resolve;
-use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time, WITH_MOUNTS};
+use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time};
 
 mod bookings;
 mod format_15;

@@ -7,8 +7,8 @@ use minfs_proto::refusals;
 use super::*;
 use crate::domain::apply::requests::MAX_REQUESTS;
 use crate::domain::command::Refusal;
+use crate::domain::formats::WITH_LIMITS;
 use crate::domain::history::expiry::is_due;
-use crate::domain::state::WITH_LIMITS;
 
 pub fn raise(storage: &mut Storage, format: u32) {
     apply_op(storage, UpkeepOp::RaiseFormat { format }.into()).unwrap();

@@ -9,7 +9,8 @@ use super::*;
 use crate::domain::blocks::extents::extents_of;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{Handle, MountOp, Refusal, SessionGroup, Source, Write, WriteRange};
-use crate::domain::state::{SessionId, Time, WITH_MOUNTS, WriteState};
+use crate::domain::formats::WITH_MOUNTS;
+use crate::domain::state::{SessionId, Time, WriteState};
 
 mod aging;
 mod examples;

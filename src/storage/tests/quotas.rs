@@ -7,8 +7,9 @@ use minfs_proto::limits::{STREAM_PART, STREAM_START};
 use super::limits::{raise, reclaim_all, write};
 use super::users::{assert_denied, by, subject, with_users};
 use super::*;
+use crate::domain::formats::WITH_LIMITS;
 use crate::domain::history::past_shares::{Share, Shares, Shortage, Sums};
-use crate::domain::state::{Quota, Reserved, WITH_LIMITS};
+use crate::domain::state::{Quota, Reserved};
 
 const KB: u64 = 1000;
 const MIB: u64 = 1 << 20;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::soundness_of_mounts::Mounts;
 use super::*;
+use crate::domain::formats::WITH_LIMITS;
 use crate::domain::state::{
     BlockRun, DataServer, Directory, EntryKind, Extent, HIDDEN, OpenWrite, PastEntry, Quota, Reserved,
-    Snapshot, Totals, WITH_LIMITS, WriteState,
+    Snapshot, Totals, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord};
 use crate::storage::codec;

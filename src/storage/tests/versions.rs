@@ -9,9 +9,10 @@ use minfs_proto::object_keys::{
 use super::soundness::decoded;
 use super::*;
 use crate::domain::access::rights::Access;
+use crate::domain::formats::WITH_VERSIONS;
 use crate::domain::history::read_versions::{View, place_at};
 use crate::domain::objects::listing::{Position, Question, What, list};
-use crate::domain::state::{Quota, WITH_VERSIONS};
+use crate::domain::state::Quota;
 
 mod aging;
 mod locks;

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::actors::data_servers::messages::SetServerMode;
-use crate::domain::state::{ServerMode, WITH_MOUNTS};
+use crate::domain::formats::WITH_MOUNTS;
+use crate::domain::state::ServerMode;
 
 impl Harness {
     async fn set_mode(&self, n: u32, mode: ServerMode) {

@@ -14,9 +14,10 @@ use crate::actors::gateway::status::Failure;
 use crate::actors::scheduler::messages::SessionRenewed;
 use crate::actors::unix_ms;
 use crate::domain::command::{Op, Outcome};
+use crate::domain::formats::WITH_LEASES;
 use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::sessions;
-use crate::domain::state::{SessionId, Stamp, WITH_LEASES};
+use crate::domain::state::{SessionId, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::encoding::session_group_from_proto;
 

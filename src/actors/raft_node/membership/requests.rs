@@ -16,7 +16,7 @@ use crate::actors::raft_node::consensus::WriteError;
 use crate::actors::raft_node::messages::ProposeError;
 use crate::config::Peer;
 use crate::domain::command::Refusal;
-use crate::domain::state::WITH_ENCRYPTION;
+use crate::domain::formats::WITH_ENCRYPTION;
 use crate::raft::identity::ClusterId;
 use crate::raft::types::{Leaving, Node, NodeId, TypeConfig};
 

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::actors::testing::{target, wait_until};
-use crate::domain::state::{Quota, WITH_LIMITS};
+use crate::domain::formats::WITH_LIMITS;
+use crate::domain::state::Quota;
 
 /// A leader with the directory `/anna`, which may have 40 bytes.
 async fn with_quota() -> Harness {

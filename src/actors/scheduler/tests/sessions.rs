@@ -3,7 +3,8 @@
 use super::*;
 use crate::actors::scheduler::messages::{LockWanted, SessionRenewed};
 use crate::domain::command::MountOp;
-use crate::domain::state::{SessionId, WITH_MOUNTS};
+use crate::domain::formats::WITH_MOUNTS;
+use crate::domain::state::SessionId;
 
 #[actix::test]
 async fn a_session_whose_lock_is_wanted_ends_after_ten_silent_seconds_of_one_leader() {

@@ -17,9 +17,9 @@ use crate::domain::access::rights::{Access, Demand};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Refusal, Target};
+use crate::domain::formats::{WITH_CREATION_TIMES, WITH_VERSIONS};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
-    WITH_CREATION_TIMES, WITH_SAFE_UNDO, WITH_VERSIONS,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{Versioning, has_objects, versioning_at};
@@ -75,11 +75,6 @@ impl<'c> Cause<'c> {
     /// [`Attributes::created`] of what it creates.
     pub(crate) fn created(self) -> Option<Time> {
         (self.format >= WITH_CREATION_TIMES).then_some(self.time)
-    }
-
-    /// See [`WITH_SAFE_UNDO`].
-    pub(crate) fn has_safe_undo(self) -> bool {
-        self.format >= WITH_SAFE_UNDO
     }
 
     /// The attributes of what it creates, before those that were asked for.

@@ -1,4 +1,4 @@
-//! How formats before [`WITH_VERSIONS`](crate::domain::state::WITH_VERSIONS) thin out the past. They drop names that a rename
+//! How formats before [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS) thin out the past. They drop names that a rename
 //! left, and do not say that a version stands in for another. The same log must give the same bytes, so never change this.
 
 use minfs_proto::ids::InodeId;

@@ -7,8 +7,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::domain::command::{AllocationPlan, LeaseOp, Source, Write, WriteRange};
+use crate::domain::formats::WITH_BOOKINGS;
 use crate::domain::mounts::claims::Leases;
-use crate::domain::state::{Totals, WITH_BOOKINGS};
+use crate::domain::state::Totals;
 
 const QUOTAS: [(&str, Room); 2] = [
     (

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::domain::command::Expected;
+use crate::domain::formats::{WITH_CREATION_TIMES, WITH_MOUNTS};
 use crate::domain::mounts::sessions::has_met_lock_of;
-use crate::domain::state::{Hold, WITH_CREATION_TIMES};
+use crate::domain::state::Hold;
 use crate::encoding::{decode_batch, drop_newer_fields, encode_batch, format_of};
 use crate::storage::codec;
 use crate::storage::tests::golden::BUMP;

@@ -5,8 +5,8 @@ use minfs_leases::{Mode, Need};
 
 use super::*;
 use crate::domain::command::LeaseOp;
+use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES};
 use crate::domain::mounts::claims::Leases;
-use crate::domain::state::{WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES};
 
 /// A session has a lease on `/a/b`, which has the file `f` and the directory `c`. `/link` is a name of `f`, too.
 fn leased(mode: Mode) -> (Rig, SessionId) {

@@ -4,8 +4,9 @@ use minfs_proto::object_keys::{ATTRIBUTES, LIFECYCLE, RESTORING, VERSION_MOMENTS
 
 use super::*;
 use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};
+use crate::domain::formats::{WITH_LEASES, WITH_SAFE_UNDO};
 use crate::domain::history::read_versions::{Versions, View, place_at};
-use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure, WITH_LEASES, WITH_SAFE_UNDO};
+use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure};
 use crate::domain::tree::buckets::arrival;
 use crate::domain::tree::walk::LastLink;
 use crate::encoding::{decode_batch, drop_newer_fields, encode_batch, format_of};

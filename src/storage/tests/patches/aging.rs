@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use super::*;
-use crate::domain::state::WITH_STEADY_WRITES;
+use crate::domain::formats::WITH_STEADY_WRITES;
 
 fn steady(block_size: u64) -> Mount {
     let mut mount = Mount::new(block_size);

@@ -6,7 +6,8 @@ use minfs_proto::limits::{MAX_EXTENTS, MAX_PIECES};
 use super::super::limits::reclaim_all;
 use super::super::users::{assert_denied, with_users};
 use super::*;
-use crate::domain::state::{EntryKind, Quota, WITH_CREATION_TIMES};
+use crate::domain::formats::{WITH_CREATION_TIMES, WITH_MOUNTS};
+use crate::domain::state::{EntryKind, Quota};
 
 #[test]
 fn a_hole_of_any_length_is_one_run() {

@@ -279,7 +279,7 @@ proptest! {
     fn random_writes_give_the_bytes_of_the_model(steps in prop::collection::vec((select(&FILES[..]), a_step()), 1..60), is_steady: bool) {
         let mut mount = Mount::new(BLOCK as u64);
         if is_steady {
-            raise(&mut mount.storage, crate::domain::state::WITH_STEADY_WRITES);
+            raise(&mut mount.storage, crate::domain::formats::WITH_STEADY_WRITES);
         }
         for raw in &FILES[1..] {
             mount.apply(touch(raw)).unwrap();

@@ -1,8 +1,8 @@
 //! The work for a key with many versions.
 
 use super::*;
+use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::read_versions::Versions;
-use crate::domain::state::WITH_STEADY_WRITES;
 
 /// The work of the first page of versions, of a page in the middle, of finding an old version, and of finding that a key is absent.
 fn work_with(count: usize) -> [u64; 4] {

@@ -11,9 +11,9 @@ use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{
     Handle, MountOp, Purpose, SessionGroup, Source, VersionChange, Write, WriteRange,
 };
+use crate::domain::formats::{WITH_OBJECT_LOCK, WITH_SAFE_UNDO};
 use crate::domain::state::{
     BucketLock, Directory, LockClock, LockTime, ObjectLock, Period, RetentionMode, SessionId, Tenure, Time,
-    WITH_OBJECT_LOCK, WITH_SAFE_UNDO,
 };
 use crate::domain::tables::ExpiryKey;
 

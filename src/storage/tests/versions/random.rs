@@ -179,7 +179,7 @@ proptest! {
     fn random_changes_leave_the_versions_that_s3_promises(steps in prop::collection::vec(a_step(), 1..50), empties: bool, seeks: bool) {
         let (mut bucket, mut model) = (Bucket::enabled(), Model::default());
         if seeks {
-            bucket.apply(UpkeepOp::RaiseFormat { format: crate::domain::state::WITH_STEADY_WRITES }.into());
+            bucket.apply(UpkeepOp::RaiseFormat { format: crate::domain::formats::WITH_STEADY_WRITES }.into());
         }
         for (number, step) in steps.iter().enumerate() {
             model.play(&mut bucket, step);

@@ -1,0 +1,211 @@
+//! Which format of the state a command needs. The leader asks before it proposes a command, so that no member gets a command
+//! that it cannot apply during a rolling upgrade.
+//!
+//! Invariant: the matches of [`format_of`] name every operation. A new operation does not compile until it has its gate from
+//! [`formats`](crate::domain::formats).
+
+use minfs_proto::metadata::ANONYMOUS;
+use minfs_proto::object_keys::VERSION_MOMENTS;
+
+use crate::domain::access::rights::ADMIN;
+use crate::domain::command::{
+    ClientOp, Command, Credential, LeaseOp, Limit, MountOp, NewKind, Op, Part, Purpose, Subject, UpkeepOp,
+    UserChange, UserOp,
+};
+use crate::domain::formats::*;
+
+/// The oldest format that has this command. A server that reads only older ones cannot apply it.
+pub fn format_of(command: &Command) -> u32 {
+    let of_subject = match &command.caller.subject {
+        Subject::Anyone => OLDEST_FORMAT,
+        Subject::User(own) if own.limits.iter().any(is_by_key) => WITH_KEY_LIMITS,
+        Subject::User(own) if own.user == ANONYMOUS || !own.by_policy.is_empty() => WITH_BUCKET_POLICIES,
+        Subject::User(_) | Subject::DataServer => WITH_USERS,
+    };
+    let of_limit = command.max_file_size.map_or(OLDEST_FORMAT, |_| WITH_LIMITS);
+    let of_tenure = command.tenure.map_or(OLDEST_FORMAT, |_| WITH_OBJECT_LOCK);
+    format_of_op(&command.op)
+        .max(of_subject)
+        .max(of_limit)
+        .max(of_tenure)
+}
+
+fn is_by_key(limit: &Limit) -> bool {
+    matches!(limit, Limit::ByKey(_))
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn format_of_op(op: &Op) -> u32 {
+    match op {
+        Op::Client(_) | Op::Group(_) => {
+            let formats = op.client_ops().iter().map(format_of_client_op);
+            formats.max().unwrap_or(OLDEST_FORMAT)
+        }
+        Op::Session(group) => {
+            let least = match (group.expected.is_empty(), group.returned.is_empty()) {
+                (false, _) => WITH_EXPECTED_STATE,
+                (true, false) => WITH_LEASES,
+                (true, true) => WITH_MOUNTS,
+            };
+            group.ops.iter().map(format_of_client_op).fold(least, u32::max)
+        }
+        Op::Upkeep(op) => format_of_upkeep_op(op),
+        Op::User(UserOp { change, .. }) => match change {
+            UserChange::Add { .. }
+            | UserChange::Delete
+            | UserChange::Grant { .. }
+            | UserChange::Revoke { .. }
+            | UserChange::AddKey { .. }
+            | UserChange::DeleteKey { .. } => WITH_USERS,
+        },
+    }
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
+    match op {
+        UpkeepOp::RaiseFormat { format } => *format,
+        UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. } => WITH_SHARDS,
+        UpkeepOp::MoveReplica { block, .. } if block.shard().is_some() => WITH_SHARDS,
+        UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. } => WITH_ENCRYPTION,
+        UpkeepOp::SetReplication { .. } => WITH_SET_REPLICATION,
+        UpkeepOp::SetDataServerAssembles { wide: true, .. } => WITH_WIDE_BLOCKS,
+        UpkeepOp::SetDataServerAssembles { wide: false, .. } => WITH_PATCHED_BLOCKS,
+        UpkeepOp::RecallLeases { .. } | UpkeepOp::RevokeLeases(_) => WITH_LEASES,
+        UpkeepOp::TidySessions { .. } => WITH_MOUNTS,
+        UpkeepOp::PlaceBlocks { .. } => WITH_PLACE_BLOCKS,
+        UpkeepOp::ReviewWrites { .. } => WITH_QUOTA_RESERVATIONS,
+        UpkeepOp::ExpireEarly { .. } => WITH_EARLY_EXPIRY,
+        UpkeepOp::ResealKey { .. } => WITH_RESEALED_KEYS,
+        UpkeepOp::RecordDelivery { .. } => WITH_INLINE_CONTENT,
+        UpkeepOp::SetDataServerZone { .. } => WITH_ZONES,
+        UpkeepOp::SetDataServerMode { .. } => WITH_SERVER_MODES,
+        UpkeepOp::AbandonWrites { .. }
+        | UpkeepOp::MoveReplica { .. }
+        | UpkeepOp::AddReplica { .. }
+        | UpkeepOp::RegisterDataServer { .. }
+        | UpkeepOp::AdmitDataServer { .. }
+        | UpkeepOp::SetDataServerStatus { .. }
+        | UpkeepOp::ReleaseGarbage { .. }
+        | UpkeepOp::DiscardOrphans { .. }
+        | UpkeepOp::Reclaim { .. }
+        | UpkeepOp::AddServedTime { .. }
+        | UpkeepOp::BeginEpoch { .. } => OLDEST_FORMAT,
+    }
+}
+
+fn is_of_version(part: &Part) -> bool {
+    matches!(part, Part::File { at, .. } if VERSION_MOMENTS.contains(&at.0))
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn format_of_client_op(op: &ClientOp) -> u32 {
+    match op {
+        ClientOp::Mount(op) => format_of_mount_op(op),
+        ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
+        ClientOp::Write(write) if write.is_same_save => WITH_INTERIM_VERSIONS,
+        ClientOp::Stage { ahead: true, .. } => WITH_LEASES,
+        ClientOp::Stage { ahead: false, .. } | ClientOp::Write(_) => WITH_MOUNTS,
+        ClientOp::Copy { purpose, .. } => match purpose {
+            Purpose::Restore | Purpose::Undelete => WITH_SAFE_UNDO,
+            Purpose::Copy => OLDEST_FORMAT,
+        },
+        ClientOp::Create { kind, .. } => match kind {
+            NewKind::Special(_) => WITH_MOUNTS,
+            NewKind::File | NewKind::Directory | NewKind::Symlink(_) => OLDEST_FORMAT,
+        },
+        ClientOp::ConfigureBucket { .. } => WITH_BUCKET_POLICIES.max(WITH_OBJECT_LOCK),
+        ClientOp::ChangeVersion(_)
+        | ClientOp::DeleteVersion {
+            bypass_governance: true,
+            ..
+        } => WITH_OBJECT_LOCK,
+        ClientOp::Abandon { .. } => WITH_QUOTA_RESERVATIONS,
+        ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. } => {
+            WITH_VERSIONS
+        }
+        ClientOp::Compose { parts, .. } if parts.iter().any(is_of_version) => WITH_VERSIONS,
+        ClientOp::Require { .. } => WITH_REQUIRE,
+        ClientOp::Put { .. } => WITH_INLINE_CONTENT,
+        ClientOp::SetReplicas { .. } => WITH_SET_REPLICAS,
+        ClientOp::ForgetChange { .. } => WITH_FORGET_CHANGE,
+        ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. } => {
+            checksums.crc32c.map_or(OLDEST_FORMAT, |_| WITH_CRC32C)
+        }
+        ClientOp::Delete { .. }
+        | ClientOp::DeleteForever { .. }
+        | ClientOp::Rename { .. }
+        | ClientOp::SetAttributes { .. }
+        | ClientOp::SetRules { .. }
+        | ClientOp::Restore { .. }
+        | ClientOp::CreateSnapshot { .. }
+        | ClientOp::DeleteSnapshot { .. }
+        | ClientOp::Allocate { .. } => OLDEST_FORMAT,
+    }
+}
+
+#[deny(clippy::wildcard_enum_match_arm)]
+fn format_of_mount_op(op: &MountOp) -> u32 {
+    match op {
+        MountOp::CreateUnnamed { .. } => WITH_UNNAMED_FILES,
+        MountOp::RenameWhiteout { .. } => WITH_WHITEOUTS,
+        MountOp::Lease(LeaseOp::Take { books: true, .. }) => WITH_BOOKINGS,
+        MountOp::Lease(
+            LeaseOp::Take { books: false, .. }
+            | LeaseOp::GiveBack { .. }
+            | LeaseOp::Reserve { .. }
+            | LeaseOp::Describe(_),
+        ) => WITH_LEASES,
+        MountOp::OpenSession
+        | MountOp::CloseSession
+        | MountOp::Link { .. }
+        | MountOp::SetInode { .. }
+        | MountOp::Pin(_)
+        | MountOp::Unpin(_)
+        | MountOp::Lock { .. } => WITH_MOUNTS,
+    }
+}
+
+/// Removes what members of this format cannot read from a client's command, if the command can do without.
+pub fn drop_newer_fields(command: &mut Command, format: u32) {
+    if format < WITH_KEY_LIMITS
+        && let Subject::User(credential) = &mut command.caller.subject
+    {
+        credential.limits.retain(|limit| !is_by_key(limit));
+    }
+    // There is one user then, who may do everything.
+    if let Subject::User(Credential {
+        user,
+        key: None,
+        limits,
+        ..
+    }) = &command.caller.subject
+        && format < WITH_USERS
+        && user == ADMIN
+        && limits.is_empty()
+    {
+        command.caller.subject = Subject::Anyone;
+    }
+    if format < WITH_EXPECTED_STATE
+        && let Op::Session(group) = &mut command.op
+    {
+        group.expected.clear();
+    }
+    for op in command.op.client_ops_mut() {
+        match op {
+            ClientOp::Write(write) => {
+                write.is_same_save &= format >= WITH_INTERIM_VERSIONS;
+                write.clears_setuid &= format >= WITH_SETUID_CLEARING;
+            }
+            ClientOp::Copy { purpose, .. } if format < WITH_SAFE_UNDO => *purpose = Purpose::Copy,
+            ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books, .. })) => *books &= format >= WITH_BOOKINGS,
+            ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. }
+                if format < WITH_CRC32C =>
+            {
+                checksums.crc32c = None;
+            }
+            // `format_of` holds back every other command that is too new.
+            _ => {}
+        }
+    }
+}
