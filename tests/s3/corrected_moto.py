@@ -140,6 +140,14 @@ def a_copy_has_a_condition_and_no_marker_as_its_source(original, response):
     return original(response)
 
 
+@corrects(S3Response, "put_object")
+def a_put_compares_the_etag_of_if_none_match(original, response):
+    present = response.backend.get_object(response.bucket_name, response.parse_key_name())
+    if present and response.headers.get("If-None-Match") == present.etag:
+        raise exceptions.PreconditionFailed("If-None-Match")
+    return original(response)
+
+
 @corrects(S3Response, "put_object_acl")
 def an_acl_is_of_a_version(_original, response):
     named_version(response).set_acl(response._acl_from_headers(response.headers))

@@ -119,7 +119,7 @@ class Sequence:
 
     def put(self, key):
         content = self.content(SIZES)
-        conditions = [{"IfNoneMatch": "*"}, {"IfMatch": self.some_etag(key)}]
+        conditions = [{"IfNoneMatch": "*"}, {"IfNoneMatch": self.some_etag(key)}, {"IfMatch": self.some_etag(key)}]
         more = self.random.choice([{}, {}, {}, {}, {"ACL": "public-read"}, *conditions])
         if self.has_lock and self.chance(0.4):
             more = more | {"ObjectLockMode": self.random.choice(MODES), "ObjectLockRetainUntilDate": self.date()}

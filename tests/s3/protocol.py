@@ -251,22 +251,41 @@ def test_lists_of_etags_match(bucket):
         assert send(method, f"{bucket}/k", {"If-Match": with_it}, body).status == status
 
 
-def test_a_write_takes_only_a_star_in_if_none_match(bucket):
+def writes_of(bucket):
+    """Each request that replaces the object `k`. It stores that object first."""
     put(bucket, "k", "source", body=b"first")
     upload = S3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     etag = S3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"x")["ETag"]
     parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
-    writes = [("PUT", "k", {}, b"x"), ("PUT", "k", {"x-amz-write-offset-bytes": "5"}, b"x"),
-              ("PUT", "k", {"x-amz-copy-source": f"{bucket}/source"}, b""),
-              ("PUT", "k", {"x-amz-copy-source": f"{bucket}/k", "x-amz-metadata-directive": "REPLACE"}, b""),
-              ("PUT", "k?renameObject", {"x-amz-rename-source": "source"}, b""), ("POST", f"k?uploadId={upload}", {}, parts.encode())]
-    once = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/*",
-            "Condition": {"Null": {"s3:if-none-match": "true"}}}
-    S3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": once}))
-    for value, status in [("*", 412), ("", 403), ('"other"', 501), ('"*"', 501), ("*, *", 501), (",", 501)]:
-        for method, path, headers, body in writes:
-            assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": value}, body).status == status, (value, path, headers)
-        assert post(bucket, {"key": "k", "If-None-Match": value}).status == status, value
+    return [("PUT", "k", {}, b"x"), ("PUT", "k", {"x-amz-write-offset-bytes": "5"}, b"x"),
+            ("PUT", "k", {"x-amz-copy-source": f"{bucket}/source"}, b""),
+            ("PUT", "k", {"x-amz-copy-source": f"{bucket}/k", "x-amz-metadata-directive": "REPLACE"}, b""),
+            ("PUT", "k?renameObject", {"x-amz-rename-source": "source"}, b""), ("POST", f"k?uploadId={upload}", {}, parts.encode())]
+
+
+def test_a_write_takes_etags_in_if_none_match(bucket):
+    for index in range(len(writes_of(bucket))):
+        method, path, headers, body = writes_of(bucket)[index]
+        etag = S3.head_object(Bucket=bucket, Key="k")["ETag"]
+        for value in (etag, etag.strip('"'), f"W/{etag}", f'"other", {etag}'):
+            assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": value}, body).status == 412, (value, path, headers)
+            assert post(bucket, {"key": "k", "If-None-Match": value}).status == 412, value
+        assert content(bucket, "k") == b"first"
+        assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": '"other"'}, body).status == 200, (path, headers)
+    assert content(bucket, "k") == b"x"
+    assert send("PUT", f"{bucket}/new", {"If-None-Match": '"other"'}).status == 200
+
+
+def test_no_etag_passes_a_write_once_policy(bucket):
+    writes = writes_of(bucket)
+    for condition in ({"StringNotEquals": {"s3:if-none-match": "*"}}, {"StringNotLike": {"s3:if-none-match": "*"}},
+                      {"Null": {"s3:if-none-match": "true"}}):
+        once = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/*", "Condition": condition}
+        S3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": once}))
+        for value, status in [("*", 412), ("*, *", 412), ("", 403), ('"other"', 403), ('"*"', 403), ("W/*", 403), ('*, "other"', 403), (",", 403)]:
+            for method, path, headers, body in writes:
+                assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": value}, body).status == status, (value, path, headers)
+            assert post(bucket, {"key": "k", "If-None-Match": value}).status == status, value
     for method, path, headers, body in writes:
         assert send(method, f"{bucket}/{path}", headers | {"If-None-Match": "*", "If-Match": "*"}, body).status == 412, (path, headers)
         twice = AWSRequest(method, f"{ENDPOINT}/{bucket}/{path}", headers | {"If-None-Match": "*,*"}, body)

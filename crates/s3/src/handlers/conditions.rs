@@ -64,14 +64,17 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
     text_of(headers, "if-match").map(|list| etags_in(&list, Comparison::Strong))
 }
 
-/// What a write expects at its key. Its `If-None-Match` can only be `*`.
+/// The header `If-None-Match`.
+pub(crate) fn if_none_match(headers: &HeaderMap) -> Option<ETags> {
+    text_of(headers, "if-none-match").map(|list| etags_in(&list, Comparison::Weak))
+}
+
+/// What a write expects at its key.
 pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
-    match (if_match(headers), text_of(headers, "if-none-match")) {
+    match (if_match(headers), if_none_match(headers)) {
         (None, None) => Expected::Anything,
-        (None, Some(_)) => Expected::Nothing,
-        (Some(wanted), None) => Expected::Tagged(wanted),
-        // No object fulfils both.
-        (Some(_), Some(_)) => Expected::Tagged(ETags::OneOf(Vec::new())),
+        (None, Some(ETags::Any)) => Expected::Nothing,
+        (wanted, unwanted) => Expected::Tagged(wanted, unwanted),
     }
 }
 

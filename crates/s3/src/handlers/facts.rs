@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, Uri};
 
+use crate::handlers::conditions::if_none_match;
 use crate::handlers::fields::{parameters_of, tags_in, text_of};
 use crate::policy::conditions::{Fact, Key, seconds};
 use crate::store::clock::now_ms;
+use crate::store::conditions::ETags;
 
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,6 +63,15 @@ impl Facts {
                 Fact::Elsewhere
             }
             Key::Header("if-match" | "if-none-match") if !creates => Fact::Elsewhere,
+            // A write-once policy demands this header, and only `*` keeps a write from replacing an object. So a write with
+            // ETags there counts as a write without the header.
+            Key::Header("if-none-match")
+                if !["Get", "Head", "List"]
+                    .iter()
+                    .any(|read| self.operation.starts_with(read)) =>
+            {
+                Fact::of((if_none_match(&self.headers) == Some(ETags::Any)).then_some("*"))
+            }
             // One object has many spellings.
             Key::Header(name @ "x-amz-copy-source") => Fact::of(text_of(&self.headers, name).map(|source| {
                 let source = percent_encoding::percent_decode_str(&source).decode_utf8_lossy();

@@ -76,8 +76,7 @@ pub(crate) const CACHE_CONDITIONS: &[&str] = &["if-modified-since", "if-none-mat
 pub(crate) const ADDRESSING: &[&str] = &["list-type", "partNumber", "uploadId", "versionId"];
 
 const READ_CONDITIONS: &[&str] = &["if-match", "if-unmodified-since"];
-/// With an ETag in `If-None-Match`, a write would replace an object under a policy that demands this header.
-const WRITE_CONDITIONS: &[&str] = &["if-match", "if-none-match=*"];
+const WRITE_CONDITIONS: &[&str] = &["if-match", "if-none-match"];
 const SOURCE_CONDITIONS: &[&str] = &[
     "x-amz-copy-source-if-match",
     "x-amz-copy-source-if-modified-since",

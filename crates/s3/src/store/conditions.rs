@@ -29,8 +29,8 @@ impl ETags {
 pub(crate) enum Expected {
     Anything,
     Nothing,
-    /// An object with one of these ETags.
-    Tagged(ETags),
+    /// An object with one of the first ETags, if there are some, and in any case none with one of the second.
+    Tagged(Option<ETags>, Option<ETags>),
 }
 
 /// The condition that the MetaServers check when the write takes effect.
@@ -48,9 +48,10 @@ pub(crate) async fn condition_of(
         Expected::Tagged(..) => {
             let present = objects::find(session, bucket, key, Find::Attributes).await?;
             fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
-            Ok(present.map(|object| Condition {
-                version: object.node.version,
-            }))
+            let version = present.map(|object| object.node.version);
+            Ok(Some(
+                version.map_or(Condition::MISSING, |version| Condition { version }),
+            ))
         }
     }
 }
@@ -62,10 +63,16 @@ pub(crate) async fn fulfilled(
     present: Option<&Object>,
     expected: &Expected,
 ) -> Result<()> {
+    let has =
+        |etags: &Option<ETags>, object: &Object| etags.as_ref().map(|etags| etags.includes(&object.etag()));
     match (expected, present) {
-        (Expected::Anything, _) | (Expected::Nothing, None) => Ok(()),
-        (Expected::Tagged(wanted), Some(object)) if wanted.includes(&object.etag()) => Ok(()),
-        (Expected::Tagged(_), None) => Err(versions::missing(session, bucket, key).await),
+        (Expected::Anything, _) | (Expected::Nothing | Expected::Tagged(None, _), None) => Ok(()),
+        (Expected::Tagged(wanted, unwanted), Some(object))
+            if has(wanted, object) != Some(false) && has(unwanted, object) != Some(true) =>
+        {
+            Ok(())
+        }
+        (Expected::Tagged(Some(_), _), None) => Err(versions::missing(session, bucket, key).await),
         (Expected::Nothing | Expected::Tagged(..), Some(_)) => Err(StoreError::ConditionFailed),
     }
 }
