@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use tonic::Status;
 
+use crate::causes::Cause;
 use crate::{blocks, dfs, v1};
 
 /// The block was not stored.
@@ -12,6 +13,10 @@ impl From<Status> for blocks::WriteResult {
         blocks::WriteResult {
             code: status.code() as u32,
             message: status.message().to_owned(),
+            cause: Cause::of(&status)
+                .and_then(Cause::word)
+                .unwrap_or_default()
+                .to_owned(),
             ..blocks::WriteResult::default()
         }
     }

@@ -16,6 +16,8 @@ use prost::encoding::{
 use prost::{DecodeError, Message};
 use xxhash_rust::xxh3::Xxh3Default;
 
+use crate::causes::Cause;
+
 /// `dfs_project.HeartbeatRequest` of `metaserver.proto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeartbeatRequest {
@@ -339,10 +341,10 @@ pub fn id_awaited(id: &str, holder: &str, refused: &str) -> String {
 
 /// The address of the DataServer that has `id`, if `refusal` has an [`id_conflict`] or an [`id_awaited`].
 pub fn holder_of_id<'r>(id: &str, refusal: &'r str) -> Option<&'r str> {
-    let (_, addresses) = refusal
-        .split_once(&format!("two DataServers claim the id {id}, at "))
-        .or_else(|| refusal.split_once(&format!("DataServer {id} was last at ")))?;
-    addresses.split(' ').next()
+    match Cause::of_text(tonic::Code::FailedPrecondition, refusal)? {
+        Cause::IdInUse { id: claimed, holder } if claimed == id => Some(holder),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! - [`reports`]: the heartbeats that name only changed blocks
 //! - [`shards`]: the schemes of erasure coding
 //! - [`refusals`]: the reason and the wording of each refusal
+//! - [`causes`]: the causes of failures on which a client acts, such as a full disk
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`etcd`]: the registrations in etcd
 //! - [`pem`], [`text_file`]: the files with certificates, keys and passwords
@@ -16,6 +17,7 @@
 //! - [`Rpc`]: every call of a MetaServer's port for clients
 
 pub mod address;
+pub mod causes;
 pub mod channel;
 pub mod cluster_id;
 pub mod codec;

@@ -32,6 +32,9 @@ pub const LEADER: &str = "minfs-leader";
 /// To a client, in a trailer: why the call was refused, as [`Reason::word`](crate::v1::Reason::word) gives it.
 pub const REASON: &str = "minfs-reason";
 
+/// To a client, in a trailer: the [`Cause`](crate::causes::Cause) of a failure that its status code does not show.
+pub const CAUSE: &str = "minfs-cause";
+
 /// Between MetaServers: the name of the node that forwarded the request.
 pub const FORWARDED: &str = "minfs-forwarded";
 

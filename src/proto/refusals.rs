@@ -114,6 +114,7 @@ wordings! {
 
         TooFewDataServers: too_few_healthy(need, have) = "need {need} healthy DataServers, have {have}";
         TooFewDataServers: data_servers_unknown(text) = "the DataServers cannot be read: {text}";
+        TooFewDataServers: nobody_takes_blocks() = "no DataServer takes blocks: start the DataServers, and see `minfs cluster`";
         NoSpace: too_few_with_space(need, have, healthy, full) =
             "need {need} healthy DataServers with free space, have {have}: {healthy} are healthy, {full} of them full";
         NoSpace: space_is_held(need, have, healthy, full, text) =

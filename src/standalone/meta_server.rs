@@ -11,8 +11,15 @@ use crate::config::NodeSettings;
 use crate::node::Node;
 use crate::storage::StateReader;
 
-/// Why a MetaServer ends whose data are not used any more.
-pub(super) const REMOVED: &str = "this MetaServer was removed from its cluster";
+/// Why a MetaServer cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Ended {
+    /// Its data are not used any more.
+    #[error("this MetaServer was removed from its cluster")]
+    Removed,
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// A running MetaServer.
 pub(super) struct MetaServer {
@@ -20,7 +27,7 @@ pub(super) struct MetaServer {
     pub proposer: Proposer,
     stop: oneshot::Sender<()>,
     /// Gets the reason of a failure. Closes when the thread ends.
-    ended: oneshot::Receiver<String>,
+    ended: oneshot::Receiver<Ended>,
 }
 
 impl MetaServer {
@@ -40,8 +47,8 @@ impl MetaServer {
             let _ = started.send(Ok((node.state(), node.proposer())));
             let why = tokio::select! {
                 Ok(()) = stopped => None,
-                () = removed => Some(REMOVED.to_owned()),
-                error = node.failed() => Some(error.to_string()),
+                () = removed => Some(Ended::Removed),
+                error = node.failed() => Some(Ended::Failed(error.to_string())),
             };
             match why {
                 Some(why) => drop(fail.send(why)),
@@ -62,8 +69,8 @@ impl MetaServer {
     }
 
     /// Waits until it cannot go on, and says why.
-    pub async fn failed(&mut self) -> String {
-        let ended = |_| "the MetaServer ended".to_owned();
+    pub async fn failed(&mut self) -> Ended {
+        let ended = |_| Ended::Failed("the MetaServer ended".to_owned());
         (&mut self.ended).await.unwrap_or_else(ended)
     }
 

@@ -3,6 +3,7 @@
 //! Invariant: a request ends only after [`SILENCE`]. The library's own limit counts the upload of a body as silence.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
@@ -26,6 +27,24 @@ const SILENCE: Duration = Duration::from_secs(30);
 
 /// Errors that pass, but come with the status 400 or 409. The library repeats a request only by its status.
 const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
+
+/// The error codes with which Ceph, MinIO and others say that a bucket has no room.
+const FULL: [&str; 4] = [
+    "QuotaExceeded",
+    "XMinioAdminBucketQuotaExceeded",
+    "XMinioStorageFull",
+    "InsufficientStorage",
+];
+
+/// The answer of a bucket that has no room. The library does not show its callers the status or the code of an answer.
+#[derive(Debug, thiserror::Error)]
+#[error("the bucket has no room ({0}): {1}")]
+struct Full(reqwest::StatusCode, String);
+
+/// Whether a request has failed because the bucket has no room.
+pub(crate) fn is_full(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |&error| error.source()).any(|error| error.is::<Full>())
+}
 
 /// A body of so many bytes is sent in pieces of this size, which show its progress.
 pub(crate) const LARGE_BODY: usize = 32 << 10;
@@ -129,12 +148,20 @@ impl HttpService for Service {
                 true => self.upload(request).await?,
                 false => self.library.execute(request).await?,
             };
-            if !is_listing && !matches!(response.status().as_u16(), 400 | 409) {
+            if !is_listing && !matches!(response.status().as_u16(), 400 | 403 | 409 | 507) {
                 return Ok(response);
             }
             let (mut head, body) = response.into_parts();
             let text = without_foreign_keys(&String::from_utf8_lossy(&body.bytes().await?));
-            if head.status.is_client_error() && PASSING.iter().any(|code| text.contains(code)) {
+            if head.status == 507
+                || !head.status.is_success()
+                    && FULL
+                        .iter()
+                        .any(|code| text.contains(&format!("<Code>{code}</Code>")))
+            {
+                return Err(HttpError::new(HttpErrorKind::Unknown, Full(head.status, text)));
+            }
+            if matches!(head.status.as_u16(), 400 | 409) && PASSING.iter().any(|code| text.contains(code)) {
                 head.status = reqwest::StatusCode::TOO_MANY_REQUESTS;
             }
             Ok::<_, HttpError>(HttpResponse::from_parts(head, text.into()))
@@ -147,6 +174,7 @@ impl HttpService for Service {
             false => HttpErrorKind::Unknown,
         };
         answer.map_err(|error| match (error.kind(), kind) {
+            _ if is_full(&error) => error,
             (HttpErrorKind::Request | HttpErrorKind::Interrupted, HttpErrorKind::Unknown) => error,
             _ => HttpError::new(
                 kind,

@@ -61,6 +61,14 @@ pub enum Error {
         /// What its directory or server says.
         why: String,
     },
+    /// The place has no room.
+    #[error("{place}: {why}")]
+    Full {
+        /// The place.
+        place: String,
+        /// What its directory or server says.
+        why: String,
+    },
     /// DataServers do not take the blocks.
     #[error("{0}")]
     NotMoved(String),
@@ -86,10 +94,9 @@ impl Error {
         Error::Damaged { name, what }
     }
 
-    /// Whether the place has no room. Each kind of place has its own words for that.
+    /// Whether the place has no room.
     pub fn is_full(&self) -> bool {
-        let words = ["no space left", "quota", "storagefull", "insufficient storage"];
-        matches!(self, Error::Place { why, .. } if words.iter().any(|word| why.to_lowercase().contains(word)))
+        matches!(self, Error::Full { .. })
     }
 
     /// The error of a local file or directory.

@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::directory::Directory;
 use crate::s3::{self, Bucket};
-use crate::{Error, Place, Result, blocking};
+use crate::{Error, Place, Result, blocking, http};
 
 /// A large file is read so many bytes at a time.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -44,9 +44,15 @@ impl Place {
         Error::Place { place, why }
     }
 
+    pub(crate) fn full(&self, why: impl ToString) -> Error {
+        let (place, why) = (self.to_string(), why.to_string());
+        Error::Full { place, why }
+    }
+
     /// Converts the error of a bucket. The name of the library's type is left out.
     pub(crate) fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
         |error| match error {
+            error if http::is_full(&error) => self.full(s3::with_causes(&error)),
             object_store::Error::Generic { source, .. } => self.problem(s3::with_causes(&*source)),
             error => self.problem(s3::with_causes(&error)),
         }
@@ -59,6 +65,7 @@ impl Place {
             ErrorKind::PermissionDenied => self.problem(format!(
                 "{object}: {error}. The account that makes the backups must own all that is in their directory"
             )),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => self.full(error),
             _ => self.problem(error),
         }
         }

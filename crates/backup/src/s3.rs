@@ -369,6 +369,40 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_full_bucket_is_known_by_the_status_or_the_code_of_its_answer() {
+        for (status, code, is_full) in [
+            (507, "XMinioStorageFull", true),
+            (403, "QuotaExceeded", true),
+            (400, "XMinioAdminBucketQuotaExceeded", true),
+            (403, "AccessDenied", false),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let url = format!("http://{}", listener.local_addr().unwrap());
+            let server = std::thread::spawn(move || {
+                let mut socket = BufReader::new(listener.accept().unwrap().0);
+                (&mut socket).lines().map(Result::unwrap).find(String::is_empty);
+                let body = format!("<Code>{code}</Code><Key>no space left in the quota</Key>");
+                write!(
+                    socket.into_inner(),
+                    "HTTP/1.1 {status} No\r\nConnection: close\r\n\r\n{body}"
+                )
+                .unwrap();
+            });
+            let variables = [
+                ("AWS_ENDPOINT_URL", &*url),
+                ("AWS_ACCESS_KEY_ID", "a"),
+                ("AWS_SECRET_ACCESS_KEY", "b"),
+            ];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let bucket = Bucket::open("quota", variables.into()).unwrap();
+            let error = bucket.put("object", Vec::new()).await.unwrap_err();
+            server.join().unwrap();
+            assert_eq!(crate::http::is_full(&error), is_full, "{error}");
+            assert!(with_causes(&error).contains(code), "{error}");
+        }
+    }
+
+    #[tokio::test]
     async fn an_address_that_has_never_answered_fails_at_once() {
         let variables = [
             ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),

@@ -9,6 +9,7 @@
 use tonic::{Code, Status};
 
 use minfs_proto::address::InvalidAddress;
+use minfs_proto::causes::Cause;
 use minfs_proto::v1::{Reason, Refusal};
 
 /// Why an operation failed. See the [crate documentation](crate#errors) for what to do.
@@ -106,12 +107,24 @@ impl Error {
     /// # }
     /// ```
     pub fn reason(&self) -> Option<Reason> {
+        self.refusal()
+            .and_then(|(code, message)| Reason::of(code, message))
+    }
+
+    /// What the refusal says besides its reason.
+    pub(crate) fn refusal_cause(&self) -> Option<Cause<'_>> {
+        self.refusal()
+            .and_then(|(code, message)| Cause::of_text(code, message))
+    }
+
+    /// The code and the wording that identify a refusal.
+    fn refusal(&self) -> Option<(Code, &str)> {
         match self {
-            Error::NotFound(message) => Reason::of(Code::NotFound, message),
-            Error::AlreadyExists(message) => Reason::of(Code::AlreadyExists, message),
-            Error::InvalidArgument(message) => Reason::of(Code::InvalidArgument, message),
-            Error::FailedPrecondition(message) => Reason::of(Code::FailedPrecondition, message),
-            Error::Denied(message) => Reason::of(Code::PermissionDenied, message),
+            Error::NotFound(message) => Some((Code::NotFound, message)),
+            Error::AlreadyExists(message) => Some((Code::AlreadyExists, message)),
+            Error::InvalidArgument(message) => Some((Code::InvalidArgument, message)),
+            Error::FailedPrecondition(message) => Some((Code::FailedPrecondition, message)),
+            Error::Denied(message) => Some((Code::PermissionDenied, message)),
             Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Server { .. } | Error::Address(_) => {
                 None
             }

@@ -13,7 +13,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_proto::heartbeat::LACKS_SERVED_STATE;
+use minfs_proto::causes::Cause;
 use minfs_proto::{metadata, refusals};
 use minfs_security::link::unless_silent;
 use tokio::time::Instant;
@@ -25,13 +25,6 @@ use super::servers::Server;
 
 const HTTP_PORT: &str =
     "this is the port for S3, or for monitoring: a MetaServer has another one, 9090 by default";
-
-/// How a leader says that the MetaServers have no space. Its status is that of an overload.
-const NO_SPACE: [&str; 3] = [
-    "(database.min_free_space)",
-    "(database.map_size)",
-    "nodes have disk space",
-];
 
 /// Whether an operation changes the cluster. Only then does it matter whether a failed attempt was executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,7 +203,13 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         // A large request or answer may need longer on a slow link. To repeat it would not help.
         let signs = [&server.link.sent, &server.link.received];
         let answer = tokio::time::timeout_at(deadline, unless_silent(limit, &signs, attempt(server.clone())));
-        let (outcome, leader, message) = match answer.await.ok().flatten().ok_or(()) {
+        let answer = answer.await.ok().flatten().ok_or(());
+        let failed = answer.as_ref().ok().and_then(|answer| answer.as_ref().err());
+        let cause = failed.and_then(Cause::of);
+        let is_outdated = cause == Some(Cause::OutdatedState);
+        let is_full = cause == Some(Cause::MetadataFull);
+        let is_wrong_port = failed.is_some_and(is_http_port);
+        let (outcome, leader, message) = match answer {
             Ok(Ok(())) => {
                 servers.prefer_instead(preferred, rotation.current);
                 client.follow_members(&server, any_failed);
@@ -246,17 +245,16 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         };
         log::debug!("{}: {message} ({outcome:?}, leader: {leader:?})", server.addr);
         // The result does not show it: another server may answer, or fail later.
-        if message.contains(LACKS_SERVED_STATE) {
+        if is_outdated {
             client.log_denial(&Error::Denied(format!("{}: {message}", server.addr)));
         }
         any_failed = true;
         outcome_unknown |= kind == OperationKind::Write && outcome == AttemptOutcome::Unknown;
-        if client.fails_when_full && !outcome_unknown && NO_SPACE.iter().any(|words| message.contains(words))
-        {
+        if client.fails_when_full && !outcome_unknown && is_full {
             return Err(refusals::no_room_for_metadata(message).into());
         }
         // Waiting does not mend an address.
-        if message == HTTP_PORT
+        if is_wrong_port
             && http_ports.insert(rotation.current)
             && http_ports.len() == servers.count()
             && !outcome_unknown

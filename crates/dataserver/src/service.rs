@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use minfs_proto::causes::Cause;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{
@@ -178,7 +179,7 @@ impl Service {
             Some(Err(e)) => match disk_failure(&e) {
                 // Refuse before the client sends data, so that it can choose another DataServer.
                 Failure::DiskFull(what) => {
-                    return Err(Status::resource_exhausted(format!("block {block}: {what}")));
+                    return Err(disk_full(format!("block {block}: {what}")));
                 }
                 failure => pipeline.add_failed(own_address, failure),
             },
@@ -476,9 +477,14 @@ pub(super) fn write_response(
     }
     let message = format!("no DataServer stored block {block}: {}", reasons.join("; "));
     Err(match full {
-        true => Status::resource_exhausted(message),
+        true => disk_full(message),
         false => Status::internal(message),
     })
+}
+
+/// A busy DataServer answers with the same code, so the status names its cause.
+fn disk_full(message: String) -> Status {
+    Cause::DiskFull.mark(Status::resource_exhausted(message))
 }
 
 /// Who sends a request, and its message.
@@ -528,7 +534,7 @@ fn copy_status(error: &CopyError) -> Status {
             _ => Status::unavailable(message),
         },
         CopyError::Disk { source, .. } => match disk_failure(source) {
-            Failure::DiskFull(_) => Status::resource_exhausted(message),
+            Failure::DiskFull(_) => disk_full(message),
             _ => Status::internal(message),
         },
     }

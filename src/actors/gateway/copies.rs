@@ -16,7 +16,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::backend::Backend;
 use super::call::Call;
 use super::status::Failure;
-use crate::actors::data_servers::messages::{DataServerLeft, HeartbeatError};
+use crate::actors::data_servers::messages::DataServerLeft;
 use crate::domain::command::Refusal;
 use crate::domain::formats::WITH_POSITIONS;
 use crate::storage::tables::StateView;
@@ -182,7 +182,5 @@ pub(super) async fn check_position(backend: &Backend, call: &Call) -> Result<(),
     if backend.copies.log.is_due() {
         log::error!("{} is refused: {LACKS_SERVED_STATE}", call.caller().name);
     }
-    Err(Failure::Heartbeat(HeartbeatError::Unavailable(
-        LACKS_SERVED_STATE.to_owned(),
-    )))
+    Err(Failure::OutdatedState)
 }

@@ -11,7 +11,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use minfs_proto::causes::Cause;
 use minfs_proto::dfs::SimpleResponse;
+use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::path::InvalidPath;
 use minfs_proto::{metadata, v1};
 use minfs_security::SecretsError;
@@ -57,6 +59,8 @@ pub(super) enum Failure {
     Read(ReadError),
     /// The registry refused a heartbeat.
     Heartbeat(HeartbeatError),
+    /// The calling DataServer has served a state that this node lacks.
+    OutdatedState,
     /// The state cannot be read.
     Storage(StorageError),
     /// Only the leader can answer. This node does not lead and may not forward the request.
@@ -146,6 +150,16 @@ impl Failure {
         matches!(describe(self).0, Code::PermissionDenied | Code::Unauthenticated)
     }
 
+    /// What a client must know besides the status code.
+    fn cause(&self) -> Option<Cause<'_>> {
+        match self {
+            Failure::Propose(ProposeError::NoSpace(_)) => Some(Cause::MetadataFull),
+            Failure::OutdatedState => Some(Cause::OutdatedState),
+            Failure::LeaderRefused(status) => Cause::of(status),
+            _ => None,
+        }
+    }
+
     /// The address of the leader, when the failure names one.
     fn leader_addr(&self) -> Option<&str> {
         match self {
@@ -172,6 +186,9 @@ pub(super) fn success() -> SimpleResponse {
 pub(super) fn status_of(failure: Failure, leader: Option<&str>) -> Status {
     let (code, message) = describe(&failure);
     let mut status = Status::from(v1::Refusal::new(code, shortened(&message)));
+    if let Some(cause) = failure.cause() {
+        status = cause.mark(status);
+    }
     // `NotReady` comes from the leader itself: to ask it again at once does not help.
     if code == Code::Unavailable && !matches!(failure, Failure::NotReady(_)) {
         let address = failure.leader_addr().or(leader);
@@ -221,6 +238,7 @@ fn describe(failure: &Failure) -> (Code, String) {
         Failure::Heartbeat(error @ (HeartbeatError::NotLeader | HeartbeatError::Unavailable(_))) => {
             (Code::Unavailable, error.to_string())
         }
+        Failure::OutdatedState => (Code::Unavailable, LACKS_SERVED_STATE.to_owned()),
         // Only a read fails so: nothing was changed. This node's disk failed, not the request. The client should ask
         // another node, which has the same state.
         Failure::Storage(error) => (
@@ -308,6 +326,22 @@ mod tests {
             actor: "the scheduler",
             timeout: Duration::from_millis(2500),
         })
+    }
+
+    #[test]
+    fn a_cause_is_in_a_trailer_also_if_the_request_was_forwarded() {
+        for (failure, word) in [
+            (
+                Failure::Propose(ProposeError::NoSpace("x".into())),
+                Some("metadata_full"),
+            ),
+            (Failure::OutdatedState, Some("outdated_state")),
+            (Failure::Propose(ProposeError::Overloaded), None),
+        ] {
+            let status = status_of(Failure::LeaderRefused(status_of(failure, None)), None);
+            let found = status.metadata().get(metadata::CAUSE);
+            assert_eq!(found.map(|word| word.to_str().unwrap()), word);
+        }
     }
 
     #[test]

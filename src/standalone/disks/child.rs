@@ -33,7 +33,7 @@ use crate::node::NodeError;
 use crate::node::recover::Remains;
 use crate::standalone::directory::{Directory, FORMER_META};
 use crate::standalone::disk::{Reserve, Watch};
-use crate::standalone::meta_server::{MetaServer, REMOVED};
+use crate::standalone::meta_server::{Ended, MetaServer};
 use crate::standalone::{REFILL, Result, data_server_settings, open, ports};
 use crate::storage::StateReader;
 
@@ -127,7 +127,10 @@ pub(in crate::standalone) async fn serve(
     let mut is_of_meta = false;
     match run((path, encryption), is_ready, stop, &mut is_of_meta).await {
         Ok(()) => {}
-        Err(why) if why.to_string() == REMOVED && set_meta_aside(&at_rest::data_in(path)).is_ok() => {
+        Err(why)
+            if matches!(why.downcast_ref(), Some(Ended::Removed))
+                && set_meta_aside(&at_rest::data_in(path)).is_ok() =>
+        {
             tell(&Event::Removed)
         }
         Err(why) => {

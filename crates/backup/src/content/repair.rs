@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use minfs_client::Client;
+use minfs_client::Reason;
 use minfs_client::files::Files;
 use minfs_proto::admin::{
     LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
@@ -69,8 +70,9 @@ async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored
         };
         lost.extend(loop {
             match client.place_lost_blocks(request.clone()).await {
-                Err(minfs_client::Error::FailedPrecondition(why))
-                    if why.starts_with("no DataServer") && begun.elapsed() < FIRST_REPORT =>
+                Err(error)
+                    if error.reason() == Some(Reason::TooFewDataServers)
+                        && begun.elapsed() < FIRST_REPORT =>
                 {
                     tokio::time::sleep(REPORTS.1).await;
                 }

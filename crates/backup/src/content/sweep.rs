@@ -177,7 +177,7 @@ impl Place {
             freed += before.saturating_sub(smaller.iter().map(|chunk| chunk.len()).sum()) as u64;
             lease.keep().await?;
             self.put(&name, smaller).await.map_err(|error| match error {
-                Error::Place { ref why, .. } if error.is_full() => self.problem(format!(
+                Error::Full { why, .. } => self.full(format!(
                     "{why}: a prune needs 8 MiB to rewrite a bundle. Free them, and repeat it"
                 )),
                 error => error,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::{FutureExt, stream};
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
+use minfs_proto::causes::Cause;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
 use minfs_security::link::Link;
@@ -100,7 +101,13 @@ async fn write(
             success: result.failed_replicas.is_empty(),
             failed_replicas: result.failed_replicas,
         }),
-        code => Err(Status::new(code_of(code), result.message)),
+        code => {
+            let status = Status::new(code_of(code), result.message);
+            Err(match Cause::of_word(&result.cause) {
+                Some(cause) => cause.mark(status),
+                None => status,
+            })
+        }
     });
     written.map(Some).collect()
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_leases::Verdict;
+use minfs_proto::causes::Cause;
 use minfs_proto::refusals;
 use minfs_proto::v1::{self, CloseSession, Expected, SessionRequest, Step, Time};
 use tokio::sync::{mpsc, oneshot};
@@ -242,9 +243,9 @@ impl State {
         };
         let (results, error) = match answer {
             Ok(results) => (results, None),
-            Err(Error::Denied(why))
+            Err(denial @ Error::Denied(_))
                 if attempts.load(Ordering::Relaxed) == 1
-                    && self.is_renewed(token.as_deref(), &why, true).await =>
+                    && self.is_renewed(token.as_deref(), &denial, true).await =>
             {
                 return;
             }
@@ -346,7 +347,9 @@ impl State {
                 .send(&self.client, number, Vec::new(), &AtomicU32::new(0))
                 .await
             {
-                Err(Error::Denied(why)) if self.is_renewed(token.as_deref(), &why, false).await => continue,
+                Err(denial @ Error::Denied(_)) if self.is_renewed(token.as_deref(), &denial, false).await => {
+                    continue;
+                }
                 Err(error) if !error.is_user_mistake() => {
                     log::warn!("session {} waits for the MetaServers: {error}", self.id);
                 }
@@ -360,11 +363,11 @@ impl State {
         self.client.options().token.as_ref().map(|token| token.latest())
     }
 
-    /// Waits for another token than `refused`, which was refused because of `why`. Returns whether there is one. `is_idle`: no
+    /// Waits for another token than `refused`, which got the `denial`. Returns whether there is one. `is_idle`: no
     /// step can have happened, so the callers who wait get the refusal meanwhile.
-    async fn is_renewed(&self, refused: Option<&str>, why: &str, is_idle: bool) -> bool {
+    async fn is_renewed(&self, refused: Option<&str>, denial: &Error, is_idle: bool) -> bool {
         let began = Instant::now();
-        let within = if why.contains("has expired") {
+        let within = if denial.refusal_cause() == Some(Cause::TokenExpired) {
             RENEWED_WITHIN
         } else {
             REREAD_WITHIN
@@ -374,7 +377,7 @@ impl State {
                 return true;
             }
             if is_idle && began.elapsed() >= REREAD_WITHIN {
-                self.refuse_awaited(why);
+                self.refuse_awaited(&denial.to_string());
             }
             sleep(INTERVAL / 10).await;
         }

@@ -410,6 +410,10 @@ async fn a_full_disk_refuses_a_write_at_once() {
         .unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(status.message().contains("nearly full"), "{status}");
+    assert_eq!(
+        status.metadata().get(minfs_proto::metadata::CAUSE).unwrap(),
+        "disk_full"
+    );
     assert_eq!(a.blocks().0, [0; 0]);
     // If the full disk belongs to a replica, the answer names it, and the others store the block.
     let answer = write(&a.peer, metadata(1, &[a.addr(), full.addr()]), &data)

@@ -10,6 +10,7 @@ use minfs_proto::admin::{
 };
 use minfs_proto::cluster_id::without_epoch;
 use minfs_proto::ids::{BlockId, PATCHED_FROM, ServerId};
+use minfs_proto::refusals;
 
 use crate::actors::data_servers::messages::DataServerReports;
 use crate::actors::gateway::backend::Backend;
@@ -167,11 +168,7 @@ impl Search {
             wanted: run.replication,
             at_least: 1,
         };
-        let plan = plan(&eligible, count, 1, replicas, first.0).ok_or_else(|| {
-            Refusal::about_servers(
-                "no DataServer takes blocks: start the DataServers, and see `minfs cluster`",
-            )
-        })?;
+        let plan = plan(&eligible, count, 1, replicas, first.0).ok_or_else(refusals::nobody_takes_blocks)?;
         let placed = BlockRun {
             first,
             count,

@@ -34,7 +34,9 @@ impl From<BackupError> for Failure {
         match error {
             BackupError::Cluster(error) => Failure::Client(error),
             BackupError::Usage(why) => Failure::Usage(why),
-            BackupError::Place { place, why } => local_failure(place, std::io::Error::other(why)),
+            BackupError::Place { place, why } | BackupError::Full { place, why } => {
+                local_failure(place, std::io::Error::other(why))
+            }
             BackupError::NotMoved(why) => Failure::NotMoved(why),
             BackupError::Key(why) => Failure::Client(Error::Denied(why)),
             BackupError::NotFound(why) => Failure::Client(Error::NotFound(why)),

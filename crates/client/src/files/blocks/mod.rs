@@ -27,7 +27,7 @@ pub(super) use self::coded::Stripe;
 pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
-pub(super) use self::write::Payload;
+pub(super) use self::write::{NotStored, Payload};
 use super::{Files, TransferError, pace};
 
 /// A range of any block that is being read. [`StoredRead`] explains the methods.

@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
+use minfs_proto::causes::Cause;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::refusals;
@@ -23,6 +24,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
+use crate::Error;
 use crate::files::data_servers::{DataServers, time_limit, while_moving};
 use crate::files::{Files, TransferError};
 use crate::hangs::{HangDetector, INTERVAL};
@@ -44,23 +46,56 @@ impl Payload {
     }
 }
 
+/// Why a block was not stored.
+pub(in crate::files) struct NotStored {
+    pub(in crate::files) error: TransferError,
+    /// A DataServer has said that its disk is full, so waiting will probably not help.
+    pub(in crate::files) is_full: bool,
+}
+
+impl NotStored {
+    /// Gives the error of full DataServers the reason that the leader's refusal has.
+    pub(in crate::files) fn into_refusal(self) -> TransferError {
+        match self.is_full {
+            true => Error::from(refusals::disks_full(self.error)).into(),
+            false => self.error,
+        }
+    }
+}
+
+impl From<TransferError> for NotStored {
+    fn from(error: TransferError) -> Self {
+        NotStored {
+            error,
+            is_full: false,
+        }
+    }
+}
+
+impl From<NotStored> for TransferError {
+    fn from(not_stored: NotStored) -> Self {
+        not_stored.error
+    }
+}
+
 impl Files {
     /// Writes a block whose place is known to its DataServers. Returns how many of its replicas are missing.
     ///
     /// # Errors
     /// [`TransferError::DataServers`]: fewer stored it than must have it.
     pub async fn store(&self, block: &Block, replication: u32, data: Bytes) -> Result<usize, TransferError> {
-        self.write_block(block.clone(), replication, Payload::new(data))
-            .await
+        Ok(self
+            .write_block(block.clone(), replication, Payload::new(data))
+            .await?)
     }
 
-    /// The same with the checksum.
+    /// [`Self::store`] for a block whose checksum is known.
     pub(in crate::files) fn write_block(
         &self,
         block: Block,
         replication: u32,
         payload: Payload,
-    ) -> BoxFuture<'_, Result<usize, TransferError>> {
+    ) -> BoxFuture<'_, Result<usize, NotStored>> {
         Box::pin(async move { self.write_in_rounds(&block, replication, &payload).await })
     }
 
@@ -69,7 +104,7 @@ impl Files {
         block: &Block,
         replication: u32,
         payload: &Payload,
-    ) -> Result<usize, TransferError> {
+    ) -> Result<usize, NotStored> {
         let replication = block.locations.len().max(replication as usize);
         let replicas = block.locations.len();
         let quorum = replication.clamp(1, QUORUM);
@@ -77,7 +112,8 @@ impl Files {
             return Err(TransferError::DataServers(format!(
                 "block {} has only {replicas} healthy DataServers, {quorum} must store it",
                 block.id
-            )));
+            ))
+            .into());
         }
         let mut write = BlockWrite {
             files: self,
@@ -85,6 +121,7 @@ impl Files {
             payload,
             stored_on: BTreeSet::new(),
             errors: Vec::new(),
+            is_full: false,
         };
         for round in 0..ROUNDS {
             if round > 0 {
@@ -96,20 +133,21 @@ impl Files {
             }
         }
         // The leader allocates a file that is larger than the free space.
-        if write
-            .errors
-            .iter()
-            .any(|error| error.contains("disk is nearly full"))
+        if write.is_full
             && let Ok(listed) = self.client.snapshots().await
         {
             write.errors.extend(refusals::held_by(&listed.holding_space));
         }
-        Err(TransferError::DataServers(format!(
+        let error = TransferError::DataServers(format!(
             "block {} is stored on {} of {replicas} DataServers, {quorum} must store it: {}",
             block.id,
             write.stored_on.len(),
             write.errors.join("; ")
-        )))
+        ));
+        Err(NotStored {
+            error,
+            is_full: write.is_full,
+        })
     }
 }
 
@@ -122,12 +160,15 @@ struct BlockWrite<'a> {
     stored_on: BTreeSet<String>,
     /// The errors of the last round.
     errors: Vec<String>,
+    /// Whether one of those errors is a full disk.
+    is_full: bool,
 }
 
 impl BlockWrite<'_> {
     /// Sends the block to one DataServer after the other until enough have stored it.
     async fn round(&mut self, quorum: usize, is_first: bool) {
         self.errors.clear();
+        self.is_full = false;
         let mut waiting = self.block.locations.clone();
         waiting.retain(|addr| !self.stored_on.contains(addr));
         let hangs = &self.files.data_servers.hangs;
@@ -189,8 +230,9 @@ impl BlockWrite<'_> {
         let data_servers = &self.files.data_servers;
         match data_servers.write(addr, self.block, replicas, self.payload).await {
             Ok(answer) => Some((answer.success, answer.failed_replicas)),
-            Err(message) => {
-                self.record_error(addr, &message);
+            Err(status) => {
+                self.is_full |= Cause::of(&status) == Some(Cause::DiskFull);
+                self.record_error(addr, &describe(&status));
                 None
             }
         }
@@ -221,14 +263,14 @@ impl DataServers {
     /// Sends a block to `addr`, which forwards it to the other `replicas`.
     ///
     /// # Errors
-    /// The message says what failed. The DataServer may have stored the block all the same.
+    /// The status says what failed. The DataServer may have stored the block all the same.
     async fn write(
         &self,
         addr: &str,
         block: &Block,
         replicas: &[String],
         payload: &Payload,
-    ) -> Result<WriteBlockResponse, String> {
+    ) -> Result<WriteBlockResponse, Status> {
         self.client
             .options()
             .tls
@@ -236,10 +278,10 @@ impl DataServers {
         let mut written = self.write_once(addr, block, replicas, payload).await;
         if written.as_ref().is_err_and(|status| is_expired(status, block)) {
             let renewed = self.client.renew_ticket(block).await;
-            let renewed = renewed.map_err(|error| error.to_string())?;
+            let renewed = renewed.map_err(|error| Status::unauthenticated(error.to_string()))?;
             written = self.write_once(addr, &renewed, replicas, payload).await;
         }
-        written.map_err(|status| describe(&status))
+        written
     }
 
     /// Chooses the transport: a small block shares a call with others, and a large one is a stream of chunks.

@@ -8,11 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use minfs_proto::causes::Cause;
 use minfs_proto::limits::MAX_LAYERS;
 use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Write};
 
 use super::Result;
 use super::patch::{Patch, Staged, placed, range_of, send};
+use crate::files::blocks::{NotStored, Payload};
 use crate::files::read::Listing;
 use crate::files::{Files, Opened, TransferError};
 use crate::{Error, Reason, Session};
@@ -54,11 +56,7 @@ impl Files {
         tried: &mut Tried,
     ) -> Result<Option<v1::Written>> {
         let file = patch.write.file.clone().unwrap_or_default();
-        let offset = refusal
-            .to_string()
-            .split(' ')
-            .find_map(|word| word.parse::<u64>().ok());
-        let Some(offset) = offset.filter(|_| refusal.reason() == Some(Reason::Fragmented)) else {
+        let Some(Cause::Fragmented { offset }) = refusal.refusal_cause() else {
             if tried.folds < MAX_FOLDS {
                 tried.folds += 1;
                 let folded = send(session, compaction_for(patch), &Staged::default(), patch.time).await;
@@ -109,7 +107,8 @@ impl Files {
         for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
             for (block, within) in placed(&allocated) {
                 let part = data.slice(within.start as usize..within.end as usize);
-                self.store(block, allocated.replication, part).await?;
+                let stored = self.write_block(block.clone(), allocated.replication, Payload::new(part));
+                stored.await.map_err(NotStored::into_refusal)?;
             }
             let ranges = places.iter().cloned();
             staged
@@ -157,7 +156,9 @@ impl Files {
         for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
             for (block, within) in placed(&allocated) {
                 let data = opened.read_at(range.start + within.start, block.size as usize);
-                self.store(block, allocated.replication, data.await?).await?;
+                let stored =
+                    self.write_block(block.clone(), allocated.replication, Payload::new(data.await?));
+                stored.await.map_err(NotStored::into_refusal)?;
             }
             staged
                 .ranges

@@ -20,6 +20,7 @@ use super::spans::{Span, allocations, bytes_of};
 use super::{Result, Work};
 use crate::changes::allocated;
 use crate::client::missing_content;
+use crate::files::blocks::{NotStored, Payload};
 use crate::files::open_writes::OpenWrite;
 use crate::files::{Files, TransferError};
 use crate::{Error, Operation, Outcome, Reason, Session};
@@ -102,7 +103,7 @@ impl Files {
     /// # Errors
     /// Also those that may pass.
     pub fn try_stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
-        Box::pin(self.stage_once(patch))
+        Box::pin(async move { Ok(self.stage_once(patch).await?) })
     }
 
     /// Carries out `patch`, whose content is `staged`. Compacts the file if it has too many extents or pieces for that.
@@ -137,8 +138,8 @@ impl Files {
                     Ok(None) => compactions += 1,
                     // Another client was faster, and may have done the same.
                     Err(error) if error.reason() == Some(Reason::ConditionFailed) => (),
-                    Err(error) if error.may_pass() && !is_full(&error) => sleep(PAUSE).await,
-                    Err(error) => return Err(or_no_space(error)),
+                    Err(error) if error.may_pass() => sleep(PAUSE).await,
+                    Err(error) => return Err(error),
                 }
             }
         })
@@ -147,23 +148,23 @@ impl Files {
     pub(crate) async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
         let (mut tries, mut when_full) = (0_u32, 0);
         loop {
-            let error = match self.stage_once(patch).await {
-                Err(error) => error,
-                staged => return staged,
+            let failed = match self.stage_once(patch).await {
+                Err(failed) => failed,
+                Ok(staged) => return Ok(staged),
             };
-            when_full += u32::from(is_full(&error));
-            if !error.may_pass() || when_full >= TRIES_WHEN_FULL {
-                return Err(or_no_space(error));
+            when_full += u32::from(failed.is_full);
+            if !failed.error.may_pass() || when_full >= TRIES_WHEN_FULL {
+                return Err(failed.into_refusal());
             }
             tries += 1;
             if tries.is_power_of_two() {
-                log::warn!("a write waits: {error}");
+                log::warn!("a write waits: {}", failed.error);
             }
             sleep(PAUSE).await;
         }
     }
 
-    async fn stage_once(&self, patch: &Patch) -> Result<Staged> {
+    async fn stage_once(&self, patch: &Patch) -> Result<Staged, NotStored> {
         let groups = allocations(Span::all(&patch.content), patch.block_size.max(1));
         let sizes = groups.iter().map(|spans| spans.iter().map(Span::len).sum());
         let mut staged = Staged::default();
@@ -185,7 +186,8 @@ impl Files {
                         true => Some(self.permit(block.size).await?),
                         false => None,
                     };
-                    self.store(block, allocated.replication, bytes_of(spans, range))
+                    let payload = Payload::new(bytes_of(spans, range));
+                    self.write_block(block.clone(), allocated.replication, payload)
                         .await
                 });
             }
@@ -262,16 +264,4 @@ pub(super) fn placed(allocated: &Allocated) -> impl Iterator<Item = (&Block, Ran
         *end += block.size;
         Some((block, *end - block.size..*end))
     })
-}
-
-fn is_full(error: &TransferError) -> bool {
-    matches!(error, TransferError::DataServers(why) if why.contains("disk is nearly full"))
-}
-
-/// Gives the refusal of full DataServers the reason that the leader's refusal has.
-fn or_no_space(error: TransferError) -> TransferError {
-    match is_full(&error) {
-        true => Error::from(refusals::disks_full(error)).into(),
-        false => error,
-    }
 }

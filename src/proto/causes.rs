@@ -1,0 +1,188 @@
+//! The causes of failures on which a client acts, and which no [`Reason`](crate::v1::Reason) tells apart.
+//!
+//! For example, a full disk and a busy server both give `RESOURCE_EXHAUSTED`, but only the second is worth a retry. A server
+//! names the cause in the trailer [`metadata::CAUSE`] with [`Cause::mark`], and a client reads it with [`Cause::of`].
+//!
+//! Invariant: [`Cause::of_text`] and [`Reason::of`](crate::v1::Reason::of) are the only functions that read the text of a
+//! server's error.
+
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+use crate::heartbeat::LACKS_SERVED_STATE;
+use crate::metadata;
+
+/// Why a call has failed, where its status code does not say enough.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause<'a> {
+    /// A DataServer has no room for the block.
+    DiskFull,
+    /// The MetaServers have no room for the change.
+    MetadataFull,
+    /// The MetaServer lacks a state that the calling DataServer has already served.
+    OutdatedState,
+    /// The token of the call has expired.
+    TokenExpired,
+    /// The block at this byte of the file has too many extents.
+    Fragmented {
+        /// The offset of the block in the file.
+        offset: u64,
+    },
+    /// Another DataServer has the id of the calling one.
+    IdInUse {
+        /// The id.
+        id: &'a str,
+        /// The address of the other DataServer.
+        holder: &'a str,
+    },
+}
+
+/// The causes that a server names in a trailer. The others belong to refusals, which are stored and forwarded as a code and a fixed wording.
+const WORDS: [(Cause<'static>, &str); 3] = [
+    (Cause::DiskFull, "disk_full"),
+    (Cause::MetadataFull, "metadata_full"),
+    (Cause::OutdatedState, "outdated_state"),
+];
+
+impl<'a> Cause<'a> {
+    /// The cause that `status` names. A status without the trailer is judged by [`Self::of_text`].
+    pub fn of(status: &'a Status) -> Option<Self> {
+        match status.metadata().get(metadata::CAUSE) {
+            Some(word) => Cause::of_word(word.to_str().ok()?),
+            None => Cause::of_text(status.code(), status.message()),
+        }
+    }
+
+    /// The cause that [`Self::word`] has named. `None`: the word is empty, or from a later release.
+    pub fn of_word(word: &str) -> Option<Self> {
+        let found = WORDS.iter().find(|(_, known)| *known == word);
+        found.map(|(cause, _)| *cause)
+    }
+
+    /// The name of this cause on the wire, if it has one.
+    pub fn word(self) -> Option<&'static str> {
+        let found = WORDS.iter().find(|(known, _)| *known == self);
+        found.map(|(_, word)| *word)
+    }
+
+    /// Names this cause in the trailer of `status`.
+    pub fn mark(self, mut status: Status) -> Status {
+        if let Some(word) = self.word() {
+            let word = MetadataValue::from_static(word);
+            status.metadata_mut().insert(metadata::CAUSE, word);
+        }
+        status
+    }
+
+    /// The cause of an error that is only a code and a text: a status from a server of 0.5.0 or older, or a refusal.
+    /// Neither text can change: the old servers are released, and the wording of a refusal is part of the hashed state.
+    pub fn of_text(code: Code, message: &'a str) -> Option<Self> {
+        let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
+        match code {
+            Code::ResourceExhausted
+                if has_any(&[
+                    "(database.min_free_space)",
+                    "(database.map_size)",
+                    "nodes have disk space",
+                ]) =>
+            {
+                Some(Cause::MetadataFull)
+            }
+            Code::ResourceExhausted => has_any(&["disk is nearly full"]).then_some(Cause::DiskFull),
+            Code::Unavailable => has_any(&[LACKS_SERVED_STATE]).then_some(Cause::OutdatedState),
+            Code::PermissionDenied | Code::Unauthenticated => {
+                let is_expired = message.starts_with("the token of ") && message.ends_with(" has expired");
+                is_expired.then_some(Cause::TokenExpired)
+            }
+            Code::FailedPrecondition => {
+                let between = |before: &str, after: &str| message.strip_prefix(before)?.split_once(after);
+                if let Some((offset, _)) = between("the block at byte ", " ") {
+                    return offset.parse().ok().map(|offset| Cause::Fragmented { offset });
+                }
+                let (id, rest) = between("two DataServers claim the id ", ", at ")
+                    .or_else(|| between("DataServer ", " was last at "))?;
+                rest.split(' ').next().map(|holder| Cause::IdInUse { id, holder })
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::heartbeat::{id_awaited, id_conflict};
+    use crate::{blocks, refusals};
+
+    #[test]
+    fn a_marked_status_has_its_cause_whatever_its_text_says() {
+        for (cause, _) in WORDS {
+            for text in ["", "the disk is nearly full", "(database.map_size)"] {
+                let status = cause.mark(Status::resource_exhausted(text));
+                assert_eq!(Cause::of(&status), Some(cause));
+                assert_eq!(
+                    Cause::of_word(&blocks::WriteResult::from(status).cause),
+                    Some(cause)
+                );
+            }
+        }
+        let mut later = Status::resource_exhausted("the disk is nearly full");
+        let word = MetadataValue::from_static("of_a_later_release");
+        later.metadata_mut().insert(metadata::CAUSE, word);
+        assert_eq!(Cause::of(&later), None);
+    }
+
+    #[test]
+    fn the_texts_of_old_servers_and_of_refusals_have_their_causes() {
+        let full = Status::resource_exhausted;
+        let in_use = Some(Cause::IdInUse {
+            id: "d",
+            holder: "a:1",
+        });
+        for (status, cause) in [
+            (
+                full("block 7: the disk is nearly full: 9 bytes are needed"),
+                Some(Cause::DiskFull),
+            ),
+            (
+                full(
+                    "the leader's disk is nearly full: 1 MiB free in /a, 2 MiB required (database.min_free_space)",
+                ),
+                Some(Cause::MetadataFull),
+            ),
+            (full("too many requests in flight"), None),
+            (
+                Status::failed_precondition(id_conflict("d", "a:1", "b:1")),
+                in_use,
+            ),
+            (Status::failed_precondition(id_awaited("d", "a:1", "b:1")), in_use),
+            (
+                Status::unavailable(LACKS_SERVED_STATE),
+                Some(Cause::OutdatedState),
+            ),
+            (
+                Status::permission_denied("the token of anna has expired"),
+                Some(Cause::TokenExpired),
+            ),
+            (
+                refusals::fragmented(4096, "/12 34").into(),
+                Some(Cause::Fragmented { offset: 4096 }),
+            ),
+        ] {
+            assert_eq!(Cause::of(&status), cause, "{status}");
+        }
+    }
+
+    #[test]
+    fn no_name_of_a_file_passes_for_a_cause() {
+        for status in [
+            Status::not_found("not found: /the disk is nearly full"),
+            Status::unavailable("the state cannot be read: /(database.map_size)"),
+            Status::permission_denied("anna has no right to write /the token of anna has expired"),
+            refusals::not_empty("the block at byte 7 has too many extents").into(),
+        ] {
+            assert_eq!(Cause::of(&status), None, "{status}");
+        }
+    }
+}
