@@ -19,7 +19,6 @@ use super::backend::Backend;
 use super::call::Call;
 use super::copies;
 use super::locator::NO_DATA_SERVER;
-use super::old_clients::old_locations;
 use super::status::Failure;
 use crate::actors::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
 use crate::actors::raft_node::messages::Leader;
@@ -348,6 +347,17 @@ fn reachable_address(addr: &str, sender: Option<IpAddr>) -> Result<String, Refus
     sender
         .map(|ip| SocketAddr::new(ip.to_canonical(), address.port).to_string())
         .ok_or_else(|| invalid("has no host, and the sender of the heartbeat is not known"))
+}
+
+/// The addresses of the DataServers in `security.legacy_data_servers`.
+pub(super) fn old_locations(backend: &Backend) -> Result<Vec<String>, Failure> {
+    let ids = backend.settings.security.old_data_servers();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let servers = backend.scanner.state.read(|view| view.servers())?;
+    let old = servers.into_iter().filter(|server| ids.contains(&server.id));
+    Ok(old.map(|server| server.addr).collect())
 }
 
 #[cfg(test)]

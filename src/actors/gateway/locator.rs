@@ -118,7 +118,7 @@ impl<'v, 'e> Locator<'v, 'e> {
     }
 
     /// For a call that came over the port for old clients: gives the addresses of these ports, and no tickets. `old_port` is
-    /// what [`old_port`](super::old_clients::old_port) returns.
+    /// what `contract::old_clients::old_port` returns.
     pub(super) fn for_old_port(self, old_port: Option<&'v [String]>) -> Self {
         Locator { old_port, ..self }
     }

@@ -8,9 +8,9 @@
 //! 1. `server`: which services there are, and the limits of connections;
 //! 2. `admission`: the layer in front of every service; it limits calls, bytes and time;
 //! 3. `guard`: the layer behind it: who asks, and whether it may ask this at all. `rights` is its table;
-//! 4. `service`, `files` and `operators`: the gRPC services: the contract with old clients, the one for clients of today,
+//! 4. `contract`, `files` and `operators`: the gRPC services: the contract with old clients, the one for clients of today,
 //!    and the one for operators; each RPC goes to the module of its subject;
-//! 5. `namespace`, `blocks` with `overwrites`, `replication`, `lowering`, `cluster`, `heartbeats` with `copies`: the subjects;
+//! 5. `allocations`, `leases`, `lowering`, and `heartbeats` with `copies`: the subjects that several services share;
 //! 6. `backend`: what all subjects share: `neighbours` (the other actors), `leadership` (who leads, and forwarding to
 //!    the leader), `scanner` (reads of this node's state) and its `locator` (addresses of replicas);
 //! 7. `call`, `slow`, `status`, `record`, `about` and `settings`: what each request brings, what it waits for, how it
@@ -37,11 +37,11 @@ use crate::storage::StateReader;
 
 mod about;
 mod admission;
+mod allocations;
 mod backend;
-mod blocks;
 mod by_policy;
 mod call;
-mod cluster;
+mod contract;
 mod copies;
 mod files;
 mod guard;
@@ -51,18 +51,13 @@ mod leases;
 mod locator;
 mod lowering;
 pub mod messages;
-mod namespace;
 mod neighbours;
-mod old_clients;
 mod operators;
 mod outage;
-mod overwrites;
 mod record;
-mod replication;
 mod rights;
 mod scanner;
 mod server;
-mod service;
 mod settings;
 mod slow;
 mod status;

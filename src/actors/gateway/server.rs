@@ -19,10 +19,10 @@ use tonic_health::server::{HealthReporter, HealthService};
 
 use super::admission::{ClientAdmission, MAX_REQUEST_BYTES};
 use super::backend::Backend;
+use super::contract::MetaService;
 use super::files::{self, FileService};
 use super::guard::Guarded;
 use super::operators::OperatorService;
-use super::service::MetaService;
 use crate::connections::{
     ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
 };

@@ -5,8 +5,8 @@ use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_CLOCK_SKEW_MS, MAX_OPERATION
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
 
+use crate::actors::gateway::allocations::{check_size, locate_allocated};
 use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::blocks::{check_size, locate_allocated};
 use crate::actors::gateway::call::Call;
 use crate::actors::gateway::files::reads::block;
 use crate::actors::gateway::files::refused;

@@ -12,11 +12,11 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
-use super::backend::Backend;
-use super::call::Call;
-use super::status::Failure;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::heartbeats::old_locations;
+use crate::actors::gateway::status::Failure;
 use crate::connections::Encoded;
-use crate::domain::tables::ReadTables;
 
 /// An answer with addresses.
 pub(super) trait Addresses {
@@ -75,17 +75,6 @@ pub(super) fn encode(
 pub(super) fn old_port(backend: &Backend, call: &Call) -> Option<Vec<String>> {
     let ids = || backend.settings.security.old_data_servers().to_vec();
     call.is_from_old_client.then(ids)
-}
-
-/// The addresses of the DataServers in `security.legacy_data_servers`.
-pub(super) fn old_locations(backend: &Backend) -> Result<Vec<String>, Failure> {
-    let ids = backend.settings.security.old_data_servers();
-    if ids.is_empty() {
-        return Ok(Vec::new());
-    }
-    let servers = backend.scanner.state.read(|view| view.servers())?;
-    let old = servers.into_iter().filter(|server| ids.contains(&server.id));
-    Ok(old.map(|server| server.addr).collect())
 }
 
 /// A status names the leader.

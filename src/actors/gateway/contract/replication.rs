@@ -20,12 +20,12 @@ use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 use prost::Message;
 
-use super::backend::Backend;
-use super::call::Call;
-use super::locator::{Locator, expect_blocks};
 use super::old_clients::{self, old_port};
-use super::scanner::{ScanError, entry_at};
-use super::status::Failure;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::locator::{Locator, expect_blocks};
+use crate::actors::gateway::scanner::{ScanError, entry_at};
+use crate::actors::gateway::status::Failure;
 use crate::connections::Encoded;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::runs_of;

@@ -10,13 +10,13 @@ use minfs_proto::dfs::{
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
-use super::backend::Backend;
-use super::call::Call;
-use super::locator::Locator;
 use super::old_clients::old_port;
-use super::rights::Look;
-use super::scanner::{ScanError, entry_at};
-use super::status::{Failure, success};
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::locator::Locator;
+use crate::actors::gateway::rights::Look;
+use crate::actors::gateway::scanner::{ScanError, entry_at};
+use crate::actors::gateway::status::{Failure, success};
 use crate::connections::Encoded;
 use crate::domain::access::rights::Sight;
 use crate::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};

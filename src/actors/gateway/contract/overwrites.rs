@@ -8,10 +8,10 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
-use super::backend::Backend;
-use super::call::Call;
-use super::scanner::ScanError;
-use super::status::Failure;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::scanner::ScanError;
+use crate::actors::gateway::status::Failure;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::blocks::replicas::replicas_of;

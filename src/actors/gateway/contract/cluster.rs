@@ -8,11 +8,11 @@ use minfs_proto::dfs::{
     MetaServerMsg,
 };
 
-use super::backend::Backend;
-use super::call::Call;
-use super::slow::Wait;
-use super::status::Failure;
 use crate::actors::data_servers::messages::DataServerReport;
+use crate::actors::gateway::backend::Backend;
+use crate::actors::gateway::call::Call;
+use crate::actors::gateway::slow::Wait;
+use crate::actors::gateway::status::Failure;
 
 /// Bytes in what the contract calls a MB.
 const MB: u64 = 1 << 20;

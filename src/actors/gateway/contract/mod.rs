@@ -1,4 +1,8 @@
-//! The contract's gRPC service, and that for the reports of DataServers: each RPC goes to the module of its subject.
+//! The contract with old clients: the service of `metaserver.proto`, which the Java SDK and the Go DataServer use unmodified.
+//!
+//! Each RPC goes to the module of its subject: `namespace`, `blocks` with `overwrites`, `replication` or `cluster`. `old_clients`
+//! translates the answers for the separate port of a secured cluster. The same service also takes the heartbeats and the reports
+//! of all DataServers, and hands them to `heartbeats`.
 
 use std::sync::Arc;
 
@@ -10,8 +14,15 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::backend::Backend;
+use super::heartbeats;
 use super::status::{Failure, status_of};
-use super::{blocks, cluster, heartbeats, namespace, old_clients, replication};
+
+mod blocks;
+mod cluster;
+mod namespace;
+mod old_clients;
+mod overwrites;
+mod replication;
 
 /// The service for clients and DataServers.
 #[derive(Clone)]
